@@ -42,8 +42,8 @@ type hangUp struct {
 	broker int32
 }
 
-// noteHangUp records a hang-up, and returns the function that ends it.
-func (r *Controller) noteHangUp(ctx context.Context, broker int32) context.CancelFunc {
+// noteHangUp records a hang-up, which makes clients wait in AwaitFailover until release is called, at the latest.
+func (r *Controller) noteHangUp(ctx context.Context, broker int32) (release context.CancelFunc) {
 	ctx, cancel := context.WithTimeout(ctx, failoverWaitMax)
 	r.lastHangUp.Store(&hangUp{ctx, broker})
 	return cancel
@@ -72,14 +72,14 @@ func (v *View) AwaitFailover(hasMovedRecords bool) {
 // session ends.
 func (r *Controller) watchPeers() {
 	watching := map[controller.Peer]context.CancelFunc{}
-	var refute <-chan time.Time
+	var refuteTimer <-chan time.Time
 	for {
 		select {
 		case <-r.ctx.Done():
 			return
 		case <-r.peersChanged:
-		case <-refute:
-			refute = nil
+		case <-refuteTimer:
+			refuteTimer = nil
 			r.step((*controller.Controller).Refute)
 		}
 		r.mu.Lock()
@@ -87,23 +87,28 @@ func (r *Controller) watchPeers() {
 		suspected := r.mu.core.Suspected()
 		r.mu.Unlock()
 		if !suspected {
-			refute = nil
-		} else if refute == nil {
+			refuteTimer = nil
+		} else if refuteTimer == nil {
 			r.log.Info("this broker is taken for dead: its address has refused another broker", "listener", r.cfg.InterBrokerListenerName)
-			refute = time.After(RefuteAfter)
+			refuteTimer = time.After(RefuteAfter)
 		}
-		for p, cancel := range watching {
-			if !slices.Contains(peers, p) {
-				cancel()
-				delete(watching, p)
-			}
+		r.updateWatchers(watching, peers)
+	}
+}
+
+// updateWatchers stops and starts goroutines of watchPeer, so that watching has one for each of peers.
+func (r *Controller) updateWatchers(watching map[controller.Peer]context.CancelFunc, peers []controller.Peer) {
+	for p, cancel := range watching {
+		if !slices.Contains(peers, p) {
+			cancel()
+			delete(watching, p)
 		}
-		for _, p := range peers {
-			if watching[p] == nil {
-				ctx, cancel := context.WithCancel(r.ctx)
-				watching[p] = cancel
-				r.wg.Go(func() { r.watchPeer(ctx, p) })
-			}
+	}
+	for _, p := range peers {
+		if watching[p] == nil {
+			ctx, cancel := context.WithCancel(r.ctx)
+			watching[p] = cancel
+			r.wg.Go(func() { r.watchPeer(ctx, p) })
 		}
 	}
 }
@@ -123,33 +128,33 @@ func (r *Controller) watchPeer(ctx context.Context, p controller.Peer) {
 	report := func(outcome controller.Dial) {
 		r.step(func(c *controller.Controller) { c.Dialed(p, outcome, time.Since(r.began).Milliseconds()) })
 	}
-	endHangUp := func() {}
+	releaseClients := func() {} // ends the wait that the last hang-up has caused
 	redial := retry.Backoff{First: redialPause, Max: RedialPauseMax}
-	for failures := 1; ctx.Err() == nil; failures++ {
+	for attempt := 1; ctx.Err() == nil; attempt++ {
 		// The pass gets this connection one of the slots that the other broker withholds from clients.
 		conn, err := r.dialer.Dial(ctx, addr, "vivarium-watch", r.image().Pass(p.Broker), peer.ResponseBytesMax)
 		report(dialOutcome(err))
 		if err != nil {
-			_ = retry.Sleep(ctx, redial.Delay(failures))
+			_ = retry.Sleep(ctx, redial.Delay(attempt))
 			continue
 		}
 
 		// A connection that lasts socketCloseMax proves that the broker has survived its last hang-up.
 		connectedAt := time.Now()
-		survived := time.AfterFunc(socketCloseMax, endHangUp)
+		survived := time.AfterFunc(socketCloseMax, releaseClients)
 		conn.AwaitClose(ctx)
 		survived.Stop()
 		if time.Since(connectedAt) >= RedialPauseMax {
-			failures = 1
+			attempt = 1
 		}
 
-		// After many failures in a row a hang-up is no sign of a sudden death, and must not delay clients: the broker
-		// closes every connection, or has only just become reachable.
-		if fewFailures := redial.Delay(failures) < socketCloseMax; fewFailures {
-			endHangUp = r.noteHangUp(ctx, p.Broker)
+		// After many attempts in a row the pause is long. A hang-up is then no sign of a sudden death, and must not
+		// delay clients: the broker closes every connection, or has only just become reachable.
+		if sudden := redial.Delay(attempt) < socketCloseMax; sudden {
+			releaseClients = r.noteHangUp(ctx, p.Broker)
 		}
-		report(controller.DialAccepted) // the broker was reachable until now
-		_ = retry.Sleep(ctx, redial.Delay(failures))
+		report(controller.DialAccepted) // again, to tell the core that the broker was reachable until now
+		_ = retry.Sleep(ctx, redial.Delay(attempt))
 	}
 }
 

@@ -60,8 +60,8 @@ type metadataReader struct {
 		sync.Mutex
 		dirty  map[string]struct{}
 		rescan bool
-		// flushed is closed when an image has what is dirty now. It is nil unless somebody waits for that.
-		flushed chan struct{}
+		// nextFlush is closed when an image has what is dirty now. It is nil unless somebody waits for that.
+		nextFlush chan struct{}
 	}
 	wake chan struct{}
 	// lastOwnWrite is this broker's latest write of a large value, until the reader has used it.
@@ -83,8 +83,8 @@ type ownWrite struct {
 type metadataLoop struct {
 	*metadataReader
 	builder *metadata.Builder
-	// flushes are the channels of flush that are to be closed once the current reads are in a published image.
-	flushes []chan struct{}
+	// takenFlushes were mu.nextFlush until takeWork. They are closed once that work is in a published image.
+	takenFlushes []chan struct{}
 }
 
 func newMetadataReader(c *zk.Client, log *slog.Logger, sink znodeSink, publish func(*metadata.Image, []string)) *metadataReader {
@@ -139,11 +139,11 @@ func (r *metadataReader) invalidate(paths ...string) {
 func (r *metadataReader) flush() <-chan struct{} {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.mu.flushed == nil {
-		r.mu.flushed = make(chan struct{})
+	if r.mu.nextFlush == nil {
+		r.mu.nextFlush = make(chan struct{})
 	}
 	r.wakeUp()
-	return r.mu.flushed
+	return r.mu.nextFlush
 }
 
 func (r *metadataReader) wakeUp() {
@@ -221,27 +221,23 @@ func (r *metadataLoop) takeWork() (dirty map[string]struct{}, rescan bool) {
 	r.mu.dirty = map[string]struct{}{}
 	r.mu.rescan = false
 
-	if r.mu.flushed != nil {
-		r.flushes = append(r.flushes, r.mu.flushed)
-		r.mu.flushed = nil
+	if r.mu.nextFlush != nil {
+		r.takenFlushes = append(r.takenFlushes, r.mu.nextFlush)
+		r.mu.nextFlush = nil
 	}
 	return dirty, rescan
 }
 
 func (r *metadataLoop) finishFlushes() {
-	for _, flushed := range r.flushes {
+	for _, flushed := range r.takenFlushes {
 		close(flushed)
 	}
-	r.flushes = nil
+	r.takenFlushes = nil
 }
 
 // read reads znodes and passes them to the builder and the sink.
 func (r *metadataLoop) read(ctx context.Context, paths []string) error {
-	if w := r.lastOwnWrite.Load(); w != nil {
-		if i := slices.Index(paths, w.path); i >= 0 && r.deliverOwnWrite(ctx, w) {
-			paths = slices.Delete(paths, i, i+1)
-		}
-	}
+	paths = r.deliverOwnWrite(ctx, paths)
 	for chunk := range slices.Chunk(paths, ReadChunk) {
 		ops := make([]zk.Op, len(chunk))
 		for i, p := range chunk {
@@ -274,21 +270,30 @@ func (r *metadataLoop) rereadTornACLs(ctx context.Context) error {
 	return nil
 }
 
-// deliverOwnWrite applies the value of this broker's own write without reading it back. It returns false if the znode
-// no longer holds that value.
-func (r *metadataLoop) deliverOwnWrite(ctx context.Context, w *ownWrite) bool {
+// deliverOwnWrite applies the value of this broker's own write without reading it back, if its znode is among paths and
+// still holds that value. It returns the paths that remain to be read.
+func (r *metadataLoop) deliverOwnWrite(ctx context.Context, paths []string) []string {
+	w := r.lastOwnWrite.Load()
+	if w == nil {
+		return paths
+	}
+	i := slices.Index(paths, w.path)
+	if i < 0 {
+		return paths
+	}
+
 	r.lastOwnWrite.CompareAndSwap(w, nil)
 	select {
 	case <-w.done: // the event precedes the write's response; a read would queue behind that response too
 	case <-ctx.Done():
-		return false
+		return paths
 	}
 	stat, err := r.zk.Exists(ctx, w.path)
 	if err != nil || stat.Mzxid != w.mzxid {
-		return false
+		return paths
 	}
 	r.deliver(w.path, &zk.OpResult{Data: w.data, Stat: stat})
-	return true
+	return slices.Delete(paths, i, i+1)
 }
 
 // multiRead is MultiRead that halves a request whose response would be too large, as with many long lists of ACLs.

@@ -26,7 +26,7 @@ import (
 //  3. Register creates the ephemeral registration, provided that the incarnation has not changed since Fence.
 
 // Fence raises the broker's incarnation, so that no leader admits its former registration to an ISR. It returns the
-// former incarnation and the znode's new version.
+// znode's value, which lists the former process's directories, and its new version.
 func (s *Session) Fence(ctx context.Context) (former zklayout.Incarnation, version int32, err error) {
 	path := zklayout.IncarnationPath(s.cfg.BrokerID)
 	for {
@@ -81,44 +81,45 @@ func (r *Registration) locksKnown(former *zklayout.Broker) bool {
 // Register registers the broker. It waits for a former registration to expire, unless it can remove that itself.
 func (s *Session) Register(ctx context.Context, r Registration) error {
 	reg := zklayout.Broker{Endpoints: r.Endpoints, Rack: s.cfg.Rack, Lock: r.Lock, Timestamp: s.cfg.Clock.Now(), Incarnation: zklayout.NoIncarnation}
-	ops := replicastate.RegisterOps(s.cfg.BrokerID, &reg, r.Incarnation, r.Version)
+	register := replicastate.RegisterOps(s.cfg.BrokerID, &reg, r.Incarnation, r.Version) // also sets reg.Incarnation
 	path := zklayout.BrokerPath(s.cfg.BrokerID)
 
 	expiry := NewExpiry(s.ZK, s.cfg.ZookeeperSessionTimeout)
-	logged := false
+	waitLogged := false
 	for {
-		_, err := s.ZK.Multi(ctx, Ops(s.cfg, append(s.formerZnodeOps(ctx, &r), ops...))...)
-		if err == nil {
+		removeFormer := s.formerZnodeOps(ctx, &r)
+		_, writeErr := s.ZK.Multi(ctx, Ops(s.cfg, append(removeFormer, register...))...)
+		if writeErr == nil {
 			break
 		}
 		if ctx.Err() != nil || s.ZK.Err() != nil {
-			return err
+			return writeErr
 		}
 
 		// The current registration tells why the multi has failed.
 		overdue := expiry.Overdue(ctx)
 		data, st, readErr := s.ZK.Get(ctx, path)
-		registered := readErr == nil
-		if !registered && !errors.Is(readErr, zk.ErrNoNode) {
+		idTaken := readErr == nil
+		if !idTaken && !errors.Is(readErr, zk.ErrNoNode) {
 			return readErr
 		}
-		if registered && st.EphemeralOwner == s.ZK.SessionID() {
+		if idTaken && st.EphemeralOwner == s.ZK.SessionID() {
 			break // the multi succeeded, but its response was lost
 		}
-		if registered {
+		if idTaken {
 			other, _ := zklayout.DecodeBroker(data)
 			if overdue { // a dead process's session would have expired by now
 				return registeredError(s.cfg.BrokerID, other.Endpoints)
 			}
-			if !logged {
-				logged = true
+			if !waitLogged {
+				waitLogged = true
 				stopWarning := WarnOfFormerSession(s.cfg.Logger)
 				defer stopWarning()
 				s.cfg.Logger.Info("waiting for the session of this broker's former process to end", "registered at", other.Endpoints)
 			}
 		}
-		if errors.Is(err, zk.ErrBadVersion) && s.incarnationChanged(ctx, r.Version) {
-			return fmt.Errorf("another broker is starting as broker %d: %w", s.cfg.BrokerID, err)
+		if errors.Is(writeErr, zk.ErrBadVersion) && s.incarnationChanged(ctx, r.Version) {
+			return fmt.Errorf("another broker is starting as broker %d: %w", s.cfg.BrokerID, writeErr)
 		}
 		_ = retry.Sleep(ctx, RetryPause)
 	}
@@ -193,7 +194,8 @@ func (s *Session) awaitDuplicateID(ctx context.Context, r *Registration, owns fu
 		return err
 	}
 
-	defer WarnOfFormerSession(s.cfg.Logger)()
+	stopWarning := WarnOfFormerSession(s.cfg.Logger)
+	defer stopWarning()
 	sameDirectory := owns(former.Directories)
 	expiry := NewExpiry(s.ZK, s.cfg.ZookeeperSessionTimeout)
 	for first := true; ctx.Err() == nil; first = false {
