@@ -58,9 +58,9 @@ func (r *repair) planConsent(stored map[logdir.Key]partition.SalvageConfig) erro
 	}
 
 	broker, _ := memberID(brokerPrefix, absolute(r.root))
-	registered := slices.ContainsFunc(z.directories[broker], func(d zklayout.Directory) bool { return d.ID == owner.Directory })
+	dirRegistered := slices.ContainsFunc(z.directories[broker], func(d zklayout.Directory) bool { return d.ID == owner.Directory })
 	if owner.Cluster != "" && owner.Cluster != z.clusterID {
-		if len(z.directories) > 0 && !registered { // the ensemble knows brokers, but not this directory
+		if len(z.directories) > 0 && !dirRegistered { // the ensemble knows brokers, but not this directory
 			r.Left = append(r.Left, fmt.Sprintf("%s belongs to cluster %s, and ZooKeeper's files beside it to cluster %s: put the right ones back",
 				r.root, owner.Cluster, z.clusterID))
 			return nil
@@ -69,7 +69,7 @@ func (r *repair) planConsent(stored map[logdir.Key]partition.SalvageConfig) erro
 		r.reportUnless(r.earlierConsent.NewCluster, "ZooKeeper has lost the cluster's id; the next start gives the cluster a new one")
 	}
 	if !r.earlierConsent.Trust {
-		r.planTrust(z, broker, registered, stored)
+		r.planTrust(z, broker, dirRegistered, stored)
 	}
 	return r.planForgotten(z, stored)
 }
@@ -82,43 +82,45 @@ func (r *repair) reportUnless(alreadyGiven bool, damage string) {
 }
 
 // planTrust finds the partitions that would stay without a leader: this broker is their whole ISR, but the cluster does
-// not trust its files. registered says that the ensemble knows the broker's directory.
-func (r *repair) planTrust(z *znodes, broker int32, registered bool, stored map[logdir.Key]partition.SalvageConfig) {
+// not trust its files. dirRegistered says that the ensemble knows the broker's directory.
+func (r *repair) planTrust(z *znodes, broker int32, dirRegistered bool, stored map[logdir.Key]partition.SalvageConfig) {
 	for _, name := range slices.Sorted(maps.Keys(z.topics)) {
-		var unserved, absent, untrusted []string
-		for i := range int32(len(z.topics[name].Replicas)) {
-			key := logdir.Key{Topic: z.topics[name].ID, Index: i}
+		topic := z.topics[name]
+		var leaderless, mayLoseAll, mayLoseTail []string // partition numbers
+		for i := range int32(len(topic.Replicas)) {
 			state := z.states[zklayout.StatePath(name, i)]
-			isUntrusted := slices.Contains(state.Untrusted, broker) // it may have lost data since it joined the ISR
-			_, hasFiles := stored[key]
-			_, listed := r.watermarks[key] // the high watermarks also list empty replicas, which have no files
-			// The salvage of an only replica reports its own loss, and the salvaged log needs no consent.
-			salvaged := r.diskSalvages[key] != nil && len(r.diskSalvages[key].Lost) > 0 && len(z.topics[name].Replicas[i]) == 1
-			trusted := registered && !isUntrusted
 			lastInSync := slices.Equal(state.ISR, []int32{broker})
-			if !lastInSync || trusted || salvaged {
+			mayHaveLostData := slices.Contains(state.Untrusted, broker) // since it joined the ISR
+			trusted := dirRegistered && !mayHaveLostData
+			if !lastInSync || trusted {
 				continue
+			}
+			key := logdir.Key{Topic: topic.ID, Index: i}
+			if salvage := r.diskSalvages[key]; salvage != nil && len(salvage.Lost) > 0 && len(topic.Replicas[i]) == 1 {
+				continue // the salvage of an only replica reports its own loss, and the salvaged log needs no consent
 			}
 
 			index := strconv.Itoa(int(i))
-			unserved = append(unserved, index)
-			switch {
-			case !hasFiles && (isUntrusted || !listed):
-				absent = append(absent, index)
-			case isUntrusted:
-				untrusted = append(untrusted, index)
+			leaderless = append(leaderless, index)
+			_, hasFiles := stored[key]
+			_, hasWatermark := r.watermarks[key]
+			merelyEmpty := !hasFiles && hasWatermark && !mayHaveLostData // an empty replica needs no files
+			if !hasFiles && !merelyEmpty {
+				mayLoseAll = append(mayLoseAll, index)
+			} else if mayHaveLostData {
+				mayLoseTail = append(mayLoseTail, index)
 			}
 		}
 
-		if len(unserved) > 0 {
+		if len(leaderless) > 0 {
 			r.consent.Trust = true
-			r.Damage = append(r.Damage, partitionsLabel(name, unserved)+": the cluster does not trust the last replica in sync")
+			r.Damage = append(r.Damage, partitionsLabel(name, leaderless)+": the cluster does not trust the last replica in sync")
 		}
-		if len(absent) > 0 {
-			r.Lost = append(r.Lost, partitionsLabel(name, absent)+": all records, if there were any and no other broker has them")
+		if len(mayLoseAll) > 0 {
+			r.Lost = append(r.Lost, partitionsLabel(name, mayLoseAll)+": all records, if there were any and no other broker has them")
 		}
-		if len(untrusted) > 0 {
-			r.Lost = append(r.Lost, partitionsLabel(name, untrusted)+": the records behind the end of the files, if there were any")
+		if len(mayLoseTail) > 0 {
+			r.Lost = append(r.Lost, partitionsLabel(name, mayLoseTail)+": the records behind the end of the files, if there were any")
 		}
 	}
 }
@@ -144,7 +146,7 @@ func (r *repair) planForgotten(z *znodes, stored map[logdir.Key]partition.Salvag
 	for name := range z.topics {
 		taken[name] = true
 	}
-	for _, f := range logdir.FindForgotten(maps.Keys(stored), maps.Keys(r.watermarks), r.names, z.knownPartitions) {
+	for _, f := range logdir.FindForgotten(maps.Keys(stored), maps.Keys(r.watermarks), r.topicNames, z.knownPartitions) {
 		found := f.String() + ": ZooKeeper has forgotten it, and its records are on the disk"
 		switch {
 		case brokers > 1:

@@ -29,7 +29,7 @@ import (
 const (
 	lockFile     = "lock"
 	identityFile = "broker.json"
-	stagesFile   = "moves"   // lists the partitions that are being moved between data directories
+	movesFile    = "moves"   // lists the partitions that are being moved between data directories
 	offsetsFile  = "offsets" // the saved high watermarks
 	cleanFile    = "clean"   // exists only between a graceful stop and the next start
 	topicsDir    = "topics"
@@ -73,7 +73,8 @@ func Check(ctx context.Context, path string, checked func(path, summary string, 
 		}
 		c.root = filepath.Dir(c.root)
 	}
-	if !c.inScope(c.root) && !c.overlapsScope(filepath.Join(c.root, topicsDir)) && !c.overlapsScope(filepath.Join(c.root, setAsideDir)) {
+	checkable := c.inScope(c.root) || c.overlapsScope(filepath.Join(c.root, topicsDir)) || c.overlapsScope(filepath.Join(c.root, setAsideDir))
+	if !checkable {
 		return false
 	}
 
@@ -85,8 +86,8 @@ func Check(ctx context.Context, path string, checked func(path, summary string, 
 	defer unlock()
 
 	c.checkJSON(identityFile)
-	if exists(filepath.Join(c.root, stagesFile)) {
-		c.checkJSON(stagesFile)
+	if exists(filepath.Join(c.root, movesFile)) {
+		c.checkJSON(movesFile)
 	}
 	c.checkPartitions(c.watermarks())
 	c.checkSetAside()
@@ -170,7 +171,8 @@ func (c *checker) openJournal(topics string) (disk vfs.FS, done func() error) {
 		return vfs.OS, func() error { return nil }
 	}
 	packed := packfs.Open(packfs.Config{Disk: vfs.OS, Root: topics, MarkerFile: partition.MarkerFile, ReadOnly: true})
-	if c.inScope(dir) || !exists(filepath.Join(c.scope, partition.MarkerFile)) { // otherwise the scope is one unpacked partition
+	scopeIsUnpackedPartition := !c.inScope(dir) && exists(filepath.Join(c.scope, partition.MarkerFile))
+	if !scopeIsUnpackedPartition {
 		if report, err := wal.Check(vfs.OS, dir); err != nil {
 			c.checked(dir, "", err)
 		} else {

@@ -42,15 +42,14 @@ func (r *repair) findPartitions() (map[logdir.Key]partition.SalvageConfig, error
 		}
 	}
 
-	// A partition with a high watermark has had records. If it has no files, they are lost or in another directory.
-	// mayHaveMoved says that the saved watermarks may name partitions that have since moved to another directory.
+	// A partition with a high watermark has had records. Without files it counts as lost, unless a move to another
+	// data directory may explain that. If the journal has gaps, it counts as lost even then.
 	journalHasGaps := r.journal != nil && r.journal.Incomplete
-	absenceIsLoss := !r.mayHaveMoved || journalHasGaps
-	for key, watermark := range r.watermarks {
-		_, present := found[key]
-		missing := !present && watermark > 0 && !quarantined[key]
-		if missing && absenceIsLoss {
-			found[key] = partition.SalvageConfig{FS: r.disk, MayLackTail: !r.endedCleanly}
+	if !r.partitionsMayHaveMoved || journalHasGaps {
+		for key, watermark := range r.watermarks {
+			if _, hasFiles := found[key]; !hasFiles && watermark > 0 && !quarantined[key] {
+				found[key] = partition.SalvageConfig{FS: r.disk, MayLackTail: !r.endedCleanly}
+			}
 		}
 	}
 	if journalHasGaps && !r.endedCleanly {

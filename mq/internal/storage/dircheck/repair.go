@@ -55,14 +55,14 @@ type repair struct {
 	// earlierConsent is the consent of an earlier repair, and consent the one that this repair leaves.
 	earlierConsent, consent logdir.Consent
 	endedCleanly            bool // the broker ended gracefully
-	// mayHaveMoved says that the saved high watermarks may name a partition that has moved to another directory since.
-	mayHaveMoved    bool
-	names           map[zklayout.ID]string
-	watermarks      map[logdir.Key]int64
-	journal         *packfs.Salvaged                  // nil if there is none
-	diskSalvages    map[logdir.Key]*partition.Salvage // the plans for damaged partitions with directories of their own
-	journalSalvages []*partition.Salvage              // the plans for damaged partitions in the journal
-	discard         []string                          // damaged files that the broker can do without, relative to root
+	// partitionsMayHaveMoved says that the saved high watermarks may name a partition that is in another directory now.
+	partitionsMayHaveMoved bool
+	topicNames             map[zklayout.ID]string
+	watermarks             map[logdir.Key]int64
+	journal                *packfs.Salvaged                  // nil if there is none
+	diskSalvages           map[logdir.Key]*partition.Salvage // the plans for damaged partitions with directories of their own
+	journalSalvages        []*partition.Salvage              // the plans for damaged partitions in the journal
+	discard                []string                          // damaged files that the broker can do without, relative to root
 }
 
 // Repair lists the damage in a stopped broker's data directory. With apply it then keeps what is intact.
@@ -105,13 +105,15 @@ func repairBroker(ctx context.Context, disk vfs.FS, dir string, mode Mode, p pro
 	defer unlock()
 
 	r.endedCleanly = slices.Contains(names, cleanFile)
-	r.names = logdir.TopicNames(disk, dir)
+	r.topicNames = logdir.TopicNames(disk, dir)
 	r.earlierConsent = logdir.ReadConsent(disk, dir)
 	r.consent = r.earlierConsent
-	// stagesFile records the moves of replicas between data directories.
-	r.mayHaveMoved = !r.endedCleanly && slices.Contains(names, stagesFile)
-	if err := r.plan(); err != nil || !apply || len(r.Damage) == 0 {
+	r.partitionsMayHaveMoved = !r.endedCleanly && slices.Contains(names, movesFile)
+	if err := r.plan(); err != nil {
 		return r.Report, err
+	}
+	if !apply || len(r.Damage) == 0 {
+		return r.Report, nil
 	}
 	err = r.apply()
 	return r.Report, err
@@ -242,7 +244,7 @@ func (r *repair) discardFile(name string, damage error) {
 
 // label names a partition for people.
 func (r *repair) label(key logdir.Key) string {
-	if name := r.names[key.Topic]; name != "" {
+	if name := r.topicNames[key.Topic]; name != "" {
 		return fmt.Sprintf("topic %s partition %d", name, key.Index)
 	}
 	return fmt.Sprintf("topic with id %s partition %d", key.Topic, key.Index)
@@ -263,7 +265,7 @@ func (r *repair) describe(key logdir.Key, s *partition.Salvage) {
 	for _, txn := range s.Aborted {
 		r.Lost = append(r.Lost, fmt.Sprintf("%s: the outcome of transactions within offsets %d-%d; they count as aborted", label, txn.From, txn.End-1))
 	}
-	if consequence := consequences[r.names[key.Topic]]; consequence != "" && len(r.Lost) > lostBefore {
+	if consequence := consequences[r.topicNames[key.Topic]]; consequence != "" && len(r.Lost) > lostBefore {
 		r.Lost = append(r.Lost, label+": "+consequence)
 	}
 }

@@ -114,13 +114,16 @@ func (p process) readZnodes(clusterID string) *znodes {
 		chroots[chroot].add(rest, data)
 	})
 
+	if !readAny {
+		return nil
+	}
+	if len(chroots) == 0 { // the tree is readable, and has no cluster
+		return newZnodes()
+	}
 	for _, z := range chroots {
 		if len(chroots) == 1 || (clusterID != "" && z.clusterID == clusterID) {
 			return z
 		}
 	}
-	if !readAny || len(chroots) > 1 {
-		return nil
-	}
-	return newZnodes()
+	return nil // none of several clusters is known to be this one
 }
