@@ -74,12 +74,12 @@ func (r *Reader) readFrame() (*Frame, error) {
 
 func (r *Reader) readHead() (f *Frame, err error) {
 	f = &Frame{}
-	budget := HeadBytesMax
-	if f.Command, err = r.readLine(&budget); err != nil {
+	headBytes := 0
+	if f.Command, err = r.readLine(&headBytes); err != nil {
 		return nil, err
 	}
 	for count := 0; ; count++ {
-		line, err := r.readLine(&budget)
+		line, err := r.readLine(&headBytes)
 		if err != nil || line == "" {
 			return f, err
 		}
@@ -94,23 +94,23 @@ func (r *Reader) readHead() (f *Frame, err error) {
 	}
 }
 
-// readLine returns a line without its end, and takes its bytes from the budget.
-func (r *Reader) readLine(budget *int) (string, error) {
+// readLine returns a line without its end, and adds its size to headBytes.
+func (r *Reader) readLine(headBytes *int) (string, error) {
 	line := make([]byte, 0, 128)
 	for {
 		c, err := r.Source.ReadByte()
 		if err != nil {
 			return "", err
 		}
-		*budget--
-		if *budget%headStepBytes == 0 {
+		*headBytes++
+		if *headBytes%headStepBytes == 0 {
 			if err := r.reserve(headStepBytes); err != nil {
 				return "", err
 			}
 		}
 
 		switch {
-		case *budget < 0:
+		case *headBytes > HeadBytesMax:
 			return "", errorf("the command and the headers have more than %d bytes", HeadBytesMax)
 		case c == 0:
 			return "", errorf("the frame ends before the empty line that follows the headers")
