@@ -17,7 +17,7 @@ import (
 // Syntax has what differs between the addresses of mq and of zk.
 type Syntax struct {
 	remoteScheme string
-	ports        int    // how many ports a node has
+	portsPerNode int
 	forms        string // ends every error
 }
 
@@ -77,7 +77,7 @@ func (s Syntax) Parse(text string) (a Address, err error) {
 	case scheme == "file:":
 		a.Dir, err = parseDir(scheme, rest)
 	case scheme == "node:":
-		err = a.readNode(rest, s.ports)
+		err = a.readNode(rest, s.portsPerNode)
 	case isRemote && s == MQ:
 		err = a.readKafka(rest[2:])
 	case isRemote:

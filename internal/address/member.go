@@ -120,26 +120,32 @@ func (a Address) checkDir(id int) error {
 	if servers == 0 {
 		return nil
 	}
-	owner := clusterdir.SizeOf(names).Servers // the highest N
-	if slices.Contains(names, "zk-1") {
-		owner = 1 // a cluster in one process has zk-1 to zk-N, and counts as node 1
-	}
+	owner := owningNode(names)
 
+	// Any node but the first has peers. For node 1, its server's stored list of voters tells.
 	hasPeers := owner > 1 || (servers == 1 && clusterdir.Voters(vfs.OS, filepath.Join(a.Dir, "zk-1")) > 1)
 	if hasPeers && len(a.Node.Hosts) == 1 {
 		return fmt.Errorf("%s belongs to node %d of several: write hosts= with all nodes, and secret-file=", a.Dir, owner)
 	}
+	if owner == id {
+		return nil
+	}
 
 	serverDir := filepath.Join(a.Dir, fmt.Sprint("zk-", owner))
-	if owner != id && brokers == 0 && servers == 1 && hasOnlyWaited(serverDir) {
+	if brokers == 0 && servers == 1 && hasOnlyWaited(serverDir) {
 		return fmt.Errorf("%s is left from a start as node %d (id=%[2]d) that only waited for the others: "+
 			"to make this machine node %d, move it away", serverDir, owner, id)
 	}
-	if owner != id {
-		return fmt.Errorf("%s has the data of node %d, and the address makes this machine node %d: list this machine at place %[2]d "+
-			"among the hosts on every node (id=%[2]d), or name an empty directory", a.Dir, owner, id)
+	return fmt.Errorf("%s has the data of node %d, and the address makes this machine node %d: list this machine at place %[2]d "+
+		"among the hosts on every node (id=%[2]d), or name an empty directory", a.Dir, owner, id)
+}
+
+// owningNode returns the id of the node whose data directory has these entries.
+func owningNode(names []string) int {
+	if slices.Contains(names, "zk-1") {
+		return 1 // a cluster in one process has zk-1 to zk-N, and counts as node 1
 	}
-	return nil
+	return clusterdir.SizeOf(names).Servers // the highest N of a zk-N
 }
 
 // hasOnlyWaited reports whether a server has never joined a quorum: its directory has neither the epochs that a leader

@@ -83,9 +83,8 @@ func (h Host) String() string {
 // optionPattern finds options that have become part of the directory's name, because the "?" is missing.
 var optionPattern = lazy.Regexp{Expr: `hosts=|secret-file=|&(id|listen|port)=`}
 
-// readNode reads what follows "node:". ports is the number of ports that a node listens on. A host's entry gives none
-// of them, only the clients' port, or all.
-func (a *Address) readNode(text string, ports int) (err error) {
+// readNode reads what follows "node:". A host's entry gives no port, only the clients' port, or all.
+func (a *Address) readNode(text string, portsPerNode int) (err error) {
 	dir, query, _ := strings.Cut(text, "?")
 	a.Dir, err = parseDir("node:", strings.TrimRight(dir, " \t\r\n")) // a folded line of YAML leaves a blank
 	if err != nil {
@@ -102,8 +101,8 @@ func (a *Address) readNode(text string, ports int) (err error) {
 		return err
 	}
 	for i, h := range n.Hosts {
-		if len(h.Ports) > 1 && len(h.Ports) != ports {
-			return fmt.Errorf("host %d has %d ports, want 1 or %d", i+1, len(h.Ports), ports)
+		if len(h.Ports) > 1 && len(h.Ports) != portsPerNode {
+			return fmt.Errorf("host %d has %d ports, want 1 or %d", i+1, len(h.Ports), portsPerNode)
 		}
 	}
 
