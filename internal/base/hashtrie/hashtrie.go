@@ -115,22 +115,27 @@ func with[K comparable, V any](n *node[K, V], e *entry[K, V], shift uint) *node[
 	if n == nil {
 		return &node[K, V]{entries: []*entry[K, V]{e}}
 	}
-	var children [fanout]*node[K, V]
-	switch i := index(n, e.hash, e.key); {
-	case i >= 0:
+	if n.children != nil {
+		children := *n.children
+		i := e.hash >> shift % fanout
+		children[i] = with(children[i], e, shift+levelBits)
+		return &node[K, V]{children: &children}
+	}
+
+	if i := index(n, e.hash, e.key); i >= 0 {
 		return &node[K, V]{entries: slices.Concat(n.entries[:i], n.entries[i+1:], []*entry[K, V]{e})}
-	case n.children != nil:
-		children = *n.children
-	case len(n.entries) < leafMax || shift >= 64: // a leaf cannot split once the hash has no bits left
+	}
+	if len(n.entries) < leafMax || shift >= 64 { // a leaf cannot split once the hash has no bits left
 		return &node[K, V]{entries: slices.Concat(n.entries, []*entry[K, V]{e})}
 	}
 
-	// The new entry goes into a child. If n is a full leaf, so do its entries, which splits it.
-	for _, e := range append(slices.Clip(n.entries), e) {
-		child := &children[e.hash>>shift%fanout]
-		*child = with(*child, e, shift+levelBits)
+	// The leaf is full, and splits.
+	var children [fanout]*node[K, V]
+	for _, moved := range append(slices.Clip(n.entries), e) {
+		i := moved.hash >> shift % fanout
+		children[i] = with(children[i], moved, shift+levelBits)
 	}
-	return &node[K, V]{children: new(children)}
+	return &node[K, V]{children: &children}
 }
 
 // without returns a copy of the node without a key that it has, or nil if that was its last.
@@ -172,7 +177,7 @@ func each[K comparable, V any](n *node[K, V], yield func(*entry[K, V]) bool) boo
 	return true
 }
 
-// changed compares two nodes at the same place of their trees.
+// changed is Changed for two nodes at the same place of their trees. It returns false as soon as yield does.
 func changed[K comparable, V any](n *node[K, V], other *node[K, V], yield func(K) bool) bool {
 	if n == other {
 		return true
@@ -187,15 +192,16 @@ func changed[K comparable, V any](n *node[K, V], other *node[K, V], yield func(K
 		return true
 	}
 
-	// At least one node is a leaf or nil. Let that be n.
+	// At least one node is a leaf or nil. Yield the keys that differ in the other subtree, then those that it lacks.
+	leaf, subtree := n, other
 	if n != nil && n.children != nil {
-		n, other = other, n
+		leaf, subtree = other, n
 	}
-	var unmatched []*entry[K, V] // entries of the leaf n whose keys have not been seen in other
-	if n != nil {
-		unmatched = slices.Clone(n.entries)
+	var unmatched []*entry[K, V] // the leaf's entries whose keys have not been seen in the subtree
+	if leaf != nil {
+		unmatched = slices.Clone(leaf.entries)
 	}
-	more := each(other, func(e *entry[K, V]) bool {
+	more := each(subtree, func(e *entry[K, V]) bool {
 		shared := slices.Contains(unmatched, e) // With makes a new entry, so an equal pointer means no change
 		unmatched = slices.DeleteFunc(unmatched, func(f *entry[K, V]) bool { return f.key == e.key })
 		return shared || yield(e.key)
