@@ -86,9 +86,10 @@ func (r *Reserve) Grow(size int64) error {
 		return nil
 	}
 	if vfs.InMemory(r.disk) {
-		return r.extend(size)
+		return r.growInMemory(size)
 	}
-	if allocate(r.osFile(size), r.Size(), size) { // fallocate takes the space without writing, where it works
+	allocated := allocate(r.osFile(size), r.Size(), size) // fallocate takes the space without writing, where it works
+	if allocated {
 		r.size.Store(size)
 		return nil
 	}
@@ -125,11 +126,14 @@ func (r *Reserve) osFile(size int64) *os.File {
 	return sendfile.Of(file)
 }
 
-// extend is Grow for a disk in memory, where a longer file counts against the disk's capacity without using memory.
-func (r *Reserve) extend(size int64) error {
+// growInMemory only lengthens the file, which counts against an in-memory disk's capacity without using memory.
+func (r *Reserve) growInMemory(size int64) error {
 	if err := r.file.Truncate(size); err != nil {
 		// Take as much as still fits.
-		for r.Size()+Step < size && r.file.Truncate(r.Size()+Step) == nil {
+		for r.Size()+Step < size {
+			if r.file.Truncate(r.Size()+Step) != nil {
+				break
+			}
 			r.size.Add(Step)
 		}
 		return err
@@ -167,7 +171,11 @@ func (r *Reserve) retry(err error, bytes int, keep int64, do func() error) error
 	step := max(Step, int64(bytes))
 	for {
 		err = do() // before shrinking, since another operation may have freed enough meanwhile
-		if !NoSpace(err) || !r.shrinkLocked(max(r.Size()-step, keep)) {
+		if !NoSpace(err) {
+			return err
+		}
+		freed := r.shrinkLocked(max(r.Size()-step, keep))
+		if !freed {
 			return err
 		}
 	}
