@@ -16,7 +16,7 @@ import (
 //
 // Each handler starts with beginWrite, which decodes the request's body, and fails if the console is read-only.
 
-// blankField is what parseNumber is to return for an empty field. It accepts no negative input.
+// blankField stands for an empty form field. It differs from any input, since parseNumber refuses negative numbers.
 const blankField = -1
 
 // parseCount reads a field that is blank, for which it returns 0, or a positive number of 31 bits.
@@ -25,7 +25,10 @@ func parseCount(field, text string) (int, error) {
 	if err != nil || n == 0 || n > math.MaxInt32 {
 		return 0, badRequest("the %s %.40q is not a whole number from 1 to 2^31-1", field, text)
 	}
-	return int(max(n, 0)), nil
+	if n == blankField {
+		return 0, nil
+	}
+	return int(n), nil
 }
 
 func (be *backend) serveCreate(w http.ResponseWriter, r *http.Request) error {
@@ -95,7 +98,7 @@ func (be *backend) serveSetting(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	be.settingsChanged.Add(1) // makes the console read its cached settings again
+	be.settingChanges.Add(1) // makes the console read its cached settings again
 	replyJSON(w, struct{}{})
 	return nil
 }
@@ -200,7 +203,7 @@ func (in *resetRequest) offsets(ctx context.Context, client *mq.Client) (map[mq.
 	if err := errors.Join(badIndex, badAt); err != nil {
 		return nil, err
 	}
-	hasAt := at >= 0
+	hasAt := at != blankField
 	needsAt := in.To == "time" || in.To == "offset"
 	if hasAt != needsAt {
 		return nil, badRequest("a reset to a time or an offset needs one, and the others take none")
@@ -216,7 +219,8 @@ func (in *resetRequest) offsets(ctx context.Context, client *mq.Client) (map[mq.
 		since = at
 	}
 
-	readOffsetRanges(ctx, client, t.partitionList, since) // sets each partition's Start and End
+	// This sets each partition's End, and as its Start the first offset at or after since.
+	readOffsetRanges(ctx, client, t.partitionList, since)
 	offsets := map[mq.TopicPartition]int64{}
 	for _, p := range t.partitionList {
 		switch {
@@ -228,7 +232,7 @@ func (in *resetRequest) offsets(ctx context.Context, client *mq.Client) (map[mq.
 			return nil, badRequest("partition %d has the offsets %d to %d, not %d", p.Partition, p.Start, p.End, at)
 		case in.To == "offset":
 			offsets[p.topicPartition()] = at
-		default: // for a reset to a time, Start is the first offset at or after that time
+		case in.To == "earliest", in.To == "time":
 			offsets[p.topicPartition()] = int64(p.Start)
 		}
 	}

@@ -75,8 +75,8 @@ type amqpList[T any] struct {
 	Count int `json:"count"`
 }
 
-// add adds an item if one of its texts contains filter, which is in lower case.
-func (l *amqpList[T]) add(item T, filter string, texts ...string) {
+// addIfMatching adds an item if one of its texts contains filter, which is in lower case.
+func (l *amqpList[T]) addIfMatching(item T, filter string, texts ...string) {
 	if !slices.ContainsFunc(texts, func(text string) bool { return strings.Contains(strings.ToLower(text), filter) }) {
 		return
 	}
@@ -129,7 +129,7 @@ func (p *amqpPage) read(ctx context.Context, client *zk.Client, filter string) e
 			return err
 		default:
 			p.Roots = append(p.Roots, root)
-			p.add(root, znodes, filter)
+			p.addRoot(root, znodes, filter)
 		}
 	}
 	return nil
@@ -196,8 +196,8 @@ func (p *amqpPage) readRoot(ctx context.Context, client *zk.Client, root string)
 	return znodes, nil
 }
 
-// add adds what the znodes of one root describe, and the built-in exchanges of the virtual hosts in use.
-func (p *amqpPage) add(root string, znodes []topology.Znode, filter string) {
+// addRoot adds what the znodes of one root describe, and the built-in exchanges of the virtual hosts in use.
+func (p *amqpPage) addRoot(root string, znodes []topology.Znode, filter string) {
 	hosts := map[string]bool{"/": true}
 	exists := map[string]bool{}   // the ids of exchanges and ready queues; a binding is shown only if both its ends exist
 	consumers := map[string]int{} // by queue id
@@ -207,7 +207,7 @@ func (p *amqpPage) add(root string, znodes []topology.Znode, filter string) {
 		case z.Client != nil:
 			c := z.Client
 			hosts[c.VirtualHost] = true
-			p.Connections.add(amqpConnection{root, *c}, filter, c.VirtualHost, c.Name, c.User, c.Address, c.Gateway, c.Protocol)
+			p.Connections.addIfMatching(amqpConnection{root, *c}, filter, c.VirtualHost, c.Name, c.User, c.Address, c.Gateway, c.Protocol)
 		case z.Exchange != nil:
 			hosts[z.Exchange.VirtualHost] = true
 			exchanges = append(exchanges, z.Exchange)
@@ -227,15 +227,15 @@ func (p *amqpPage) add(root string, znodes []topology.Znode, filter string) {
 
 	for _, e := range exchanges {
 		exists[e.ID] = true
-		p.Exchanges.add(newAMQPExchange(root, e), filter, e.VirtualHost, e.Name)
+		p.Exchanges.addIfMatching(newAMQPExchange(root, e), filter, e.VirtualHost, e.Name)
 	}
 
 	for _, z := range znodes {
 		if q := z.Queue; q != nil && exists[q.ID] {
-			p.Queues.add(newAMQPQueue(root, q, consumers[q.ID]), filter, q.VirtualHost, q.Name, q.Topic)
+			p.Queues.addIfMatching(newAMQPQueue(root, q, consumers[q.ID]), filter, q.VirtualHost, q.Name, q.Topic)
 		} else if b := z.Binding; b != nil && exists[b.SourceID] && exists[b.DestinationID] {
 			row := amqpBinding{amqpPlace{root, b.VirtualHost}, b.Source, b.Destination, b.ToExchange, b.Key, argumentText(b.Arguments)}
-			p.Bindings.add(row, filter, b.VirtualHost, b.Source, b.Destination, b.Key)
+			p.Bindings.addIfMatching(row, filter, b.VirtualHost, b.Source, b.Destination, b.Key)
 		}
 	}
 }

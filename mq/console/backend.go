@@ -39,10 +39,10 @@ type backend struct {
 	samples   *feed[*sample]  // snapshots of the topics and groups
 	machines  *feed[pageRows] // the status of servers and brokers
 	scanSlots chan struct{}   // a semaphore of size readersMax
-	// settingsChanged counts the viewers' changes, after which the cached settings of queues are read again.
-	settingsChanged atomic.Int64
-	cancelBackend   context.CancelFunc
-	idle            *time.Timer // guarded by Handler.mu
+	// settingChanges counts the viewers' changes, after which the cached settings of queues are read again.
+	settingChanges atomic.Int64
+	cancelBackend  context.CancelFunc
+	idle           *time.Timer // guarded by Handler.mu
 }
 
 // acquireBackend counts a request, and starts a backend if there is none.

@@ -120,19 +120,7 @@ func (s *sample) readGroups(ctx context.Context, client *mq.Client, shares *onDe
 	lists := make([][]*group, len(brokers))
 	errs := make([]error, len(brokers))
 	inParallel(ctx, brokers, func(ctx context.Context, i int, b *broker) {
-		resp, err := requestOnce[*kmsg.ListGroupsResponse](ctx, client, b.ID, &kmsg.ListGroupsRequest{Version: 5})
-		if err != nil {
-			b.Problem = errorText(err)
-			errs[i] = mq.ErrCoordinatorNotAvailable
-			return
-		}
-		errs[i] = codeError(resp.ErrorCode)
-		for _, listed := range resp.Groups {
-			lists[i] = append(lists[i], newGroup(listed.Group, listed.GroupType, listed.GroupState, b.ID))
-		}
-		// Share groups come last, because a broker does not respond about them while their store is offline.
-		slices.SortFunc(lists[i], func(a, b *group) int { return boolToInt(a.isShareGroup()) - boolToInt(b.isShareGroup()) })
-		inParallel(ctx, lists[i], func(ctx context.Context, _ int, g *group) { g.readErr = g.read(ctx, client, shares) })
+		lists[i], errs[i] = b.readGroups(ctx, client, shares)
 	})
 
 	for _, g := range slices.Concat(lists...) {
@@ -144,6 +132,24 @@ func (s *sample) readGroups(ctx context.Context, client *mq.Client, shares *onDe
 		s.listGroupsErr = mq.ErrCoordinatorNotAvailable
 	}
 	s.keepUnreadGroups(before)
+}
+
+// readGroups lists and reads the groups that the broker coordinates. The error is that of the listing. A broker that
+// does not respond gets a Problem.
+func (b *broker) readGroups(ctx context.Context, client *mq.Client, shares *onDemand[*mq.Client]) (groups []*group, _ error) {
+	resp, err := requestOnce[*kmsg.ListGroupsResponse](ctx, client, b.ID, &kmsg.ListGroupsRequest{Version: 5})
+	if err != nil {
+		b.Problem = errorText(err)
+		return nil, mq.ErrCoordinatorNotAvailable
+	}
+	for _, listed := range resp.Groups {
+		groups = append(groups, newGroup(listed.Group, listed.GroupType, listed.GroupState, b.ID))
+	}
+
+	// Share groups come last, because a broker does not respond about them while their store is offline.
+	slices.SortFunc(groups, func(x, y *group) int { return boolToInt(x.isShareGroup()) - boolToInt(y.isShareGroup()) })
+	inParallel(ctx, groups, func(ctx context.Context, _ int, g *group) { g.readErr = g.read(ctx, client, shares) })
+	return groups, codeError(resp.ErrorCode)
 }
 
 // keepUnreadGroups copies from the previous sample the groups that this sample could not list or read.

@@ -94,10 +94,10 @@ func (out *mqttClients) read(ctx context.Context, client *zk.Client, name, filte
 		}
 	}
 
-	children = append(named, hashed...)
+	candidates := append(named, hashed...)
 	out.Names = append(out.Names, name)
-	out.Count += len(children)
-	results, err := getChildren(ctx, client, parent, firstN(children, listMax-len(out.Clients)))
+	out.Count += len(candidates) // a candidate counts unless its data, if read, rules it out
+	results, err := getChildren(ctx, client, parent, firstN(candidates, listMax-len(out.Clients)))
 	if err != nil {
 		return err
 	}

@@ -22,7 +22,7 @@ const allPartitions = -1
 type query struct {
 	topic     string
 	partition int64  // an index, or allPartitions
-	offset    int64  // the first offset to read; -1 if none is given
+	offset    int64  // the first offset to read; blankField (-1) if none is given
 	since     int64  // the earliest timestamp in Unix milliseconds, or mq.OffsetEarliest
 	key       []byte // the whole key; nil: any
 	text      []byte // part of the key, the value or a header
@@ -36,7 +36,7 @@ func parseQuery(in url.Values) (*query, error) {
 	}
 	var errs [4]error
 	q.partition, errs[0] = parseNumber("partition", in.Get("partition"), allPartitions)
-	q.offset, errs[1] = parseNumber("offset", in.Get("offset"), -1)
+	q.offset, errs[1] = parseNumber("offset", in.Get("offset"), blankField)
 	q.since, errs[2] = parseNumber("time", in.Get("time"), mq.OffsetEarliest)
 	if in.Has("key") || in.Has("keyHex") {
 		q.key, errs[3] = (&blob{Text: in.Get("key"), Hex: in.Get("keyHex")}).bytes("key")

@@ -62,7 +62,7 @@ func (be *backend) serveQueue(w http.ResponseWriter, r *http.Request) error {
 	}
 
 	out, err := applyQueueAction(ctx, q, in)
-	be.settingsChanged.Add(1) // a pause is a setting, so the cached settings must be read again
+	be.settingChanges.Add(1) // a pause is a setting, so the cached settings must be read again
 	if err != nil && out.Count > 0 {
 		return statusError(http.StatusBadGateway, "after %d messages: %s", out.Count, errorText(err))
 	}
@@ -74,7 +74,7 @@ func (be *backend) serveQueue(w http.ResponseWriter, r *http.Request) error {
 }
 
 func applyQueueAction(ctx context.Context, q *mq.Queue, in queueAction) (out queueOutcome, err error) {
-	n := 0
+	count := 0
 	switch in.Action {
 	case "pause":
 		err = q.Pause(ctx)
@@ -82,26 +82,27 @@ func applyQueueAction(ctx context.Context, q *mq.Queue, in queueAction) (out que
 		err = q.Resume(ctx)
 	case "purge":
 		out.Count, err = q.Purge(ctx)
+		return out, err
 	case "delete":
 		out.Kept, err = q.Delete(ctx)
 	case "retry":
-		n, err = q.RetryNow(ctx, in.Refs...)
+		count, err = q.RetryNow(ctx, in.Refs...)
 	case "retryAll":
-		n, err = q.RetryAllNow(ctx)
+		count, err = q.RetryAllNow(ctx)
 	case "cancel":
-		n, err = q.CancelDelayed(ctx, in.Refs...)
+		count, err = q.CancelDelayed(ctx, in.Refs...)
 	case "cancelListed":
-		n, err = q.CancelListed(ctx, in.Refs...)
+		count, err = q.CancelListed(ctx, in.Refs...)
 	case "cancelID":
-		n, err = q.Cancel(ctx, in.ID)
+		count, err = q.Cancel(ctx, in.ID)
 	case "redrive":
-		n, err = q.RedriveLetters(ctx, in.Refs...)
+		count, err = q.RedriveLetters(ctx, in.Refs...)
 	case "drop":
-		n, err = q.DropLetters(ctx, in.Refs...)
+		count, err = q.DropLetters(ctx, in.Refs...)
 	default:
 		err = badRequest("there is no action %.40q", in.Action)
 	}
-	out.Count += int64(n)
+	out.Count = int64(count)
 	return out, err
 }
 

@@ -142,8 +142,8 @@ type messageList struct {
 	Problem  string      `json:"problem,omitempty"`
 }
 
-// listOf collects a list of messages within listingWait. It sends no request if the queue's count for that list is 0.
-func listOf(ctx context.Context, count int64, list func(context.Context) iter.Seq2[*mq.ListedMessage, error]) (out messageList) {
+// fetchMessages collects a list within listingWait. It sends no request if the queue's count for that list is 0.
+func fetchMessages(ctx context.Context, count int64, list func(context.Context) iter.Seq2[*mq.ListedMessage, error]) (out messageList) {
 	if count == 0 {
 		return out
 	}
@@ -217,10 +217,10 @@ func (be *backend) oneQueue(ctx context.Context, query url.Values) (any, error) 
 	if q != nil {
 		defer q.Close()
 		var listing sync.WaitGroup
-		listing.Go(func() { page.Running = listOf(ctx, row.Locked, q.Running) })
-		listing.Go(func() { page.Retrying = listOf(ctx, row.Retrying, q.Retrying) })
-		listing.Go(func() { page.Delayed = listOf(ctx, row.Delayed, q.Delayed) })
-		listing.Go(func() { page.Dead = listOf(ctx, row.Dead, q.DeadLetters) })
+		listing.Go(func() { page.Running = fetchMessages(ctx, row.Locked, q.Running) })
+		listing.Go(func() { page.Retrying = fetchMessages(ctx, row.Retrying, q.Retrying) })
+		listing.Go(func() { page.Delayed = fetchMessages(ctx, row.Delayed, q.Delayed) })
+		listing.Go(func() { page.Dead = fetchMessages(ctx, row.Dead, q.DeadLetters) })
 		listing.Wait()
 	}
 	return page, err

@@ -42,10 +42,11 @@ func (f *fetchedRecord) toRecord(limit int) *record {
 	r.Value = newBlob(f.Value, limit)
 	r.Clipped = max(len(f.Key), len(f.Value)) > limit
 
+	left := limit // all headers share one limit
 	for k, v, rest, ok := f.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
-		r.Headers = append(r.Headers, [2]*blob{newBlob(k, limit), newBlob(v, limit)})
-		limit -= perHeader + len(k) + len(v)
-		if limit < 0 {
+		r.Headers = append(r.Headers, [2]*blob{newBlob(k, left), newBlob(v, left)})
+		left -= perHeader + len(k) + len(v)
+		if left < 0 {
 			r.Clipped = true
 			break
 		}
@@ -102,11 +103,11 @@ func describeTopic(ctx context.Context, client *mq.Client, name string, index in
 	if err != nil {
 		return nil, err
 	}
-	t := newTopic(info, nil)
+	t := newTopic(info)
 	if index >= int64(len(t.partitionList)) {
 		return nil, badRequest("%s has no partition %d: its last one is %d", name, index, len(t.partitionList)-1)
 	}
-	if index >= 0 {
+	if index != allPartitions {
 		t.partitionList = t.partitionList[index : index+1]
 	}
 	return t, nil
@@ -122,7 +123,7 @@ func (be *backend) serveRecord(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	if q.partition < 0 || q.offset < 0 {
+	if q.partition == allPartitions || q.offset == blankField {
 		return badRequest("a record needs a partition and an offset")
 	}
 

@@ -25,9 +25,9 @@ type sample struct {
 	groups  map[string]*group // by displayName
 	// listGroupsErr says why some coordinator has not listed its groups.
 	listGroupsErr error
-	// settingsChanged counts the changes that viewers made before this sample. When it grows, the cached settings of
+	// settingChanges counts the changes that viewers made before this sample. When it grows, the cached settings of
 	// queues are read again.
-	settingsChanged int64
+	settingChanges int64
 	// The long lists are encoded once for all viewers.
 	topicRows, groupRows func() pageRows
 }
@@ -106,10 +106,12 @@ type trend []float64
 const trendLength = 40
 
 func (t trend) appended(value float64) trend {
-	if !slices.ContainsFunc(t, func(v float64) bool { return v != value }) {
+	varies := slices.ContainsFunc(t, func(v float64) bool { return v != value })
+	if !varies {
 		return trend{value}
 	}
-	return slices.Concat(t[max(len(t)-trendLength+1, 0):], trend{value})
+	dropped := max(len(t)+1-trendLength, 0)
+	return slices.Concat(t[dropped:], trend{value})
 }
 
 func newSample() *sample {
@@ -127,24 +129,28 @@ func rowsOf[T any](prefix string, all map[string]T) pageRows {
 	return out
 }
 
-// newTopic returns a topic whose offsets are copied from before, until newer ones are read. before is the same topic in
-// the previous sample, and may be nil.
-func newTopic(info mq.TopicInfo, before *topic) *topic {
+// newTopic returns a topic whose offsets are unknown.
+func newTopic(info mq.TopicInfo) *topic {
 	t := &topic{Name: info.Name, Internal: info.Internal, Partitions: len(info.Partitions), Records: unknown, id: info.ID}
-	for i, in := range info.Partitions {
-		p := &partition{Topic: t.Name, Partition: in.Partition, Leader: in.Leader, Replicas: in.Replicas, ISR: in.ISR, Start: unknown, End: unknown}
-		p.endBefore = unknown
-		if before != nil && before.id == t.id && i < len(before.partitionList) {
-			old := before.partitionList[i]
-			p.Start = old.Start
-			p.End = old.End
-			if old.hasFreshOffsets() {
-				p.endBefore = old.End
-			}
-		}
-		t.partitionList = append(t.partitionList, p)
+	for _, in := range info.Partitions {
+		t.partitionList = append(t.partitionList, &partition{
+			Topic: t.Name, Partition: in.Partition, Leader: in.Leader, Replicas: in.Replicas, ISR: in.ISR,
+			Start: unknown, End: unknown, endBefore: unknown,
+		})
 	}
 	return t
+}
+
+// inheritOffsets copies the topic's offsets from the previous sample. They stand until newer ones are read.
+func (t *topic) inheritOffsets(before *topic) {
+	for i, old := range firstN(before.partitionList, len(t.partitionList)) {
+		p := t.partitionList[i]
+		p.Start = old.Start
+		p.End = old.End
+		if old.hasFreshOffsets() {
+			p.endBefore = old.End
+		}
+	}
 }
 
 // partition returns nil if there is no such partition.
@@ -175,7 +181,7 @@ func (be *backend) takeSample(ctx context.Context) *sample {
 	}
 
 	s := newSample()
-	s.settingsChanged = be.settingsChanged.Load()
+	s.settingChanges = be.settingChanges.Load()
 	client, err := be.sampleClient.get(ctx)
 	if err != nil {
 		return before.withProblem(err)
@@ -191,7 +197,7 @@ func (be *backend) takeSample(ctx context.Context) *sample {
 	// Committed offsets are read before end offsets, so that no group seems to be past the end of a partition.
 	s.readGroups(ctx, client, be.shareClient, before)
 	s.readClocks(ctx, client)
-	s.readEnds(ctx, client)
+	s.readOffsets(ctx, client)
 	s.takenAt = time.Now()
 	s.readQueues(ctx, client, before)
 	s.diagnoseGroups(ctx, client, before)
@@ -218,7 +224,12 @@ func (s *sample) readMetadata(ctx context.Context, client *mq.Client, before *sa
 	}
 
 	for _, info := range infos {
-		s.topics[info.Name] = newTopic(info, before.topics[info.Name])
+		t := newTopic(info)
+		if old := before.topics[t.Name]; old != nil && old.id == t.id {
+			t.inheritOffsets(old)
+		}
+		s.topics[t.Name] = t
+
 		for _, p := range info.Partitions {
 			for _, id := range p.Replicas {
 				if brokers[id] == nil {
@@ -245,8 +256,8 @@ func boolToInt(yes bool) int {
 	return 0
 }
 
-// readEnds reads the start and end offsets of the partitions whose leaders respond.
-func (s *sample) readEnds(ctx context.Context, client *mq.Client) {
+// readOffsets reads the start and end offsets of the partitions whose leaders respond.
+func (s *sample) readOffsets(ctx context.Context, client *mq.Client) {
 	responsive := map[int32]bool{}
 	for _, b := range s.responsiveBrokers() {
 		responsive[b.ID] = true
@@ -303,12 +314,12 @@ func (s *sample) computeTotals(before *sample) {
 // awaitSample returns the latest sample, once there is one.
 func (be *backend) awaitSample(ctx context.Context) (*sample, error) {
 	for {
-		s, outdated := be.samples.latest()
+		s, published := be.samples.latest()
 		if s != nil {
 			return s, nil
 		}
 		select {
-		case <-outdated:
+		case <-published:
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}

@@ -130,6 +130,9 @@ func (s *scanner) walk(got *kmsg.FetchResponseTopicPartition, from, end int64, t
 		rest = after
 		s.bytesLeft -= batch.HeaderLen + len(section)
 
+		if header.IsControl() { // a marker ends its transaction, so the producer's later batches are no part of it
+			got.AbortedTransactions = slices.DeleteFunc(got.AbortedTransactions, includesBatch(&header))
+		}
 		r := fetchedRecord{partition: got.Partition, transaction: transactionState(got, &header)}
 		records := batch.NewReader(header, section)
 		for !header.IsControl() && records.Next() {
@@ -156,27 +159,31 @@ func (s *scanner) walk(got *kmsg.FetchResponseTopicPartition, from, end int64, t
 
 // unpack verifies a batch's checksum, and returns the bytes of its records, decompressed.
 func unpack(h *batch.Header, b []byte) ([]byte, error) {
-	if err := h.VerifyCRC(b); err != nil || h.Codec() == batch.None {
-		return batch.Section(b), err
+	if err := h.VerifyCRC(b); err != nil {
+		return nil, err
+	}
+	if h.Codec() == batch.None {
+		return batch.Section(b), nil
 	}
 	return codec.Decompress(nil, batch.Section(b), h.Codec(), batchBytesMax)
 }
 
-// transactionState returns the transaction state of a batch. For a transaction marker it removes that transaction from
-// the response's list of aborted transactions.
+// transactionState returns fetchedRecord.transaction for the records of a batch.
 func transactionState(got *kmsg.FetchResponseTopicPartition, h *batch.Header) string {
-	covers := func(a kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
-		return a.ProducerID == h.ProducerID && a.FirstOffset <= h.LastOffset()
-	}
 	switch {
-	case h.IsControl():
-		got.AbortedTransactions = slices.DeleteFunc(got.AbortedTransactions, covers)
 	case got.LastStableOffset >= 0 && h.BaseOffset >= got.LastStableOffset:
 		return undecided
-	case h.IsTransactional() && slices.ContainsFunc(got.AbortedTransactions, covers):
+	case h.IsTransactional() && slices.ContainsFunc(got.AbortedTransactions, includesBatch(h)):
 		return aborted
 	}
 	return ""
+}
+
+// includesBatch returns a test for whether an aborted transaction that has not ended yet includes a batch.
+func includesBatch(h *batch.Header) func(kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
+	return func(a kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
+		return a.ProducerID == h.ProducerID && a.FirstOffset <= h.LastOffset()
+	}
 }
 
 // isThrottled reports whether a quota has left the response for one partition without records.

@@ -40,21 +40,27 @@ func newPaths(all []string) paths {
 }
 
 func (be *backend) sessions(ctx context.Context, _ url.Values) (any, error) {
-	servers, chroot := be.zookeeperServers()
-	read := be.remoteSessions
-	if e := be.cfg.ensemble(); e != nil { // the ensemble runs in this process
-		running := map[string]*zk.Server{}
-		read = func(_ context.Context, name string) ([]session, error) { return localSessions(running[name]) }
-		servers = nil
-		for _, id := range e.IDs() {
-			if s := e.Server(id); s != nil && s.Err() == nil {
-				name := fmt.Sprint(id)
-				servers = append(servers, name)
-				running[name] = s
-			}
-		}
+	addresses, chroot := be.zookeeperServers()
+	ensemble := be.cfg.ensemble()
+	if ensemble == nil { // the servers are remote
+		return gatherSessions(ctx, addresses, chroot, be.remoteSessions), nil
 	}
 
+	var names []string
+	running := map[string]*zk.Server{}
+	for _, id := range ensemble.IDs() {
+		if s := ensemble.Server(id); s != nil && s.Err() == nil {
+			name := fmt.Sprint(id)
+			names = append(names, name)
+			running[name] = s
+		}
+	}
+	read := func(_ context.Context, name string) ([]session, error) { return localSessions(running[name]) }
+	return gatherSessions(ctx, names, chroot, read), nil
+}
+
+// gatherSessions calls read for each server, and merges the results for the view.
+func gatherSessions(ctx context.Context, servers []string, chroot string, read func(context.Context, string) ([]session, error)) map[string]any {
 	lists := make([][]session, len(servers))
 	errs := make([]error, len(servers))
 	inParallel(ctx, servers, func(ctx context.Context, i int, server string) { lists[i], errs[i] = read(ctx, server) })
@@ -70,7 +76,7 @@ func (be *backend) sessions(ctx context.Context, _ url.Values) (any, error) {
 		}
 	}
 	slices.SortFunc(all, func(a, b session) int { return cmp.Compare(a.ID, b.ID) })
-	return map[string]any{"sessions": firstN(all, listMax), "count": len(all), "problems": problems, "chroot": chroot}, nil
+	return map[string]any{"sessions": firstN(all, listMax), "count": len(all), "problems": problems, "chroot": chroot}
 }
 
 // localSessions calls the admin handler of a server in this process, which needs no whitelist. Each of three commands

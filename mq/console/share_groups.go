@@ -102,7 +102,7 @@ func (s *sample) readQueues(ctx context.Context, client *mq.Client, before *samp
 			*g.Queue = *old.Queue
 		}
 		expired := s.takenAt.Sub(g.Queue.settingsReadAt) >= settingsAgeMax
-		changedByViewer := s.settingsChanged != before.settingsChanged
+		changedByViewer := s.settingChanges != before.settingChanges
 		if g.readErr == nil && (expired || changedByViewer) {
 			g.readQueueSettings(ctx, client, s.takenAt)
 		}
@@ -110,7 +110,8 @@ func (s *sample) readQueues(ctx context.Context, client *mq.Client, before *samp
 
 	var countable []*group
 	for _, g := range queues {
-		s.countDead(g)
+		redrive := s.takeRedriveGroup(g)
+		s.countDead(g.Queue, redrive)
 		if g.readErr == nil && g.Queue.supportsCounts() {
 			countable = append(countable, g)
 		}
@@ -147,35 +148,40 @@ func deadLetterTopic(entries []mq.ConfigEntry) string {
 	return cmp.Or(valueOf(entries, share.KeyDeadLetters), valueOf(entries, share.KeyLetterTopic))
 }
 
-// countDead counts a queue's dead letters: the records of its dead-letter topic, minus those that were redriven or
-// dropped. Queue.Redrive commits that progress to the group NAME.redrive. That group has no members and would look
-// stalled, so countDead removes it from the sample.
-func (s *sample) countDead(g *group) {
-	t := s.topics[g.Queue.DeadLetters]
-	progress := s.groups[displayName(g.id+".redrive")]
-	if progress != nil && len(progress.members) == 0 {
-		delete(s.groups, progress.Name)
+// takeRedriveGroup returns the group in which Queue.Redrive commits its progress through a queue's dead letters, or
+// nil. Without members that group would look stalled, so it is removed from the sample.
+func (s *sample) takeRedriveGroup(g *group) *group {
+	redrive := s.groups[displayName(g.id+".redrive")]
+	if redrive != nil && len(redrive.members) == 0 {
+		delete(s.groups, redrive.Name)
 	}
+	return redrive
+}
 
-	listingFailed := progress == nil && s.listGroupsErr != nil
-	if listingFailed || (progress != nil && progress.readErr != nil) {
+// countDead sets q.Dead: the records of the dead-letter topic, minus those that the group redrive has dealt with.
+func (s *sample) countDead(q *queue, redrive *group) {
+	var progress map[mq.TopicPartition]*position
+	progressErr := s.listGroupsErr // a group that was not listed may still exist
+	if redrive != nil {
+		progress, progressErr = redrive.positions, redrive.readErr
+	}
+	if progressErr != nil {
 		return // the last count stands
 	}
 
-	g.Queue.Dead = unknown
-	if t == nil {
+	q.Dead = unknown
+	letters := s.topics[q.DeadLetters]
+	if letters == nil {
 		return
 	}
-
-	for _, p := range t.partitionList {
+	for _, p := range letters.partitionList {
 		var done share.Redriven
-		if progress != nil && progress.positions[p.topicPartition()] != nil {
-			at := progress.positions[p.topicPartition()]
+		if at := progress[p.topicPartition()]; at != nil {
 			done, _ = share.ParseRedriven(int64(at.Offset), at.metadata) // Queue.Redrive reports malformed metadata
 		}
 		if p.Start >= 0 { // negative: no broker has reported the partition's offsets
 			gone := jsonInt64(done.Count(int64(p.Start), int64(p.End)))
-			g.Queue.Dead = g.Queue.Dead.plus(max(p.End-p.Start-gone, 0))
+			q.Dead = q.Dead.plus(max(p.End-p.Start-gone, 0))
 		}
 	}
 }

@@ -24,8 +24,7 @@ const (
 	stallTime = 10 * time.Second
 	// busyStallTime is the same for one partition of a member that makes progress in another.
 	busyStallTime = time.Minute
-	// markersMax is the largest lag of an unowned partition for which a probe checks whether only transaction markers
-	// are left.
+	// markersMax is the largest lag of an unowned partition that is suspected to be only transaction markers.
 	markersMax = 10
 	// probesMax bounds the partitions whose next record one sample fetches.
 	probesMax = 16
@@ -90,13 +89,20 @@ func (s *sample) trackProgress(g, before *group) (stuck []*position) {
 		if s.takenAt.Sub(p.movedAt) < stallTime {
 			g.progressing[p.Owner] = true // the key nil stands for consumers that are no members
 		}
-		worthProbing := p.Owner != nil || p.Lag <= markersMax
-		probeDue := s.takenAt.Sub(p.stuckSince) >= stallTime && s.takenAt.Sub(p.lastProbe.probedAt) >= stallTime
-		if worthProbing && part.hasFreshOffsets() && probeDue {
+		if part.hasFreshOffsets() && p.needsProbe(s.takenAt) {
 			stuck = append(stuck, p)
 		}
 	}
 	return stuck
+}
+
+// needsProbe reports whether a position has been stuck, and not probed, for stallTime. Without an owner a position is
+// expected to stand still, so it is probed only if its lag may be all markers.
+func (p *position) needsProbe(now time.Time) bool {
+	if p.Owner == nil && p.Lag > markersMax {
+		return false
+	}
+	return now.Sub(p.stuckSince) >= stallTime && now.Sub(p.lastProbe.probedAt) >= stallTime
 }
 
 // inherit carries a position's history over from the previous sample. The stall timer starts again if the group has
@@ -110,8 +116,8 @@ func (p *position) inherit(old *position, now time.Time) {
 
 	stillLags := old.Lag > 0 && p.Lag >= old.Lag
 	sameOwnership := (old.Owner == nil) == (p.Owner == nil)
-	probeValid := !old.lastProbe.onlyMarkers || old.End == p.End
-	if stillLags && sameOwnership && probeValid {
+	grewAfterMarkers := old.lastProbe.onlyMarkers && old.End != p.End
+	if stillLags && sameOwnership && !grewAfterMarkers {
 		p.stuckSince = old.stuckSince
 		p.lastProbe = old.lastProbe
 	}
@@ -138,7 +144,7 @@ func (s *sample) probe(ctx context.Context, client *mq.Client, p *position) {
 
 // diagnose sums a group's lags by topic and in total, and sets the stalls.
 func (s *sample) diagnose(g, before *group) {
-	groupStall := g.stall()
+	groupStall := g.wholeGroupStall()
 	g.Stall = groupStall
 	g.Members = len(g.members)
 
@@ -154,7 +160,7 @@ func (s *sample) diagnose(g, before *group) {
 			s.topics[p.Topic].Readers = append(s.topics[p.Topic].Readers, inTopic)
 		}
 		if groupStall == nil {
-			p.Stall = s.stallAt(g, p)
+			p.Stall = s.partitionStall(g, p)
 		}
 		inTopic.Lag = inTopic.Lag.plus(p.Lag)
 		inTopic.Stall = cmp.Or(inTopic.Stall, p.Stall)
@@ -172,8 +178,8 @@ func (s *sample) diagnose(g, before *group) {
 	}
 }
 
-// stall returns what blocks the whole group, or nil.
-func (g *group) stall() *stall {
+// wholeGroupStall returns what blocks the whole group, or nil.
+func (g *group) wholeGroupStall() *stall {
 	if g.readErr != nil {
 		return stalled("no answer", "The coordinator tells nothing (%s). These are the last figures known.", errorText(g.readErr))
 	}
@@ -192,8 +198,8 @@ func (g *group) stall() *stall {
 	return nil
 }
 
-// stallAt returns what blocks a group in one partition, or nil.
-func (s *sample) stallAt(g *group, p *position) *stall {
+// partitionStall returns what blocks a group in one partition, or nil.
+func (s *sample) partitionStall(g *group, p *position) *stall {
 	part := s.partitionOf(p)
 	stuckFor := s.takenAt.Sub(p.stuckSince)
 	nonMembersCommit := g.progressing[nil] && !g.isShareGroup() // consumers that assign partitions themselves

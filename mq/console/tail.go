@@ -19,8 +19,8 @@ const (
 // and sends each poll's records as one server-sent event. A tail skips ahead instead of falling behind, so a poll
 // takes at most pageRecords from each partition.
 type tail struct {
-	topicID [16]byte
-	next    cursor // the next offset to read in each partition
+	topicID     [16]byte
+	nextOffsets cursor // by partition
 	// nextPartition is where the next poll begins. A poll may spend its byte budget early, so partitions take turns.
 	nextPartition int
 }
@@ -76,8 +76,8 @@ func (be *backend) serveTail(w http.ResponseWriter, r *http.Request) error {
 // advance polls the partitions once, and returns the newest pageRecords of the records since the last poll.
 func (f *tail) advance(ctx context.Context, s *scanner, t *topic) (event tailEvent) {
 	recreated := f.topicID != t.id || f.nextPartition >= len(t.partitionList)
-	if f.next == nil || recreated {
-		*f = tail{topicID: t.id, next: cursor{}}
+	if f.nextOffsets == nil || recreated {
+		*f = tail{topicID: t.id, nextOffsets: cursor{}}
 	}
 
 	for _, p := range slices.Concat(t.partitionList[f.nextPartition:], t.partitionList[:f.nextPartition]) {
@@ -90,19 +90,14 @@ func (f *tail) advance(ctx context.Context, s *scanner, t *topic) (event tailEve
 			continue
 		}
 
-		last, known := f.next[p.Partition]
-		oldestWanted := max(int64(p.Start), int64(p.End)-pageRecords)
-		from := min(last, int64(p.End)) // the log may have been truncated
-		from = max(from, oldestWanted)
-		if known {
-			event.Skipped += jsonInt64(max(from-last, 0))
-		}
+		from, skipped := f.resumeOffset(p)
+		event.Skipped += jsonInt64(skipped)
 		var fresh []*record
 		next, err := s.read(ctx, p, from, func(r *fetchedRecord) bool {
 			fresh = append(fresh, r.toRecord(previewBytes))
 			return true
 		})
-		f.next[p.Partition] = next
+		f.nextOffsets[p.Partition] = next
 		if err != nil {
 			event.Problem = errorText(err)
 		}
@@ -113,4 +108,15 @@ func (f *tail) advance(ctx context.Context, s *scanner, t *topic) (event tailEve
 		event.Skipped += jsonInt64(surplus)
 	}
 	return event
+}
+
+// resumeOffset returns where a poll begins to read a partition, and how many offsets that skips since the last poll.
+func (f *tail) resumeOffset(p *partition) (from, skipped int64) {
+	unread, polledBefore := f.nextOffsets[p.Partition]
+	oldestWanted := max(int64(p.Start), int64(p.End)-pageRecords)
+	from = max(min(unread, int64(p.End)), oldestWanted) // unread is beyond End if the log was truncated
+	if !polledBefore {
+		return from, 0
+	}
+	return from, max(from-unread, 0)
 }

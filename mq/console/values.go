@@ -56,7 +56,8 @@ func newBlob(b []byte, limit int) *blob {
 		b = b[:end]
 	}
 
-	if utf8.Valid(b) && !bytes.ContainsFunc(b, func(r rune) bool { return unicode.IsControl(r) && !strings.ContainsRune("\t\n\r", r) }) {
+	isInvisible := func(r rune) bool { return unicode.IsControl(r) && !strings.ContainsRune("\t\n\r", r) }
+	if utf8.Valid(b) && !bytes.ContainsFunc(b, isInvisible) {
 		out.Text = string(b)
 	} else {
 		out.Hex = hex.EncodeToString(b)

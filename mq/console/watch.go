@@ -112,9 +112,9 @@ func (be *backend) stream(ctx context.Context, w http.ResponseWriter, details *f
 		"kafka": be.cfg.hasKafka(), "zookeeper": be.cfg.hasZookeeper(), "writes": be.cfg.AllowWrites, "faults": be.cfg.AllowFaults,
 	})}
 	for ctx.Err() == nil {
-		s, newSample := be.samples.latest()
-		machines, newMachines := be.machines.latest()
-		detail, newDetail := details.latest()
+		s, sampleOutdated := be.samples.latest()
+		machines, machinesOutdated := be.machines.latest()
+		detail, detailOutdated := details.latest()
 		if s != sent.sample {
 			picked := pick(s)
 			event.addChanges(sent.picked, picked)
@@ -134,9 +134,9 @@ func (be *backend) stream(ctx context.Context, w http.ResponseWriter, details *f
 			sent.at = time.Now()
 		}
 		select {
-		case <-newSample:
-		case <-newMachines:
-		case <-newDetail:
+		case <-sampleOutdated:
+		case <-machinesOutdated:
+		case <-detailOutdated:
 		case <-ctx.Done():
 		}
 	}

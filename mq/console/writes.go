@@ -64,7 +64,7 @@ func (be *backend) serveProduce(w http.ResponseWriter, r *http.Request) error {
 		out.Headers = append(out.Headers, mq.Header{Key: h[0], Value: []byte(h[1])})
 	}
 
-	if index >= 0 {
+	if index != allPartitions {
 		out.Partition = int32(index)
 		cfg.Partitioner = mq.ManualPartitioner
 	}
@@ -147,9 +147,9 @@ func (be *backend) queueConfig(ctx context.Context, client *mq.Client, name stri
 	if err != nil {
 		return none, err
 	}
-	// Dead letters are set up by this project's key or by Kafka's keys. Kafka's contain the message only with
-	// KeyLetterCopy.
-	if valueOf(entries, share.KeyDeadLetters) == "" && valueOf(entries, share.KeyLetterCopy) != "true" {
+	hasVivariumLetters := valueOf(entries, share.KeyDeadLetters) != ""
+	kafkaLettersHaveMessages := valueOf(entries, share.KeyLetterCopy) == "true" // Kafka's leave the message out by default
+	if !hasVivariumLetters && !kafkaLettersHaveMessages {
 		return none, statusError(http.StatusConflict, "%s keeps no dead letters with their messages", name)
 	}
 	return mq.QueueConfig{Name: g.id, Topic: g.Topics[0], Priorities: len(g.Topics), DeadLetters: deadLetterTopic(entries)}, nil
