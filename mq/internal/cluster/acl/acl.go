@@ -174,18 +174,19 @@ func CheckFilter(f *Filter) error {
 
 // Fits reports whether a filter selects ACLs of the resource.
 func (r Resource) Fits(f *Filter) bool {
-	match := f.ResourcePatternType == kmsg.ACLResourcePatternTypeMatch
-	otherType := f.ResourceType != anything && f.ResourceType != r.Type
-	otherPattern := f.ResourcePatternType != anything && !match && f.ResourcePatternType != r.Pattern
+	// The pattern MATCH also selects the wildcard and the prefixes that cover the filter's name.
+	wantsCovering := f.ResourcePatternType == kmsg.ACLResourcePatternTypeMatch
+	fitsType := f.ResourceType == anything || f.ResourceType == r.Type
+	fitsPattern := f.ResourcePatternType == anything || wantsCovering || f.ResourcePatternType == r.Pattern
 	switch {
-	case otherType, otherPattern:
+	case !fitsType || !fitsPattern:
 		return false
 	case f.ResourceName == nil || *f.ResourceName == r.Name:
 		return true
 	case r.Pattern == Literal:
-		return match && r.Name == Wildcard
+		return wantsCovering && r.Name == Wildcard
 	}
-	return match && strings.HasPrefix(*f.ResourceName, r.Name)
+	return wantsCovering && strings.HasPrefix(*f.ResourceName, r.Name)
 }
 
 // Fits reports whether a filter selects the entry, given that it selects the resource.

@@ -61,19 +61,23 @@ func (l encodedList) edited(edits []edit) encodedList {
 		}
 	}
 
-	// An entry is appended, once, if the result has it and it is not copied from the old value.
 	var added []Entry
 	isAdded := map[Entry]bool{}
 	for _, e := range edits {
 		if !next.has(e.Entry) || isAdded[e.Entry] {
 			continue
 		}
-		if copied := l.has(e.Entry) && !removed[string(encodeEntry(e.Entry))]; !copied {
+		// An entry that was removed and added again loses its place, and counts as new.
+		if !l.has(e.Entry) || removed[string(encodeEntry(e.Entry))] {
 			added = append(added, e.Entry)
 			isAdded[e.Entry] = true
 		}
 	}
+	return encodedList{next, l.splicedValue(removed, added)}
+}
 
+// splicedValue returns a copy of l.value without the entries whose JSON is in removed, and with added at its end.
+func (l encodedList) splicedValue(removed map[string]bool, added []Entry) []byte {
 	tail := Encode(added)
 	value := append(make([]byte, 0, len(l.value)+len(tail)), header...)
 	for entry := range l.encodedEntries() {
@@ -81,10 +85,10 @@ func (l encodedList) edited(edits []edit) encodedList {
 			value = append(append(value, entry...), ',')
 		}
 	}
-	if tail == nil {
-		return encodedList{next, append(bytes.TrimSuffix(value, []byte(",")), trailer...)}
+	if len(added) > 0 {
+		value = append(value, body(tail)...)
 	}
-	return encodedList{next, append(value, tail[len(header):]...)}
+	return append(bytes.TrimSuffix(value, []byte(",")), trailer...)
 }
 
 // read returns the list for a new value of the znode, and may keep that slice. With an error the list denies
@@ -94,19 +98,26 @@ func (l encodedList) read(value []byte) (encodedList, error) {
 		return l, nil
 	}
 	removed, added, ok := l.difference(value)
-	var err error
-	if !ok { // not in our own encoding: decode all of it, and start from an empty list
-		added, err = Decode(value)
-		l = encodedList{}
-		value = Encode(added)
+	if !ok {
+		return decodeList(value)
 	}
 	for _, e := range removed {
-		l.unindex(e)
+		l.removeOne(e)
 	}
 	for _, e := range added {
-		l.index(e)
+		l.insert(e)
 	}
-	return encodedList{l.List, value}, err
+	return encodedList{l.List, value}, nil
+}
+
+// decodeList decodes all of a value that is not as Encode writes it, and encodes its entries anew.
+func decodeList(value []byte) (encodedList, error) {
+	entries, err := Decode(value)
+	l := encodedList{value: Encode(entries)}
+	for _, e := range entries {
+		l.insert(e)
+	}
+	return l, err
 }
 
 // difference returns the entries to remove from l, and those to append, in order to get value. It returns false unless

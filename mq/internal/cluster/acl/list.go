@@ -61,10 +61,10 @@ func (l List) Removed(c Change) []Entry {
 }
 
 // Shows reports whether the list already reflects a change, so that applying it would do nothing.
-func (l List) Shows(c Change) bool { return len(l.edits(c)) == 0 }
+func (l List) Shows(c Change) bool { return len(l.editsFor(c)) == 0 }
 
-// edits returns what a change would do to the list.
-func (l List) edits(c Change) (edits []edit) {
+// editsFor returns what a change would do to the list.
+func (l List) editsFor(c Change) (edits []edit) {
 	for _, e := range l.Removed(c) {
 		edits = append(edits, edit{Entry: e})
 	}
@@ -78,11 +78,12 @@ func (l List) edits(c Change) (edits []edit) {
 
 func (l List) edited(edits []edit) List {
 	for _, e := range edits {
-		if e.add && !l.has(e.Entry) {
-			l.index(e.Entry)
-		}
-		for !e.add && l.has(e.Entry) { // another program may have written it twice
-			l.unindex(e.Entry)
+		if !e.add {
+			for l.has(e.Entry) { // another program may have written it twice
+				l.removeOne(e.Entry)
+			}
+		} else if !l.has(e.Entry) {
+			l.insert(e.Entry)
 		}
 	}
 	return l
@@ -96,24 +97,25 @@ func (l List) sameClient(e Entry) []Entry {
 	return hashtrie.Get(hashtrie.Get(l.byPrincipal, e.Principal), CanonicalHost(e.Host))
 }
 
-// index adds an entry, and unindex removes one. Both replace l's trie, so other copies of the list do not change.
-func (l *List) index(e Entry) {
+// insert and removeOne replace l's trie, so other copies of the list do not change.
+func (l *List) insert(e Entry) {
 	hosts := hashtrie.With(hashtrie.Get(l.byPrincipal, e.Principal), CanonicalHost(e.Host), append(slices.Clip(l.sameClient(e)), e))
 	l.byPrincipal = hashtrie.With(l.byPrincipal, e.Principal, hosts)
 }
 
-func (l *List) unindex(e Entry) {
+func (l *List) removeOne(e Entry) {
 	hosts := hashtrie.Get(l.byPrincipal, e.Principal)
 	alike := l.sameClient(e)
-	i := slices.Index(alike, e)
-	switch {
-	case len(alike) > 1:
-		l.byPrincipal = hashtrie.With(l.byPrincipal, e.Principal, hashtrie.With(hosts, CanonicalHost(e.Host), slices.Concat(alike[:i], alike[i+1:])))
-	case hashtrie.Len(hosts) > 1:
-		l.byPrincipal = hashtrie.With(l.byPrincipal, e.Principal, hashtrie.Without(hosts, CanonicalHost(e.Host)))
-	default:
+	if len(alike) > 1 {
+		i := slices.Index(alike, e)
+		hosts = hashtrie.With(hosts, CanonicalHost(e.Host), slices.Concat(alike[:i], alike[i+1:]))
+	} else if hashtrie.Len(hosts) > 1 { // the last entry for this host
+		hosts = hashtrie.Without(hosts, CanonicalHost(e.Host))
+	} else { // the principal's last entry
 		l.byPrincipal = hashtrie.Without(l.byPrincipal, e.Principal)
+		return
 	}
+	l.byPrincipal = hashtrie.With(l.byPrincipal, e.Principal, hosts)
 }
 
 // judge returns the list's verdict on a client's operation. As in Kafka, a Deny beats every Allow, and only an Allow

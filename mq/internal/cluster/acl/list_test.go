@@ -12,7 +12,7 @@ import (
 var everything = &Filter{Operation: anything, PermissionType: anything}
 
 func with(l List, entries ...Entry) List {
-	return l.edited(l.edits(Change{Add: entries}))
+	return l.edited(l.editsFor(Change{Add: entries}))
 }
 
 func users(n int) (entries []Entry) {
@@ -29,7 +29,7 @@ func TestResourcesOfAPrincipal(t *testing.T) {
 	set.Put(b, with(List{}, users(3)...))
 	require.Equal(t, []Resource{a, b}, set.Resources(f))
 	before := set.Clone()
-	set.Put(a, set.List(a).edited(set.List(a).edits(Change{Remove: f})))
+	set.Put(a, set.List(a).edited(set.List(a).editsFor(Change{Remove: f})))
 	require.Equal(t, []Resource{b}, set.Resources(f))
 	set.Put(b, List{})
 	require.Empty(t, set.Resources(f))

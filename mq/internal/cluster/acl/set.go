@@ -41,16 +41,9 @@ func (s *Set) Clone() *Set { return new(*s) }
 
 // Put replaces the list of a resource.
 func (s *Set) Put(r Resource, l List) {
-	// Update the index for each principal whose entries differ between the old list and the new one.
 	for principal := range hashtrie.Changed(l.byPrincipal, s.List(r).byPrincipal) {
-		resources := hashtrie.Without(hashtrie.Get(s.resourcesByPrincipal, principal), r)
-		if hashtrie.Len(hashtrie.Get(l.byPrincipal, principal)) > 0 {
-			resources = hashtrie.With(resources, r, true)
-		}
-		s.resourcesByPrincipal = hashtrie.Without(s.resourcesByPrincipal, principal)
-		if hashtrie.Len(resources) > 0 {
-			s.resourcesByPrincipal = hashtrie.With(s.resourcesByPrincipal, principal, resources)
-		}
+		isNamed := hashtrie.Len(hashtrie.Get(l.byPrincipal, principal)) > 0
+		s.setNamed(principal, r, isNamed)
 	}
 	if l.empty() {
 		s.lists = hashtrie.Without(s.lists, r)
@@ -62,14 +55,27 @@ func (s *Set) Put(r Resource, l List) {
 	}
 }
 
+// setNamed records in resourcesByPrincipal whether the list of a resource names a principal.
+func (s *Set) setNamed(principal string, r Resource, isNamed bool) {
+	resources := hashtrie.Without(hashtrie.Get(s.resourcesByPrincipal, principal), r)
+	if isNamed {
+		resources = hashtrie.With(resources, r, true)
+	}
+	if hashtrie.Len(resources) == 0 {
+		s.resourcesByPrincipal = hashtrie.Without(s.resourcesByPrincipal, principal)
+		return
+	}
+	s.resourcesByPrincipal = hashtrie.With(s.resourcesByPrincipal, principal, resources)
+}
+
 // Closed returns entries that deny everybody everything. They replace the ACLs of an unreadable znode.
 func Closed() []Entry { return []Entry{{everybody, Wildcard, All, Deny}} }
 
 // List returns the ACLs of a resource.
 func (s *Set) List(r Resource) List { return hashtrie.Get(s.lists, r) }
 
-// naming yields the resources whose lists name a principal, or all resources if the principal is nil.
-func (s *Set) naming(principal *string) iter.Seq[Resource] {
+// resourcesNaming yields the resources whose lists name a principal, or all resources if the principal is nil.
+func (s *Set) resourcesNaming(principal *string) iter.Seq[Resource] {
 	if principal != nil {
 		return hashtrie.Keys(hashtrie.Get(s.resourcesByPrincipal, *principal))
 	}
@@ -90,7 +96,7 @@ func (s *Set) Resources(f *Filter) []Resource {
 		}
 		return found
 	}
-	for r := range s.naming(f.Principal) {
+	for r := range s.resourcesNaming(f.Principal) {
 		if r.Fits(f) {
 			found = append(found, r)
 		}
@@ -133,7 +139,7 @@ func (s *Set) judgePrefix(c Client, op Operation, t Type, prefix string) Verdict
 func (s *Set) JudgeSome(c Client, op Operation, t Type) Verdict {
 	// The empty prefix selects the ACLs that cover every name. If they allow or deny, that settles it.
 	v := s.judgePrefix(c, op, t, "")
-	if v >= Allowed {
+	if v == Allowed || v == Denied {
 		return v
 	}
 	// Otherwise look for a resource that is allowed, and that no broader ACL denies.
@@ -151,7 +157,7 @@ func (s *Set) JudgeSome(c Client, op Operation, t Type) Verdict {
 // if the client may do it to every resource that has ACLs.
 func (s *Set) JudgeEvery(c Client, op Operation, t Type) Verdict {
 	byWildcard := s.judgePrefix(c, op, t, "")
-	if byWildcard != Allowed && byWildcard != NoACL {
+	if byWildcard == NotAllowed || byWildcard == Denied {
 		return byWildcard
 	}
 	for r, l := range hashtrie.All(s.lists) {

@@ -29,10 +29,10 @@ const (
 // Stored is the two znodes of a resource: Kafka's, and the journal. It is immutable, and in the zero value neither
 // exists. The slices that it is given or returns must not be changed.
 type Stored struct {
-	kafkaZnode encodedList
-	journal    []byte
-	edits      []edit // the journal's lines, of which the first removes the link; nil without a readable journal
-	list       List   // the entries of Kafka's znode, with the edits applied
+	kafkaZnode   encodedList
+	journal      []byte
+	journalEdits []edit // one for each line; the first removes the link; nil without a readable journal
+	list         List   // the entries of Kafka's znode, with journalEdits applied
 }
 
 // List returns the ACLs in force.
@@ -45,7 +45,9 @@ func (s Stored) Value() []byte { return s.kafkaZnode.value }
 func (s Stored) Journal() []byte { return s.journal }
 
 // Journaled reports whether a journal exists and Kafka's znode holds its link.
-func (s Stored) Journaled() bool { return s.edits != nil && s.kafkaZnode.has(s.edits[0].Entry) }
+func (s Stored) Journaled() bool {
+	return s.journalEdits != nil && s.kafkaZnode.has(s.journalEdits[0].Entry)
+}
 
 // Torn reports whether there is a journal without its link, or a link without its journal.
 func (s Stored) Torn() bool {
@@ -68,28 +70,35 @@ func (s Stored) WithJournal(journal []byte) (_ Stored, err error) {
 	// Usually the journal has only grown, and just its new lines need decoding.
 	if rest, grown := bytes.CutPrefix(journal, s.journal); grown && s.Journaled() {
 		if more, err := decodeEdits(rest); err == nil {
-			return Stored{s.kafkaZnode, journal, slices.Concat(s.edits, more), s.list.edited(more)}, nil
+			return Stored{s.kafkaZnode, journal, slices.Concat(s.journalEdits, more), s.list.edited(more)}, nil
 		}
 	}
 
-	s.journal = nil
-	s.edits = nil
-	if len(journal) > 0 {
-		s.journal = journal
-		s.edits, err = decodeEdits(journal)
+	if len(journal) == 0 {
+		journal = nil
 	}
-	if s.edits != nil && (s.edits[0].add || s.edits[0].Principal != linkPrincipal) {
-		s.edits = nil
-		err = errors.New("journal of ACLs: line 1 removes no mark")
-	}
+	s.journal = journal
+	s.journalEdits, err = decodeJournal(journal)
 	return s.replayed(), err
+}
+
+// decodeJournal reads a whole journal, whose first line must remove a link.
+func decodeJournal(journal []byte) ([]edit, error) {
+	edits, err := decodeEdits(journal)
+	if err != nil || len(edits) == 0 {
+		return nil, err
+	}
+	if first := edits[0]; first.add || first.Principal != linkPrincipal {
+		return nil, errors.New("journal of ACLs: line 1 removes no mark")
+	}
+	return edits, nil
 }
 
 // replayed returns s with its list computed anew from the two znodes.
 func (s Stored) replayed() Stored {
 	s.list = s.kafkaZnode.List
 	if s.Journaled() {
-		s.list = s.list.edited(s.edits)
+		s.list = s.list.edited(s.journalEdits)
 	}
 	return s
 }
@@ -108,7 +117,7 @@ const NoJournal = 0
 // Apply returns the values of the two znodes after a change; nil for one that is not to exist. If the list would grow
 // too large it returns false, and the value that was refused.
 func (s Stored) Apply(c Change, p Plan) (value, journal []byte, ok bool) {
-	edits := s.list.edits(c)
+	edits := s.list.editsFor(c)
 	mayJournal := p.JournalID != NoJournal
 	mustFold := s.Journaled() && !mayJournal
 	if len(edits) == 0 && !mustFold {
@@ -124,18 +133,22 @@ func (s Stored) Apply(c Change, p Plan) (value, journal []byte, ok bool) {
 			return s.kafkaZnode.value, journal, true
 		}
 	}
+	return s.fold(edits, p)
+}
 
-	// Otherwise fold the journal and the change into Kafka's znode.
+// fold merges the journal and further edits into Kafka's znode, and begins a new journal for a long list if the plan
+// allows one. Its results are those of Apply.
+func (s Stored) fold(edits []edit, p Plan) (value, journal []byte, ok bool) {
 	before := s.kafkaZnode
 	if s.Journaled() {
-		before = before.edited(s.edits)
+		before = before.edited(s.journalEdits)
 	}
 	next := before.edited(edits)
 	if len(next.value) > p.BytesMax {
 		grows := len(next.value) > len(before.value) // a list that is already too large may still shrink
 		return next.value, nil, !grows
 	}
-	if !mayJournal || len(next.value) <= ShortBytesMax {
+	if p.JournalID == NoJournal || len(next.value) <= ShortBytesMax {
 		return next.value, nil, true
 	}
 	value, journal = beginJournal(next, p.JournalID)
@@ -145,7 +158,7 @@ func (s Stored) Apply(c Change, p Plan) (value, journal []byte, ok bool) {
 // beginJournal returns Kafka's znode with the link and the guard added, and a new journal that removes them again.
 func beginJournal(list encodedList, id int64) (value, journal []byte) {
 	link := Entry{linkPrincipal, strconv.FormatInt(id, 10), All, Deny}
-	edits := list.edits(Change{Add: append([]Entry{link}, Closed()...)}) // Closed is the guard
+	edits := list.editsFor(Change{Add: append([]Entry{link}, Closed()...)}) // Closed is the guard
 	value = list.edited(edits).value
 	for i := range edits {
 		edits[i].add = false
@@ -153,15 +166,13 @@ func beginJournal(list encodedList, id int64) (value, journal []byte) {
 	return value, appendEdits(nil, edits)
 }
 
-// needsFold reports whether an edit must not go to the journal. A program that knows no journals may later restrict
-// access in Kafka's znode, and the journal is applied on top of that. A line that removes a denial would cancel the
-// same denial from that program. A line that adds an entry of Kafka's znode would bring the entry back after that
-// program has removed it.
+// needsFold reports whether an edit must not go to the journal, because its line could undo a restriction that a
+// program which knows no journals later makes in Kafka's znode.
 func (s Stored) needsFold(e edit) bool {
 	if e.add {
-		return s.kafkaZnode.has(e.Entry)
+		return s.kafkaZnode.has(e.Entry) // if that program removed the entry, the line would bring it back
 	}
-	return e.Permission == Deny
+	return e.Permission == Deny // if that program added the same denial, the line would cancel it
 }
 
 // appendEdits appends lines to a journal.

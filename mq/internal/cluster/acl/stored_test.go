@@ -204,7 +204,7 @@ func FuzzJournal(f *testing.F) {
 		requireHolds(t, want.List().Select(everything), got.List())
 		if got.Journaled() {
 			require.NoError(t, err)
-			require.Equal(t, journal, appendEdits(nil, got.edits))
+			require.Equal(t, journal, appendEdits(nil, got.journalEdits))
 		} else {
 			require.Equal(t, Denied, got.List().judge(Client{Principal: ballast.Principal}, Read))
 		}
