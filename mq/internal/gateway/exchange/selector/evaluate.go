@@ -86,6 +86,8 @@ func (e *evaluation) matchText(s *Selector, v value) value {
 		return e.like(v.text, s.pattern)
 	case s.operator == "not_like":
 		return not(e.like(v.text, s.pattern))
+	case s.operator == "in":
+		return boolValue(slices.Contains(s.choices, v.text))
 	}
-	return boolValue(slices.Contains(s.choices, v.text) == (s.operator == "in"))
+	return boolValue(!slices.Contains(s.choices, v.text)) // not_in
 }

@@ -55,6 +55,7 @@ func valueOf(header amqpfield.Value) value {
 }
 
 func (v value) isNumber() bool { return v.kind == kindInt || v.kind == kindFloat }
+func (v value) isFalse() bool  { return v.kind == kindBool && !v.truth }
 
 func not(v value) value {
 	if v.kind != kindBool {
@@ -63,10 +64,10 @@ func not(v value) value {
 	return boolValue(!v.truth)
 }
 
-// and follows SQL's three-valued logic: false wins over unknown. not(a).truth holds only if a is known to be false.
+// and follows SQL's three-valued logic: false wins over unknown.
 func and(a, b value) value {
 	switch {
-	case not(a).truth || not(b).truth:
+	case a.isFalse() || b.isFalse():
 		return boolValue(false)
 	case a.truth && b.truth:
 		return boolValue(true)
@@ -86,11 +87,12 @@ func compare(op operator, a, b value) value {
 		order = cmp.Compare(a.integer, b.integer)
 	case a.isNumber() && b.isNumber():
 		order = cmp.Compare(a.float, b.float)
+	case a.kind != b.kind: // neither equal nor unequal
+		return boolValue(false)
 	case a == b:
 		return boolValue(op == "=")
 	default:
-		// Values of different types are neither equal nor unequal.
-		return boolValue(op == "<>" && a.kind == b.kind)
+		return boolValue(op == "<>")
 	}
 
 	switch {
