@@ -14,7 +14,7 @@ import (
 )
 
 // This file validates and interprets the arguments of AMQP declarations, such as x-message-ttl, by RabbitMQ's rules. A
-// policy supplies further arguments for queues of a virtual host. A queue is exclusive if its Connection is set.
+// policy supplies further arguments for queues of a virtual host.
 
 // None is the value of a number in Options that is not set.
 const None = -1
@@ -177,6 +177,22 @@ func (r *reader) queueOptions() Options {
 func (q *Queue) Options(host *Host) (Options, *ArgumentError) {
 	r := reader{Table: q.Arguments.Table}
 	declared := r.queueOptions()
+	r.checkCombination(q, &declared)
+
+	// Read again, with the policy's arguments merged in. The reader keeps an error from the declaration.
+	r.Table = host.effectiveArguments(q)
+	o := r.queueOptions()
+	o.levels = q.Levels
+	o.LettersByPolicy = declared.DeadLetterExchange == nil && o.DeadLetterExchange != nil
+	if !q.isExclusive() && o.Levels() > 1 {
+		r.forbid("only an exclusive queue can have it, as an argument or by a policy, together with x-max-priority", "x-max-length-bytes")
+		o.BytesMax = None
+	}
+	return o, r.err
+}
+
+// checkCombination checks that the declared arguments fit each other and the type of the queue.
+func (r *reader) checkCombination(q *Queue, declared *Options) {
 	if declared.DeadLetterExchange == nil {
 		r.forbid("routing_key_but_no_dlx_defined", "x-dead-letter-routing-key")
 	}
@@ -188,17 +204,6 @@ func (q *Queue) Options(host *Host) (Options, *ArgumentError) {
 	if declared.Quorum && !q.canBeQuorum() {
 		r.fail(queueType, "a quorum queue is durable and has a name, and is neither exclusive nor auto-delete")
 	}
-
-	// The checks above were of the declaration alone. The result includes the policies.
-	r.Table = host.effectiveArguments(q)
-	o := r.queueOptions()
-	o.levels = q.Levels
-	o.LettersByPolicy = declared.DeadLetterExchange == nil && o.DeadLetterExchange != nil
-	if q.Connection == "" && o.Levels() > 1 {
-		r.forbid("only an exclusive queue can have it, as an argument or by a policy, together with x-max-priority", "x-max-length-bytes")
-		o.BytesMax = None
-	}
-	return o, r.err
 }
 
 // Type returns the queue's x-queue-type.
@@ -207,8 +212,10 @@ func (q *Queue) Type() string {
 	return cmp.Or(v.String(), Classic)
 }
 
+func (q *Queue) isExclusive() bool { return q.Connection != "" }
+
 func (q *Queue) canBeQuorum() bool {
-	lasts := q.Durable && !q.AutoDelete && q.Connection == ""
+	lasts := q.Durable && !q.AutoDelete && !q.isExclusive()
 	return lasts && !strings.HasPrefix(q.Name, "amq.") // names that the server generates have this prefix
 }
 
@@ -353,7 +360,7 @@ func (q *Queue) Differs(current *Queue) *Difference {
 	if _, ok := q.Arguments.Get(consumerTimeout); ok {
 		timeout = argumentsDiffer(q.Arguments, current.Arguments, consumerTimeout)
 	}
-	exclusive := q.Connection != "" // such a queue is never durable, whatever was asked for
+	exclusive := q.isExclusive() // such a queue is never durable, whatever was asked for
 	return cmp.Or(differs("durable", q.Durable && !exclusive, current.Durable && !exclusive), differs("auto_delete", q.AutoDelete, current.AutoDelete),
 		argumentsDiffer(q.Arguments, current.Arguments, "x-expires", "x-message-ttl", "x-dead-letter-exchange", "x-dead-letter-routing-key",
 			"x-dead-letter-strategy", "x-max-length", "x-max-length-bytes", "x-max-priority", "x-overflow", "x-queue-mode",

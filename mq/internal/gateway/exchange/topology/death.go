@@ -42,29 +42,35 @@ func queueAndReason(death amqpfield.Value) (queue, reason string) {
 // reason, its count is raised instead. again says that the message is a dead letter already. Otherwise any x-death
 // header comes from a client, and is replaced.
 func (d Death) Record(headers amqpfield.Table, again bool) amqpfield.Table {
-	note := func(prefix string) {
-		headers = headers.With(prefix+"exchange", amqpfield.String(d.Exchange)).With(prefix+"queue", amqpfield.String(d.Queue)).With(prefix+"reason", amqpfield.String(d.Reason))
-	}
 	var deaths []amqpfield.Value
 	if again {
 		deaths = deathsOf(headers)
 	} else {
-		note("x-first-death-")
+		headers = d.withSummary(headers, "x-first-death-")
 	}
+	headers = d.withSummary(headers, "x-last-death-")
 
-	note("x-last-death-")
 	entry := d.entry()
-	if i := slices.IndexFunc(deaths, func(v amqpfield.Value) bool {
-		queue, reason := queueAndReason(v)
-		return queue == d.Queue && reason == d.Reason
-	}); i >= 0 {
-		entry, _ = deaths[i].Table()
-		v, _ := entry.Get("count")
+	if i := slices.IndexFunc(deaths, d.repeats); i >= 0 {
+		earlier, _ := deaths[i].Table()
+		v, _ := earlier.Get("count")
 		count, _ := v.Int()
-		entry = entry.With("count", amqpfield.Int(count+1))
+		entry = earlier.With("count", amqpfield.Int(count+1))
 		deaths = slices.Delete(deaths, i, i+1)
 	}
-	return headers.With(deathsHeader, amqpfield.Array(slices.Insert(deaths, 0, amqpfield.Nested(entry))...))
+	deaths = slices.Insert(deaths, 0, amqpfield.Nested(entry))
+	return headers.With(deathsHeader, amqpfield.Array(deaths...))
+}
+
+func (d Death) withSummary(headers amqpfield.Table, prefix string) amqpfield.Table {
+	return headers.With(prefix+"exchange", amqpfield.String(d.Exchange)).
+		With(prefix+"queue", amqpfield.String(d.Queue)).
+		With(prefix+"reason", amqpfield.String(d.Reason))
+}
+
+func (d Death) repeats(earlier amqpfield.Value) bool {
+	queue, reason := queueAndReason(earlier)
+	return queue == d.Queue && reason == d.Reason
 }
 
 func (d Death) entry() amqpfield.Table {

@@ -63,8 +63,8 @@ const (
 )
 
 // QueueTopic returns the topic of a queue, by which ACLs name it too: PREFIX.NAME in the virtual host "/", else
-// PREFIX-VHOST.NAME. Brokers refuse a topic that differs from another only in dots and underscores. On a cluster
-// without ACLs such a queue gets the topic with strict set, in which both are escaped.
+// PREFIX-VHOST.NAME. strict escapes the name's dots and underscores too. That is the fallback, on a cluster without
+// ACLs, when brokers refuse the usual topic because it differs from another only in those characters.
 func QueueTopic(prefix, vhost, name string, strict bool) string {
 	escaped := escape(name, strict)
 	if rest, ok := strings.CutPrefix(escaped, exchangeWord); ok { // it must not collide with an ExchangeTopic
@@ -83,7 +83,7 @@ func QueueTopic(prefix, vhost, name string, strict bool) string {
 
 // ExchangeTopic returns the name by which ACLs of topics name an exchange. No such topic exists.
 func ExchangeTopic(prefix, vhost, name string) string {
-	return topicIn(prefix, vhost, exchangeWord+escape(name, false))
+	return topicIn(prefix, vhost, exchangeWord+escape(name, keepPunctuation))
 }
 
 // LevelTopic returns the topic of a level of priority, as mq.QueueConfig.Priorities names it.
@@ -100,7 +100,7 @@ func LevelTopic(topic string, level int) string {
 // topicIn returns the topic for an escaped name in a virtual host.
 func topicIn(prefix, vhost, escaped string) string {
 	if vhost != "/" {
-		prefix += "-" + escape(vhost, true)
+		prefix += "-" + escape(vhost, escapePunctuation)
 	}
 	topic := prefix + "." + escaped
 	if len(topic) > topicBytesMax { // the end becomes three hyphens and 32 digits of a hash
@@ -110,8 +110,11 @@ func topicIn(prefix, vhost, escaped string) string {
 	return topic
 }
 
+// The values of strict, which says whether dots and underscores are escaped too.
+const keepPunctuation, escapePunctuation = false, true
+
 // escape writes each byte that a topic name cannot have as two hyphens and two hexadecimal digits. It also escapes each
-// hyphen that could be mistaken for the start of an escape. With strict it escapes dots and underscores too.
+// hyphen that could be mistaken for the start of an escape.
 func escape(name string, strict bool) string {
 	plain := func(c byte) bool {
 		alphanumeric := ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z') || ('0' <= c && c <= '9')

@@ -99,7 +99,7 @@ func (p *Policy) coversExchanges() bool { return p.ApplyTo == "all" || p.ApplyTo
 // rules out the whole policy.
 func (p *Policy) coversQueues(queueType string) bool {
 	for _, e := range p.Definition.Table {
-		if cmp.Or(policyKeys[e.Name], queueType) != queueType {
+		if onlyFor := policyKeys[e.Name]; onlyFor != "" && onlyFor != queueType {
 			return false
 		}
 	}
@@ -224,15 +224,17 @@ func (p *Pattern) UnmarshalText(text []byte) (err error) {
 		return err
 	}
 
-	excluded, rest, closed := cutOutsideGroups(rest, ')')
-	if _, _, alternates := cutOutsideGroups(rest, '|'); !closed || alternates {
+	// Package regexp has no lookahead, so ^(?!EXCLUDED)REQUIRED becomes two expressions.
+	excluded, required, closed := cutOutsideGroups(rest, ')')
+	_, _, alternates := cutOutsideGroups(required, '|')
+	if !closed || alternates {
 		return fmt.Errorf("the lookahead of %#q is malformed, or covers only one alternative", p.text)
 	}
 	p.exclude, err = regexp.Compile("^(?:" + excluded + ")")
 	if err != nil {
 		return err
 	}
-	p.match, err = regexp.Compile("^(?:" + rest + ")")
+	p.match, err = regexp.Compile("^(?:" + required + ")")
 	return err
 }
 

@@ -42,18 +42,19 @@ type Table struct {
 	// OnSlowSelector is told of a binding that misses a message because its selector has run out of steps.
 	OnSlowSelector func(*Binding)
 
-	from, to  index[string] // by the id of the source, and of the destination
-	patterns  index[string] // the bindings with a wildcard in their key, by the id of the source
-	keyed     index[sourceKey]
-	selectors map[*Binding]*selector.Selector
-	steps     int // what the selectors have left for the message that is being routed
+	bySource          index[string] // sources and destinations go by their ids
+	byDestination     index[string]
+	patternsBySource  index[string] // the bindings with a wildcard in their key
+	bySourceAndKey    index[sourceKey]
+	selectors         map[*Binding]*selector.Selector
+	selectorStepsLeft int // for the message that is being routed
 }
 
 // NewTable returns a table that has only the built-in exchanges of some virtual hosts.
 func NewTable(vhosts []string) *Table {
 	t := &Table{
 		Hosts: map[string]*Host{}, Exchanges: map[Name]*Exchange{}, Queues: map[Name]*Queue{},
-		from: index[string]{}, to: index[string]{}, patterns: index[string]{}, keyed: index[sourceKey]{},
+		bySource: index[string]{}, byDestination: index[string]{}, patternsBySource: index[string]{}, bySourceAndKey: index[sourceKey]{},
 		selectors: map[*Binding]*selector.Selector{}, OnSlowSelector: func(*Binding) {},
 	}
 	for _, vhost := range vhosts {
@@ -74,11 +75,11 @@ func (t *Table) AddVirtualHost(vhost string) {
 
 // SetBinding adds a binding, or removes one that was added.
 func (t *Table) SetBinding(b *Binding, present bool) {
-	t.from.set(b.SourceID, b, present)
-	t.to.set(b.DestinationID, b, present)
-	t.keyed.set(sourceKey{b.SourceID, b.Key}, b, present)
+	t.bySource.set(b.SourceID, b, present)
+	t.byDestination.set(b.DestinationID, b, present)
+	t.bySourceAndKey.set(sourceKey{b.SourceID, b.Key}, b, present)
 	if strings.ContainsAny(b.Key, "*#") {
-		t.patterns.set(b.SourceID, b, present)
+		t.patternsBySource.set(b.SourceID, b, present)
 	}
 
 	if !present {
@@ -104,10 +105,10 @@ func (t *Table) WithIDs(b Binding) *Binding {
 
 // Bindings returns the bindings from and to the exchange or queue with an id.
 func (t *Table) Bindings(id string) (all []*Binding) {
-	for b := range t.from[id] {
+	for b := range t.bySource[id] {
 		all = append(all, b)
 	}
-	for b := range t.to[id] {
+	for b := range t.byDestination[id] {
 		all = append(all, b)
 	}
 	return all
@@ -115,8 +116,8 @@ func (t *Table) Bindings(id string) (all []*Binding) {
 
 // IsSource reports whether a binding leads from an exchange to something that exists.
 func (t *Table) IsSource(x *Exchange) bool {
-	for b := range t.from[x.ID] {
-		if h := t.hop(b); h.Exchange != nil || h.Queue != nil {
+	for b := range t.bySource[x.ID] {
+		if !t.hop(b).leadsNowhere() {
 			return true
 		}
 	}
@@ -133,6 +134,8 @@ type Hop struct {
 	Principal string
 }
 
+func (h Hop) leadsNowhere() bool { return h.Exchange == nil && h.Queue == nil }
+
 // hop returns where a binding leads, which may be nowhere.
 func (t *Table) hop(b *Binding) Hop {
 	h := Hop{Delegated: true, Principal: b.Principal}
@@ -148,19 +151,21 @@ func (t *Table) hop(b *Binding) Hop {
 // Route returns the queues that a message reaches from an exchange, each once. keys are its routing key and those of
 // CC and BCC. The message takes only the hops that are open. It stops at the exchanges that delay it.
 func (t *Table) Route(from *Exchange, keys []string, headers amqpfield.Table, open func(Hop) bool) (queues []*Queue, delaying []*Exchange) {
-	t.steps = SelectorSteps
-	exchanges, matches := []*Exchange{from}, 0
+	t.selectorStepsLeft = SelectorSteps
+	exchanges := []*Exchange{from} // all that the message has reached
+	routed := false                // the message has taken a hop from the current exchange
 	follow := func(h Hop) {
-		switch {
-		case (h.Queue == nil && h.Exchange == nil) || !open(h):
+		if h.leadsNowhere() || !open(h) {
 			return
-		case h.Queue != nil:
+		}
+		routed = true
+		if h.Queue != nil {
 			queues = append(queues, h.Queue)
-		case !slices.Contains(exchanges, h.Exchange):
+		} else if !slices.Contains(exchanges, h.Exchange) {
 			exchanges = append(exchanges, h.Exchange)
 		}
-		matches++
 	}
+
 	for i := 0; i < len(exchanges); i++ { // follow appends to exchanges
 		x := exchanges[i]
 		if x.Type == Delayed && DelayMillis(headers) > 0 {
@@ -168,9 +173,9 @@ func (t *Table) Route(from *Exchange, keys []string, headers amqpfield.Table, op
 			continue
 		}
 
-		matches = 0
+		routed = false
 		t.match(x, keys, headers, follow)
-		if matches == 0 {
+		if !routed {
 			follow(t.alternate(x))
 		}
 	}
@@ -208,8 +213,8 @@ const (
 )
 
 func (t *Table) applySelector(b *Binding, headers amqpfield.Table) (matches bool) {
-	matches, t.steps = t.selectors[b].Matches(headers, max(t.steps, selectorStepsMin))
-	if t.steps < 0 {
+	matches, t.selectorStepsLeft = t.selectors[b].Matches(headers, max(t.selectorStepsLeft, selectorStepsMin))
+	if t.selectorStepsLeft < 0 {
 		t.OnSlowSelector(b)
 	}
 	return matches
@@ -219,7 +224,7 @@ func (t *Table) applySelector(b *Binding, headers amqpfield.Table) (matches bool
 func (t *Table) match(x *Exchange, keys []string, headers amqpfield.Table, follow func(Hop)) {
 	routingType := x.routingType()
 	if routingType != Direct && routingType != Topic {
-		for b := range t.from[x.ID] {
+		for b := range t.bySource[x.ID] {
 			if t.selects(routingType, b, headers) {
 				follow(t.hop(b))
 			}
@@ -232,13 +237,13 @@ func (t *Table) match(x *Exchange, keys []string, headers amqpfield.Table, follo
 			follow(Hop{Queue: t.Queues[Name{x.VirtualHost, key}]})
 			continue
 		}
-		for b := range t.keyed[sourceKey{x.ID, key}] {
+		for b := range t.bySourceAndKey[sourceKey{x.ID, key}] {
 			follow(t.hop(b))
 		}
 		if routingType != Topic {
 			continue
 		}
-		for b := range t.patterns[x.ID] {
+		for b := range t.patternsBySource[x.ID] {
 			if matchTopic(b.Key, key) {
 				follow(t.hop(b))
 			}
@@ -261,7 +266,7 @@ func (w words) next() (word string, after words) {
 // mismatch only the last # takes another word, so the time is at most the product of the two lengths.
 func matchTopic(pattern, key string) bool {
 	p, k := words{pattern, pattern != ""}, words{key, key != ""}
-	var backP, backK words // where to resume after the last #
+	var patternAfterHash, keyAfterHash words // what follows the last #, and what follows the words that it has taken
 	for p.more || k.more {
 		want, restP := p.next()
 		word, restK := k.next()
@@ -269,13 +274,13 @@ func matchTopic(pattern, key string) bool {
 		switch {
 		case p.more && want == "#":
 			p = restP
-			backP = restP
-			backK = k
+			patternAfterHash = restP
+			keyAfterHash = k
 		case bothHaveWord && (want == "*" || want == word):
 			p, k = restP, restK
-		case backK.more:
-			_, backK = backK.next()
-			p, k = backP, backK
+		case keyAfterHash.more: // a mismatch: the last # takes one more word
+			_, keyAfterHash = keyAfterHash.next()
+			p, k = patternAfterHash, keyAfterHash
 		default:
 			return false
 		}
