@@ -52,13 +52,13 @@ func DecodeAlias(m Message, b []byte) error {
 // Held checks b, and returns an upper estimate of the bytes that decoding it into m allocates, not counting b itself.
 func Held(m Message, b []byte) (int64, error) {
 	w, err := walk(m, b)
-	return budget(len(b)) - w.budget, err
+	return budget(len(b)) - w.budgetLeft, err
 }
 
 // SkipTags skips a header's tagged fields at the start of b, and returns the rest.
 func SkipTags(b []byte) ([]byte, error) {
-	w := walker{b: b, flexible: true, budget: budget(len(b))}
-	if !w.tags(nil) {
+	w := walker{b: b, flexible: true, budgetLeft: budget(len(b))}
+	if !w.skipTags(nil) {
 		return nil, w.err()
 	}
 	return w.b, nil
@@ -77,15 +77,15 @@ func walk(m Message, b []byte) (walker, error) {
 	l, version := layoutOf(m, b)
 	if l == nil {
 		if _, own := m.(interface{ ChecksItself() }); own { // not one of kmsg's
-			return walker{budget: budget(len(b))}, nil
+			return walker{budgetLeft: budget(len(b))}, nil
 		}
 		return walker{}, fmt.Errorf("wire: no layout of %T", m)
 	}
 	if version < 0 {
 		return walker{}, fmt.Errorf("wire: version %d", version)
 	}
-	w := walker{b: b, version: version, flexible: version >= l.flexible, budget: budget(len(b))}
-	if !w.fields(l.fields) || !w.tags(l.fields) {
+	w := walker{b: b, version: version, flexible: version >= l.flexibleFrom, budgetLeft: budget(len(b))}
+	if !w.skipFields(l.fields) || !w.skipTags(l.fields) {
 		return w, w.err()
 	}
 	return w, nil
@@ -96,8 +96,8 @@ type walker struct {
 	b        []byte // what is left
 	version  int16
 	flexible bool // the version has varint lengths and tagged fields (KIP-482)
-	// budget is how many more bytes decoding may allocate.
-	budget int64
+	// budgetLeft is how many more bytes decoding may allocate.
+	budgetLeft int64
 
 	// path and why describe the error.
 	path []string // innermost first
@@ -124,8 +124,8 @@ func (w *walker) failIn(name string) bool {
 	return false
 }
 
-// fields skips the untagged fields that the message's version has.
-func (w *walker) fields(fields []field) bool {
+// skipFields skips the untagged fields that the message's version has.
+func (w *walker) skipFields(fields []field) bool {
 	for i := range fields {
 		f := &fields[i]
 		if w.version < f.from || w.version > f.to || f.tag != untagged {
@@ -133,15 +133,15 @@ func (w *walker) fields(fields []field) bool {
 		}
 		if f.kind == fixed && f.size <= len(w.b) { // the commonest case, without a call
 			w.b = w.b[f.size:]
-		} else if !w.value(f) {
+		} else if !w.skipValue(f) {
 			return w.failIn(f.name)
 		}
 	}
 	return true
 }
 
-// value skips the value of one field, and charges the memory that decoding it takes.
-func (w *walker) value(f *field) bool {
+// skipValue skips the value of one field, and charges the memory that decoding it takes.
+func (w *walker) skipValue(f *field) bool {
 	if f.kind == fixed {
 		return w.skip(int64(f.size))
 	}
@@ -153,13 +153,15 @@ func (w *walker) value(f *field) bool {
 				return true
 			}
 		}
-		return w.fields(f.elem) && w.tags(f.elem)
+		return w.skipFields(f.elem) && w.skipTags(f.elem)
 	}
 
 	n, ok := w.length(f)
 	switch {
-	case n == 0 || !ok:
-		return ok
+	case !ok:
+		return false
+	case n == 0:
+		return true
 	case f.kind == blob:
 		return w.skip(n)
 	case f.kind == text:
@@ -168,11 +170,11 @@ func (w *walker) value(f *field) bool {
 		}
 		return w.charge(2*n) && w.skip(n) // kmsg copies a string, and the allocator rounds its size up
 	}
-	return w.elements(f, n)
+	return w.skipElements(f, n)
 }
 
-// elements skips the n elements of an array.
-func (w *walker) elements(f *field, n int64) bool {
+// skipElements skips the n elements of an array.
+func (w *walker) skipElements(f *field, n int64) bool {
 	if n > int64(len(w.b)) { // an element has a byte at least
 		return w.fail("array of %d elements", n)
 	}
@@ -185,18 +187,18 @@ func (w *walker) elements(f *field, n int64) bool {
 
 	ofStructures := f.kind == array // strings have no tagged fields
 	for range n {
-		if !w.fields(f.elem) {
+		if !w.skipFields(f.elem) {
 			return false
 		}
-		if ofStructures && !w.tags(f.elem) {
+		if ofStructures && !w.skipTags(f.elem) {
 			return false
 		}
 	}
 	return true
 }
 
-// tags takes the tagged fields at the end of a structure with the given fields.
-func (w *walker) tags(fields []field) bool {
+// skipTags skips the tagged fields at the end of a structure with the given fields.
+func (w *walker) skipTags(fields []field) bool {
 	if !w.flexible {
 		return true
 	}
@@ -222,15 +224,15 @@ func (w *walker) tags(fields []field) bool {
 		if size > int64(len(w.b)) {
 			return w.fail("tagged field of %d bytes", size)
 		}
-		if !w.tagged(fields, tag, size) {
+		if !w.skipTagValue(fields, tag, size) {
 			return false
 		}
 	}
 	return true
 }
 
-// tagged takes a tagged field of the given size.
-func (w *walker) tagged(fields []field, tag, size int64) bool {
+// skipTagValue skips the size bytes of one tagged field. If fields has the tag, its value must fill them exactly.
+func (w *walker) skipTagValue(fields []field, tag, size int64) bool {
 	for i := range fields {
 		f := &fields[i]
 		if f.tag != tag {
@@ -238,7 +240,7 @@ func (w *walker) tagged(fields []field, tag, size int64) bool {
 		}
 		rest := w.b[size:]
 		w.b = w.b[:size]
-		if !w.value(f) {
+		if !w.skipValue(f) {
 			return w.failIn(f.name)
 		}
 		if len(w.b) > 0 {
@@ -300,6 +302,6 @@ func (w *walker) skip(n int64) bool {
 
 // charge takes n bytes of the budget.
 func (w *walker) charge(n int64) bool {
-	w.budget -= n
-	return w.budget >= 0 || w.fail("decodes to more than allowed, by %d bytes", -w.budget)
+	w.budgetLeft -= n
+	return w.budgetLeft >= 0 || w.fail("decodes to more than allowed, by %d bytes", -w.budgetLeft)
 }

@@ -21,14 +21,14 @@ const (
 // until the next call. Its strings may be kept, but not pointers to them. Its records alias the input. The zero value
 // is ready. It is not safe for concurrent use.
 type FastDecoder struct {
-	produce      *produceRequest
-	fetch        *fetchRequest
-	shareFetch   *shareFetchRequest
-	acknowledge  *acknowledgeRequest
-	produced     *produceResponse
-	fetched      *fetchResponse
-	shareFetched *shareFetchResponse
-	acknowledged *acknowledgeResponse
+	produceRequest      *produceRequest
+	fetchRequest        *fetchRequest
+	shareFetchRequest   *shareFetchRequest
+	acknowledgeRequest  *acknowledgeRequest
+	produceResponse     *produceResponse
+	fetchResponse       *fetchResponse
+	shareFetchResponse  *shareFetchResponse
+	acknowledgeResponse *acknowledgeResponse
 }
 
 // Request decodes b, which begins with the tagged fields of the request's header.
@@ -39,13 +39,13 @@ func (s *FastDecoder) Request(key, version int16, b []byte) (m kmsg.Request) {
 	}
 	switch kmsg.Key(key) {
 	case kmsg.Produce:
-		m = ensureAllocated(&s.produce).read(&r)
+		m = ensureAllocated(&s.produceRequest).read(&r)
 	case kmsg.Fetch:
-		m = ensureAllocated(&s.fetch).read(&r)
+		m = ensureAllocated(&s.fetchRequest).read(&r)
 	case kmsg.ShareFetch:
-		m = ensureAllocated(&s.shareFetch).read(&r)
+		m = ensureAllocated(&s.shareFetchRequest).read(&r)
 	case kmsg.ShareAcknowledge:
-		m = ensureAllocated(&s.acknowledge).read(&r)
+		m = ensureAllocated(&s.acknowledgeRequest).read(&r)
 	}
 	if r.declined {
 		return nil
@@ -61,13 +61,13 @@ func (s *FastDecoder) Response(key, version int16, b []byte) (m kmsg.Response) {
 	}
 	switch kmsg.Key(key) {
 	case kmsg.Produce:
-		m = ensureAllocated(&s.produced).read(&r)
+		m = ensureAllocated(&s.produceResponse).read(&r)
 	case kmsg.Fetch:
-		m = ensureAllocated(&s.fetched).read(&r)
+		m = ensureAllocated(&s.fetchResponse).read(&r)
 	case kmsg.ShareFetch:
-		m = ensureAllocated(&s.shareFetched).read(&r)
+		m = ensureAllocated(&s.shareFetchResponse).read(&r)
 	case kmsg.ShareAcknowledge:
-		m = ensureAllocated(&s.acknowledged).read(&r)
+		m = ensureAllocated(&s.acknowledgeResponse).read(&r)
 	}
 	if r.declined {
 		return nil
@@ -141,8 +141,8 @@ func (r *scanner) int32() int32   { return int32(binary.BigEndian.Uint32(r.fixed
 func (r *scanner) int64() int64   { return int64(binary.BigEndian.Uint64(r.fixed(8))) }
 func (r *scanner) uuid() [16]byte { return [16]byte(r.fixed(16)) }
 
-// skip takes the next byte if it is c.
-func (r *scanner) skip(c byte) bool {
+// accept takes the next byte if it is c.
+func (r *scanner) accept(c byte) bool {
 	if len(r.b) == 0 || r.b[0] != c {
 		return false
 	}
@@ -151,7 +151,7 @@ func (r *scanner) skip(c byte) bool {
 }
 
 func (r *scanner) expect(c byte) {
-	if !r.skip(c) {
+	if !r.accept(c) {
 		r.decline()
 	}
 }
@@ -191,9 +191,9 @@ func (r *scanner) topic(last *string) (name string, id [16]byte) {
 	return *r.text(last), id
 }
 
-// elements reads the length of an array, and returns that many elements from the spare capacity of store, which all
+// reusedArray reads the length of an array, and returns that many elements from the spare capacity of store, which all
 // arrays of one type in a message share. The elements are not cleared, so the caller must overwrite them.
-func elements[T any](r *scanner, store *[]T) []T {
+func reusedArray[T any](r *scanner, store *[]T) []T {
 	n := r.length()
 	at := len(*store)
 	switch {

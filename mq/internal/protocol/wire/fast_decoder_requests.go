@@ -10,8 +10,8 @@ import (
 // the memory that its strings and arrays reuse. read takes the fields in wire order. Where it expects a rare field to
 // be absent and finds it, the scanner declines the message, and the caller falls back to Decode.
 //
-// r.skip(c) consumes the next byte if it is c, and r.expect(c) declines the message if it is not. elements reads an
-// array's length, and takes that many elements from the reused memory.
+// r.accept(c) consumes the next byte if it is c, and r.expect(c) declines the message if it is not. reusedArray reads
+// an array's length, and takes that many elements from the reused memory.
 
 type produceRequest struct {
 	m          kmsg.ProduceRequest
@@ -27,15 +27,15 @@ func (s *produceRequest) read(r *scanner) kmsg.Request {
 	m := &s.m
 	*m = kmsg.ProduceRequest{Version: r.version}
 
-	if !r.skip(null) {
+	if !r.accept(null) {
 		m.TransactionID = r.text(&s.txn)
 	}
 	m.Acks = r.int16()
 	m.TimeoutMillis = r.int32()
-	m.Topics = elements(r, &s.topics)
+	m.Topics = reusedArray(r, &s.topics)
 	for i := range m.Topics {
 		name, id := r.topic(&s.topic)
-		partitions := elements(r, &s.partitions)
+		partitions := reusedArray(r, &s.partitions)
 		m.Topics[i] = kmsg.ProduceRequestTopic{Topic: name, TopicID: id, Partitions: partitions}
 		for j := range partitions {
 			partitions[j] = kmsg.ProduceRequestTopicPartition{Partition: r.int32(), Records: r.bytes()}
@@ -70,10 +70,10 @@ func (s *fetchRequest) read(r *scanner) kmsg.Request {
 	m.IsolationLevel = r.int8()
 	m.SessionID = r.int32()
 	m.SessionEpoch = r.int32()
-	m.Topics = elements(r, &s.topics)
+	m.Topics = reusedArray(r, &s.topics)
 	for i := range m.Topics {
 		name, id := r.topic(&s.topic)
-		partitions := elements(r, &s.partitions)
+		partitions := reusedArray(r, &s.partitions)
 		m.Topics[i] = kmsg.FetchRequestTopic{Topic: name, TopicID: id, Partitions: partitions}
 		for j := range partitions {
 			partitions[j] = kmsg.FetchRequestTopicPartition{
@@ -93,13 +93,15 @@ func (s *fetchRequest) read(r *scanner) kmsg.Request {
 		replicaStateTag   = 1
 		replicaStateBytes = 4 + 8 + 1 // the id, the epoch, and its own count of tags
 	)
-	if r.skip(oneTag) { // only a follower sends a tagged field
-		r.expect(replicaStateTag)
-		r.expect(replicaStateBytes)
-		m.ReplicaState.ID = r.int32()
-		m.ReplicaState.Epoch = r.int64()
+	if r.accept(noTags) {
+		return m
 	}
-	r.expect(noTags) // of ReplicaState if that is present, and otherwise of the request
+	r.expect(oneTag) // a follower's ReplicaState
+	r.expect(replicaStateTag)
+	r.expect(replicaStateBytes)
+	m.ReplicaState.ID = r.int32()
+	m.ReplicaState.Epoch = r.int64()
+	r.expect(noTags)
 	return m
 }
 
@@ -127,13 +129,13 @@ func (s *shareFetchRequest) read(r *scanner) kmsg.Request {
 		m.IsRenewAck = r.int8() != 0
 	}
 
-	m.Topics = elements(r, &s.topics)
+	m.Topics = reusedArray(r, &s.topics)
 	for i := range m.Topics {
 		t := &m.Topics[i]
-		*t = kmsg.ShareFetchRequestTopic{TopicID: r.uuid(), Partitions: elements(r, &s.partitions)}
+		*t = kmsg.ShareFetchRequestTopic{TopicID: r.uuid(), Partitions: reusedArray(r, &s.partitions)}
 		for j := range t.Partitions {
 			p := &t.Partitions[j]
-			*p = kmsg.ShareFetchRequestTopicPartition{Partition: r.int32(), AcknowledgementBatches: elements(r, &s.batches)}
+			*p = kmsg.ShareFetchRequestTopicPartition{Partition: r.int32(), AcknowledgementBatches: reusedArray(r, &s.batches)}
 			for k := range p.AcknowledgementBatches {
 				p.AcknowledgementBatches[k] = kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch(r.acknowledgement(&s.ackTypes))
 			}
@@ -163,14 +165,16 @@ func (s *acknowledgeRequest) read(r *scanner) kmsg.Request {
 	s.ackTypes = s.ackTypes[:0]
 	m := &s.m
 	*m = kmsg.ShareAcknowledgeRequest{Version: r.version, GroupID: r.text(&s.group), MemberID: r.text(&s.member), ShareSessionEpoch: r.int32()}
-	m.IsRenewAck = r.version >= 2 && r.int8() != 0
-	m.Topics = elements(r, &s.topics)
+	if r.version >= 2 {
+		m.IsRenewAck = r.int8() != 0
+	}
+	m.Topics = reusedArray(r, &s.topics)
 	for i := range m.Topics {
 		t := &m.Topics[i]
-		*t = kmsg.ShareAcknowledgeRequestTopic{TopicID: r.uuid(), Partitions: elements(r, &s.partitions)}
+		*t = kmsg.ShareAcknowledgeRequestTopic{TopicID: r.uuid(), Partitions: reusedArray(r, &s.partitions)}
 		for j := range t.Partitions {
 			p := &t.Partitions[j]
-			*p = kmsg.ShareAcknowledgeRequestTopicPartition{Partition: r.int32(), AcknowledgementBatches: elements(r, &s.batches)}
+			*p = kmsg.ShareAcknowledgeRequestTopicPartition{Partition: r.int32(), AcknowledgementBatches: reusedArray(r, &s.batches)}
 			for k := range p.AcknowledgementBatches {
 				p.AcknowledgementBatches[k] = r.acknowledgement(&s.ackTypes)
 			}
@@ -185,7 +189,7 @@ func (s *acknowledgeRequest) read(r *scanner) kmsg.Request {
 func (r *scanner) acknowledgement(ackTypes *[]int8) (b kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch) {
 	b.FirstOffset = r.int64()
 	b.LastOffset = r.int64()
-	b.AcknowledgeTypes = elements(r, ackTypes)
+	b.AcknowledgeTypes = reusedArray(r, ackTypes)
 	for i := range b.AcknowledgeTypes {
 		b.AcknowledgeTypes[i] = r.int8()
 	}

@@ -6,7 +6,7 @@ import "github.com/twmb/franz-go/pkg/kmsg"
 // and the memory that its strings and arrays reuse. read takes the fields in wire order. Where it expects a rare field
 // to be absent and finds it, the scanner declines the message, and the caller falls back to Decode.
 //
-// elements reads an array's length, and returns that many reused elements, which the caller must overwrite.
+// reusedArray reads an array's length, and returns that many reused elements, which the caller must overwrite.
 
 type produceResponse struct {
 	m          kmsg.ProduceResponse
@@ -19,10 +19,10 @@ func (s *produceResponse) read(r *scanner) kmsg.Response {
 	s.topics = s.topics[:0]
 	s.partitions = s.partitions[:0]
 	m := &s.m
-	*m = kmsg.ProduceResponse{Version: r.version, Topics: elements(r, &s.topics)}
+	*m = kmsg.ProduceResponse{Version: r.version, Topics: reusedArray(r, &s.topics)}
 	for i := range m.Topics {
 		name, id := r.topic(&s.topic)
-		partitions := elements(r, &s.partitions)
+		partitions := reusedArray(r, &s.partitions)
 		m.Topics[i] = kmsg.ProduceResponseTopic{Topic: name, TopicID: id, Partitions: partitions}
 		for j := range partitions {
 			p := &partitions[j]
@@ -54,10 +54,10 @@ func (s *fetchResponse) read(r *scanner) kmsg.Response {
 	s.topics = s.topics[:0]
 	s.partitions = s.partitions[:0]
 	m := &s.m
-	*m = kmsg.FetchResponse{Version: r.version, ThrottleMillis: r.int32(), ErrorCode: r.int16(), SessionID: r.int32(), Topics: elements(r, &s.topics)}
+	*m = kmsg.FetchResponse{Version: r.version, ThrottleMillis: r.int32(), ErrorCode: r.int16(), SessionID: r.int32(), Topics: reusedArray(r, &s.topics)}
 	for i := range m.Topics {
 		name, id := r.topic(&s.topic)
-		partitions := elements(r, &s.partitions)
+		partitions := reusedArray(r, &s.partitions)
 		m.Topics[i] = kmsg.FetchResponseTopic{Topic: name, TopicID: id, Partitions: partitions}
 		for j := range partitions {
 			p := &partitions[j]
@@ -67,7 +67,7 @@ func (s *fetchResponse) read(r *scanner) kmsg.Response {
 			p.HighWatermark = r.int64()
 			p.LastStableOffset = r.int64()
 			p.LogStartOffset = r.int64()
-			if !r.skip(null) { // the list of aborted transactions must be null or empty
+			if !r.accept(null) { // the list of aborted transactions must be null or empty
 				r.expect(noElements)
 				p.AbortedTransactions = []kmsg.FetchResponseTopicPartitionAbortedTransaction{}
 			}
@@ -94,17 +94,17 @@ func (s *shareFetchResponse) read(r *scanner) kmsg.Response {
 	s.acquired = s.acquired[:0]
 	m := &s.m
 	*m = kmsg.ShareFetchResponse{
-		Version: r.version, ThrottleMillis: r.int32(), ErrorCode: r.code(), AcquisitionLockTimeoutMillis: r.int32(), Topics: elements(r, &s.topics),
+		Version: r.version, ThrottleMillis: r.int32(), ErrorCode: r.errorCode(), AcquisitionLockTimeoutMillis: r.int32(), Topics: reusedArray(r, &s.topics),
 	}
 
 	for i := range m.Topics {
 		t := &m.Topics[i]
-		*t = kmsg.ShareFetchResponseTopic{TopicID: r.uuid(), Partitions: elements(r, &s.partitions)}
+		*t = kmsg.ShareFetchResponseTopic{TopicID: r.uuid(), Partitions: reusedArray(r, &s.partitions)}
 		for j := range t.Partitions {
 			p := &t.Partitions[j]
 			*p = kmsg.ShareFetchResponseTopicPartition{
-				Partition: r.int32(), ErrorCode: r.code(), AcknowledgeErrorCode: r.code(), CurrentLeader: r.leader(),
-				Records: r.bytes(), AcquiredRecords: elements(r, &s.acquired),
+				Partition: r.int32(), ErrorCode: r.errorCode(), AcknowledgeErrorCode: r.errorCode(), CurrentLeader: r.leader(),
+				Records: r.bytes(), AcquiredRecords: reusedArray(r, &s.acquired),
 			}
 			for k := range p.AcquiredRecords {
 				p.AcquiredRecords[k] = kmsg.ShareFetchResponseTopicPartitionAcquiredRecord{FirstOffset: r.int64(), LastOffset: r.int64(), DeliveryCount: r.int16()}
@@ -130,17 +130,17 @@ func (s *acknowledgeResponse) read(r *scanner) kmsg.Response {
 	s.topics = s.topics[:0]
 	s.partitions = s.partitions[:0]
 	m := &s.m
-	*m = kmsg.ShareAcknowledgeResponse{Version: r.version, ThrottleMillis: r.int32(), ErrorCode: r.code()}
+	*m = kmsg.ShareAcknowledgeResponse{Version: r.version, ThrottleMillis: r.int32(), ErrorCode: r.errorCode()}
 	if r.version >= 2 {
 		m.AcquisitionLockTimeoutMillis = r.int32()
 	}
-	m.Topics = elements(r, &s.topics)
+	m.Topics = reusedArray(r, &s.topics)
 	for i := range m.Topics {
 		t := &m.Topics[i]
-		*t = kmsg.ShareAcknowledgeResponseTopic{TopicID: r.uuid(), Partitions: elements(r, &s.partitions)}
+		*t = kmsg.ShareAcknowledgeResponseTopic{TopicID: r.uuid(), Partitions: reusedArray(r, &s.partitions)}
 		for j := range t.Partitions {
 			t.Partitions[j] = kmsg.ShareAcknowledgeResponseTopicPartition{
-				Partition: r.int32(), ErrorCode: r.code(), CurrentLeader: kmsg.ShareAcknowledgeResponseTopicPartitionCurrentLeader(r.leader()),
+				Partition: r.int32(), ErrorCode: r.errorCode(), CurrentLeader: kmsg.ShareAcknowledgeResponseTopicPartitionCurrentLeader(r.leader()),
 			}
 			r.expect(noTags)
 		}
@@ -151,8 +151,8 @@ func (s *acknowledgeResponse) read(r *scanner) kmsg.Response {
 	return m
 }
 
-// code reads an error code without a text.
-func (r *scanner) code() int16 {
+// errorCode reads an error code without a text.
+func (r *scanner) errorCode() int16 {
 	code := r.int16()
 	r.expect(null)
 	return code

@@ -14,9 +14,9 @@ import (
 
 // layout lists the fields of a message in wire order.
 type layout struct {
-	// flexible is the first version with compact lengths and tagged fields (KIP-482).
-	flexible int16
-	fields   []field
+	// flexibleFrom is the first version with compact lengths and tagged fields (KIP-482).
+	flexibleFrom int16
+	fields       []field
 }
 
 // field is one field of a message or of an array's element.
@@ -44,7 +44,7 @@ const (
 	text                  // a string
 	blob                  // bytes
 	array                 // of numbers, or of structures
-	texts                 // an array of strings
+	textArray             // an array of strings
 	structure             // fields
 )
 
@@ -57,9 +57,9 @@ const never = math.MaxInt16
 var sizes = map[string]int{"bool": 1, "int8": 1, "int16": 2, "int32": 4, "int64": 8, "float64": 8, "uuid": 16}
 
 // parse returns the layout that s describes; see the tables.
-func parse(flexible int16, s string) *layout {
+func parse(flexibleFrom int16, s string) *layout {
 	p := parser{strings.Join(strings.Fields(s), " ")}
-	l := &layout{flexible, p.fields()}
+	l := &layout{flexibleFrom, p.fields()}
 	if p.s != "" {
 		panic("wire: layout is cut at " + p.s)
 	}
@@ -77,15 +77,11 @@ func (p *parser) consume(prefix string) bool {
 
 // word consumes a run of letters and digits.
 func (p *parser) word() string {
-	n := strings.IndexFunc(p.s+" ", func(r rune) bool {
-		switch {
-		case r >= '0' && r <= '9', r >= 'A' && r <= 'Z', r >= 'a' && r <= 'z':
-			return false
-		}
-		return true
+	rest := strings.TrimLeftFunc(p.s, func(r rune) bool {
+		return ('0' <= r && r <= '9') || ('A' <= r && r <= 'Z') || ('a' <= r && r <= 'z')
 	})
-	w := p.s[:n]
-	p.s = p.s[n:]
+	w := strings.TrimSuffix(p.s, rest)
+	p.s = rest
 	return w
 }
 
@@ -132,7 +128,7 @@ func (p *parser) field() field {
 func (p *parser) kind(f *field) {
 	switch {
 	case p.consume("[]string"):
-		f.kind = texts
+		f.kind = textArray
 		f.elem = []field{{kind: text, to: never, nullFrom: never, tag: untagged}}
 	case p.consume("[]"):
 		f.kind = array
@@ -158,14 +154,14 @@ func (p *parser) kind(f *field) {
 // withCost returns f with its cost set. The estimate is high, since every number in a structure counts as at least 8
 // bytes.
 func (f field) withCost() field {
-	inner := int64(f.size)
+	goBytes := int64(f.size)
 	if f.kind == array || f.kind == structure {
-		inner += 8 // the unknown tagged fields
+		goBytes += 8 // the unknown tagged fields
 	}
 	for _, e := range f.elem {
-		inner += e.structBytes()
+		goBytes += e.structBytes()
 	}
-	f.cost = inner + inner/4 // allocations are rounded up
+	f.cost = goBytes + goBytes/4 // allocations are rounded up
 	return f
 }
 

@@ -149,7 +149,7 @@ func TestLayoutsAreOfKmsg(t *testing.T) {
 			fields = fields[1:]
 			require.Equal(t, sf.Name, f.name, path)
 			elem := sf.Type
-			if f.kind == array || f.kind == texts {
+			if f.kind == array || f.kind == textArray {
 				elem = elem.Elem()
 			}
 			require.LessOrEqual(t, int64(elem.Size()), max(f.cost, f.structBytes()), "%s.%s", path, sf.Name)
@@ -248,7 +248,7 @@ func (x *bomb) field(b []byte, f *field) []byte {
 // arrays returns the names of all arrays.
 func arrays(fields []field) (names []string) {
 	for _, f := range fields {
-		if f.kind == array || f.kind == texts {
+		if f.kind == array || f.kind == textArray {
 			names = append(names, f.name)
 		}
 		names = append(names, arrays(f.elem)...)
@@ -270,13 +270,13 @@ func TestBombs(t *testing.T) {
 			head = m.AppendTo(nil)[:2]
 		}
 		_, version := layoutOf(m, head)
-		last := version+1 == s.layout.flexible || i+2 >= len(all) || all[i+2].layout != s.layout
+		last := version+1 == s.layout.flexibleFrom || i+2 >= len(all) || all[i+2].layout != s.layout
 		for _, name := range append(arrays(s.layout.fields), "") {
 			for _, x := range []bomb{{n: 50}, {n: 9000}, {n: 5000, chars: 1}, {n: 3000, chars: 9}, {n: 500, tags: 1}, {n: 1, tags: 500}} {
 				if x.n != 50 && !last {
 					continue // versions between differ too little
 				}
-				x.version, x.flexible, x.array = version, version >= s.layout.flexible, name
+				x.version, x.flexible, x.array = version, version >= s.layout.flexibleFrom, name
 				b := x.fields(nil, s.layout.fields, true)
 				copy(b, head)
 				limit := func(err error) int64 {
