@@ -25,8 +25,8 @@ const (
 	standbyDelay = time.Second
 	// attemptTimeout bounds a transaction, and so how long a killed process can hold up the queue's partition.
 	attemptTimeout = 10 * time.Second
-	// failuresMax bounds the doublings of the pause after a failure.
-	failuresMax = 4
+	// doublingsMax bounds the doublings of the pause after a failure.
+	doublingsMax = 4
 )
 
 // runner is one call of Run. Several processes may run the same schedule: the active runner holds the transactional
@@ -53,29 +53,29 @@ type runner struct {
 }
 
 func (r *runner) run(ctx context.Context) error {
-	failures := 0
+	doublings := 0
 	for {
-		last, err := r.attempt(ctx)
+		through, err := r.attempt(ctx)
 		if ctx.Err() != nil || isPermanent(err) {
 			return err
 		}
 
-		wake := r.schedule.next(last)
+		wake := r.schedule.next(through)
 		switch {
 		case err != nil:
 			r.standBy()
 			r.warnOfFailure(err)
-			wake = time.Now().Add(jitter(standbyDelay << failures))
-			failures = min(failures+1, failuresMax)
+			wake = time.Now().Add(jitter(standbyDelay << doublings))
+			doublings = min(doublings+1, doublingsMax)
 		case wake.IsZero():
 			return errors.New("Config.Cron has no further tick")
 		default:
-			failures = 0
-			if r.producer == nil { // a standby lets the active runner go first
+			doublings = 0
+			if r.isStandby() { // the active runner goes first
 				wake = wake.Add(jitter(standbyDelay))
 			}
 		}
-		if err := r.sleep(ctx, last, wake); err != nil {
+		if err := r.sleep(ctx, through, wake); err != nil {
 			return err
 		}
 	}
@@ -91,16 +91,19 @@ func (r *runner) warnOfFailure(err error) {
 
 // sleep waits until wake, in steps, since the clock may be set or the machine suspended. While the last tick lies ahead
 // it returns after one step, so that the runner notices if the schedule's topic is deleted.
-func (r *runner) sleep(ctx context.Context, last, wake time.Time) error {
+func (r *runner) sleep(ctx context.Context, through, wake time.Time) error {
 	for time.Until(wake) > 0 {
-		ahead := time.Until(last.Round(0)) > lateMax // Round(0) makes this a comparison of wall clock times
-		if ahead && !last.Equal(r.loggedAhead) {
-			r.loggedAhead = last
+		ahead := time.Until(through.Round(0)) > lateMax // Round(0) makes this a comparison of wall clock times
+		if ahead && !through.Equal(r.loggedAhead) {
+			r.loggedAhead = through
 			r.log.Warn("the schedule waits, because its last tick lies ahead of the clock and no tick is sent twice",
-				"until", r.schedule.next(last), "cure", "to reset it, delete the topic "+r.store.topic)
+				"until", r.schedule.next(through), "cure", "to reset it, delete the topic "+r.store.topic)
 		}
-		if err := retry.Sleep(ctx, min(time.Until(wake), lateMax/2)); err != nil || ahead {
+		if err := retry.Sleep(ctx, min(time.Until(wake), lateMax/2)); err != nil {
 			return err
+		}
+		if ahead {
+			return nil
 		}
 	}
 	return nil
@@ -120,6 +123,8 @@ func isPermanent(err error) bool {
 	}, func(target error) bool { return errors.Is(err, target) })
 }
 
+func (r *runner) isStandby() bool { return r.producer == nil }
+
 // standBy leaves the next tick to another process, if there is one.
 func (r *runner) standBy() {
 	if r.producer != nil {
@@ -130,53 +135,54 @@ func (r *runner) standBy() {
 
 // attempt sends the ticks that are due, unless another process has sent them. It returns the time up to which all ticks
 // are sent or skipped.
-func (r *runner) attempt(ctx context.Context) (last time.Time, err error) {
+func (r *runner) attempt(ctx context.Context) (through time.Time, err error) {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	switch {
 	case !r.validated:
 		if err := r.validateMessage(ctx); err != nil {
-			return last, err
+			return through, err
 		}
-	case r.producer == nil:
-		if last, ok := r.sentByAnother(ctx); ok {
-			return last, nil
+	case r.isStandby():
+		if through, ok := r.sentByAnother(ctx); ok {
+			return through, nil
 		}
 	}
 
-	if r.producer == nil {
+	if r.isStandby() { // take over
 		if r.producer, err = r.store.client.NewProducer(r.store.producerConfig()); err != nil {
-			return last, err
+			return through, err
 		}
 	}
 
 	skipped := false
 	err = r.producer.Transact(ctx, func(tx *mq.Transaction) (err error) {
-		last, skipped, err = r.sendDue(ctx, tx)
+		through, skipped, err = r.sendDue(ctx, tx)
 		return err
 	})
 	if err != nil {
-		return last, err
+		return through, err
 	}
 	if skipped {
-		r.log.Warn("ticks were missed, and are left out as Config.Missed says", "through", last)
+		r.log.Warn("ticks were missed, and are left out as Config.Missed says", "through", through)
 	}
-	return last, nil
+	return through, nil
 }
 
 // sentByAnother reports whether another process has sent every tick that has been due for standbyDelay. An open
 // transaction blocks the read, and its process may be dead, so sentByAnother soon gives up and returns false.
-func (r *runner) sentByAnother(ctx context.Context) (last time.Time, ok bool) {
+func (r *runner) sentByAnother(ctx context.Context) (through time.Time, ok bool) {
 	asked := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, 2*standbyDelay)
 	defer cancel()
 	stored, _, err := r.store.read(ctx)
 	if err != nil || stored == nil {
-		return last, false
+		return through, false
 	}
 	r.warnOfNameConflict(stored)
-	last = r.resumeAfter(stored)
-	return last, !isDueBy(r.schedule.next(last), asked.Add(-standbyDelay))
+	through = r.resumeAfter(stored)
+	overdue := isDueBy(r.schedule.next(through), asked.Add(-standbyDelay))
+	return through, !overdue
 }
 
 // validateMessage validates the message by sending it in a transaction, which it aborts before anything is written.
@@ -201,19 +207,21 @@ func (r *runner) validateMessage(ctx context.Context) error {
 	return err
 }
 
-// resumeAfter returns the time after which ticks are still to be sent. If the schedule has changed, its ticks from well
-// before this process started do not count as missed. Nor do the ticks since a state that a reset clock has dated, as
-// in 1970.
+// resumeAfter returns the time after which ticks are still to be sent. That is stored.Through, except in two cases in
+// which the ticks since then must not count as missed.
 func (r *runner) resumeAfter(stored *state) time.Time {
+	const lookBack = lateMax / 2 // ticks this recent are sent in both cases
+
+	// The state was dated by a clock that had been reset, as to 1970.
 	now := time.Now()
 	if slowclock.LooksReset(stored.Through.UnixMilli(), now.UnixMilli()) {
-		return now.Add(-lateMax / 2)
+		return now.Add(-lookBack)
 	}
 
-	started := now.Add(-now.Sub(r.started)) // Sub is monotonic, so this holds even if the clock was set since
-	begin := started.Add(-lateMax / 2)
-	scheduleChanged := stored.Schedule != r.schedule.text
-	if scheduleChanged && stored.Through.Before(begin) {
+	// The schedule has changed, so its ticks begin with this runner.
+	uptime := now.Sub(r.started) // monotonic, so it holds even if the clock was set since
+	begin := now.Add(-uptime).Add(-lookBack)
+	if stored.Schedule != r.schedule.text && stored.Through.Before(begin) {
 		return begin
 	}
 	return stored.Through
@@ -222,20 +230,21 @@ func (r *runner) resumeAfter(stored *state) time.Time {
 // sendDue adds the ticks that are due, and the new state, to a transaction. The state cannot change after it is read:
 // any other writer would have fenced this producer. The results are those of schedule.due.
 func (r *runner) sendDue(ctx context.Context, tx *mq.Transaction) (through time.Time, skipped bool, _ error) {
-	stored, end, err := r.store.read(ctx)
+	stored, readEnd, err := r.store.read(ctx)
 	if err != nil {
 		return through, false, err
 	}
 	r.warnOfNameConflict(stored)
 	var ticks []time.Time
-	through = time.Now() // a schedule without a state begins now
+	now := time.Now()
+	through = now // a schedule without a state begins now
 	if stored != nil {
-		last := r.resumeAfter(stored)
-		ticks, through, skipped = r.schedule.due(last, through, r.cfg.Missed)
+		after := r.resumeAfter(stored)
+		ticks, through, skipped = r.schedule.due(after, now, r.cfg.Missed)
 		// A changed schedule is stored even without a tick, so that a later process notices a missed first tick.
 		stateUnchanged := through.Equal(stored.Through) && stored.Schedule == r.schedule.text
 		if stateUnchanged {
-			return last, false, nil
+			return after, false, nil
 		}
 	}
 
@@ -243,7 +252,7 @@ func (r *runner) sendDue(ctx context.Context, tx *mq.Transaction) (through time.
 	if err := cmp.Or(tx.Send(record), r.producer.Flush(ctx)); err != nil {
 		return through, false, err
 	}
-	if err := checkWritten(record, end, through); err != nil {
+	if err := checkWritten(record, readEnd, through); err != nil {
 		return through, false, err
 	}
 
@@ -255,9 +264,9 @@ func (r *runner) sendDue(ctx context.Context, tx *mq.Transaction) (through time.
 }
 
 // checkWritten returns an error if the record of a new state must not be committed. The record's offset shows whether
-// the log had states beyond end, where reading stopped. Its timestamp shows whether this process's clock is ahead.
-func checkWritten(record *mq.Record, end int64, through time.Time) error {
-	if record.Offset > end+1 { // one marker may come late, but a state and its marker take two offsets
+// the log had states that the read did not see. Its timestamp shows whether this process's clock is ahead.
+func checkWritten(record *mq.Record, readEnd int64, through time.Time) error {
+	if record.Offset > readEnd+1 { // one marker may come late, but a state and its marker take two offsets
 		return errors.New("the state was read from a broker that no longer leads its partition")
 	}
 	if ahead := through.Sub(record.Timestamp); ahead > lateMax { // that state would silence all other processes

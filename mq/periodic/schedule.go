@@ -109,6 +109,12 @@ func (s *schedule) next(after time.Time) time.Time {
 	case s.wallClockZone == nil:
 		return s.spec.Next(after)
 	}
+	return s.nextByWallClock(after)
+}
+
+// nextByWallClock is next for an expression that names hours. In an hour that the clock repeats, it passes over the
+// readings that the clock has already shown once.
+func (s *schedule) nextByWallClock(after time.Time) time.Time {
 	_, offset := after.In(s.wallClockZone).Zone()
 	reading := after.UTC().Add(time.Duration(offset) * time.Second)
 	for {
@@ -147,20 +153,23 @@ func isDueBy(tick, now time.Time) bool { return !tick.IsZero() && !tick.After(no
 
 // due returns the ticks after last that must be sent now. Once they are, every tick up to through has been sent or
 // skipped. skipped reports whether the policy for missed ticks left any out.
-func (s *schedule) due(last, now time.Time, missed Missed) (ticks []time.Time, through time.Time, skipped bool) {
+func (s *schedule) due(last, now time.Time, policy Missed) (ticks []time.Time, through time.Time, skipped bool) {
 	first := s.next(last)
-	if isDueBy(first, now.Add(-lateMax)) && missed != SendAll {
+	firstIsMissed := isDueBy(first, now.Add(-lateMax))
+	if firstIsMissed && policy != SendAll {
 		latest := s.latest(first, now)
-		if missed == Skip && now.Sub(latest) >= lateMax {
+		if policy == Skip && now.Sub(latest) >= lateMax {
 			return nil, latest, true
 		}
 		return []time.Time{latest}, latest, latest.After(first)
 	}
+
+	through = last
 	for tick := first; isDueBy(tick, now) && len(ticks) < ticksMax; tick = s.next(tick) {
 		ticks = append(ticks, tick)
-		last = tick
+		through = tick
 	}
-	return ticks, last, false
+	return ticks, through, false
 }
 
 // latest returns the last tick that is due by now. tick is any tick that is due. An outage may span millions of ticks,

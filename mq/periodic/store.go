@@ -1,7 +1,6 @@
 package periodic
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -59,10 +58,10 @@ func (s store) ensureTopic(ctx context.Context) error {
 			"cleanup.policy": "compact", "segment.bytes": "1048576", "message.timestamp.type": "LogAppendTime",
 		}})
 	}
-	switch {
-	case errors.Is(err, mq.ErrTopicAlreadyExists):
+	if errors.Is(err, mq.ErrTopicAlreadyExists) { // another process was faster
 		return nil
-	case len(info.Partitions) > 1:
+	}
+	if len(info.Partitions) > 1 {
 		return fmt.Errorf("topic %s has %d partitions, want 1: %w", s.topic, len(info.Partitions), mq.ErrInvalidTopicException)
 	}
 	return err
@@ -82,8 +81,9 @@ func (s store) read(ctx context.Context) (_ *state, end int64, _ error) {
 	end = ends[0].Offset
 	// The log ends with the state and its commit marker, unless transactions were aborted since. So read the last two
 	// offsets first, and then ever longer tails.
-	for from, span := end, int64(2); from > 0; span *= 16 {
-		from = max(end-span, 0)
+	from := end
+	for tailLength := int64(2); from > 0; tailLength *= 16 {
+		from = max(end-tailLength, 0)
 		r, err := s.lastCommitted(ctx, from, end)
 		if err != nil {
 			return nil, 0, err
@@ -114,14 +114,16 @@ func (s store) lastCommitted(ctx context.Context, from, end int64) (last *mq.Rec
 	position := from
 	for polls := 1; position < end; polls++ {
 		poll, cancel := context.WithTimeout(ctx, backoff.Delay(polls))
-		for last, err = range c.Records(poll) {
+		for record, err := range c.Records(poll) { // ends without an error when poll does
 			if err != nil {
-				break
+				cancel()
+				return nil, err
 			}
+			last = record
 		}
 		cancel()
-		if err != nil || ctx.Err() != nil {
-			return nil, cmp.Or(err, ctx.Err())
+		if err := ctx.Err(); err != nil {
+			return nil, err
 		}
 		position, _ = c.Position(tp)
 	}
