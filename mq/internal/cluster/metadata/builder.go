@@ -15,8 +15,6 @@ import (
 //
 //  1. Set and Remove apply one znode. A topic's znode marks the topic as dirty. Others change the next image at once.
 //  2. Image rebuilds the changed topics, returns the next image, and marks all its parts as shared again.
-//
-// A revision is a pointer of which only the identity matters, so new(byte) makes one that differs from all others.
 
 // Node is a znode as it was read.
 type Node struct {
@@ -56,11 +54,11 @@ type topicNodes struct {
 	topic          *zklayout.Topic // nil: the znode is missing or cannot be read
 	created, czxid int64
 	// A topic's id is also the name of a separate znode, in case a tool rewrites the topic's znode without the id.
-	lastID      zklayout.ID // from the name of the topic's newest id znode
-	lastIDCzxid int64
-	version     int32 // of the topic's znode
-	config      map[string]string
-	states      map[int32]stateNode
+	backupID      zklayout.ID // from the name of the topic's newest id znode
+	backupIDCzxid int64
+	version       int32 // of the topic's znode
+	config        map[string]string
+	states        map[int32]stateNode
 }
 
 // changes records what has changed in a topic since the last image: partition states, or more.
@@ -84,7 +82,7 @@ func NewBuilder() *Builder {
 			Tombstones: map[zklayout.ID]*Tombstone{}, BrokerConfigs: map[string]map[string]string{}, Features: map[int32]zklayout.Features{},
 			Security:   Security{ACLs: &acl.Set{}},
 			suspicions: map[int32]int64{},
-			revision:   new(byte), brokersRevision: new(byte),
+			revision:   newRevision(), brokersRevision: newRevision(),
 		},
 	}
 }
@@ -110,7 +108,10 @@ func (b *Builder) Set(n Node) error {
 	return err
 }
 
-// recordMzxid records a znode's mzxid, or 0 if it is unknown, and updates the digest.
+// noMzxid stands for a znode that is gone, or that the broker may not read.
+const noMzxid = 0
+
+// recordMzxid records a znode's mzxid, and updates the digest.
 func (b *Builder) recordMzxid(path string, mzxid int64) {
 	b.digest ^= digestOf(path, b.mzxids[path]) ^ digestOf(path, mzxid)
 	b.mzxids[path] = mzxid
@@ -118,7 +119,7 @@ func (b *Builder) recordMzxid(path string, mzxid int64) {
 
 // digestOf returns a znode's part of Image.Digest. It must be the same in every process.
 func digestOf(path string, mzxid int64) uint64 {
-	if mzxid == 0 {
+	if mzxid == noMzxid {
 		return 0
 	}
 	sum := sha256.Sum256(append(binary.BigEndian.AppendUint64(make([]byte, 0, 128), uint64(mzxid)), path...))
@@ -130,7 +131,7 @@ func (b *Builder) Remove(path string) {
 	if _, ok := b.mzxids[path]; !ok {
 		return
 	}
-	b.recordMzxid(path, 0)
+	b.recordMzxid(path, noMzxid)
 	delete(b.mzxids, path)
 	b.drop(zklayout.ParsePath(path))
 }
@@ -153,8 +154,8 @@ func (b *Builder) topicToRebuild(name string) *topicNodes {
 	return b.nodesOf(name)
 }
 
-// states returns what is known of the states of a topic's partitions, and records that one has changed.
-func (b *Builder) states(ref zklayout.Ref) map[int32]stateNode {
+// writableStates returns what is known of the states of a topic's partitions, and records that one has changed.
+func (b *Builder) writableStates(ref zklayout.Ref) map[int32]stateNode {
 	c := b.changesOf(ref.Topic)
 	c.states = append(c.states, ref.Partition)
 	return b.nodesOf(ref.Topic).states
@@ -186,7 +187,7 @@ func (b *Builder) put(ref zklayout.Ref, n *Node) error {
 		if err != nil {
 			return err
 		}
-		b.states(ref)[ref.Partition] = stateNode{s, n.Version}
+		b.writableStates(ref)[ref.Partition] = stateNode{s, n.Version}
 	case zklayout.KindTopic:
 		t, err := zklayout.DecodeTopic(n.Data)
 		if err != nil {
@@ -198,9 +199,10 @@ func (b *Builder) put(ref zklayout.Ref, n *Node) error {
 		nodes.czxid = n.Czxid
 		nodes.version = n.Version
 	case zklayout.KindTopicID:
-		if nodes := b.topicToRebuild(ref.Topic); n.Czxid >= nodes.lastIDCzxid {
-			nodes.lastID = ref.ID
-			nodes.lastIDCzxid = n.Czxid
+		nodes := b.topicToRebuild(ref.Topic)
+		if n.Czxid >= nodes.backupIDCzxid {
+			nodes.backupID = ref.ID
+			nodes.backupIDCzxid = n.Czxid
 		}
 	case zklayout.KindTopicConfig:
 		c, err := zklayout.DecodeConfig(n.Data)
@@ -213,7 +215,7 @@ func (b *Builder) put(ref zklayout.Ref, n *Node) error {
 		if err != nil {
 			return err
 		}
-		b.brokers()[ref.Broker] = &Broker{ID: ref.Broker, Broker: r, Owner: n.Owner, Czxid: n.Czxid}
+		b.writableBrokers()[ref.Broker] = &Broker{ID: ref.Broker, Broker: r, Owner: n.Owner, Czxid: n.Czxid}
 	default:
 		return b.putOther(ref, n)
 	}
@@ -241,32 +243,32 @@ func (b *Builder) putOther(ref zklayout.Ref, n *Node) error {
 			return err
 		}
 		if b.image.Features[ref.Broker] != inc.Features {
-			b.features()[ref.Broker] = inc.Features
+			b.writableFeatures()[ref.Broker] = inc.Features
 		}
 	case zklayout.KindSuspicion:
 		s, err := zklayout.DecodeSuspicion(n.Data)
 		if err != nil {
 			return err
 		}
-		b.suspicions()[ref.Broker] = s.Incarnation
+		b.writableSuspicions()[ref.Broker] = s.Incarnation
 	case zklayout.KindReport:
 		return b.putReport(ref.Broker, n.Data)
 	case zklayout.KindDeleteTopic:
-		b.deleting()[ref.Topic] = true
+		b.writableDeleting()[ref.Topic] = true
 	case zklayout.KindTombstone:
 		t, err := zklayout.DecodeTombstone(n.Data)
 		if err != nil {
 			return err
 		}
-		b.tombstone(ref.ID).Tombstone = t
+		b.writableTombstone(ref.ID).Tombstone = t
 	case zklayout.KindTombstoneConfirm:
-		b.tombstone(ref.ID).Confirmed[ref.Broker] = true
+		b.writableTombstone(ref.ID).Confirmed[ref.Broker] = true
 	case zklayout.KindBrokerConfig:
 		c, err := zklayout.DecodeConfig(n.Data)
 		if err != nil {
 			return err
 		}
-		b.brokerConfigs()[ref.Entity] = c
+		b.writableBrokerConfigs()[ref.Entity] = c
 	case zklayout.KindGroupConfig:
 		c, err := zklayout.DecodeConfig(n.Data)
 		if err != nil {
@@ -281,41 +283,42 @@ func (b *Builder) putOther(ref zklayout.Ref, n *Node) error {
 func (b *Builder) drop(ref zklayout.Ref) {
 	switch ref.Kind {
 	case zklayout.KindState:
-		delete(b.states(ref), ref.Partition)
+		delete(b.writableStates(ref), ref.Partition)
 	case zklayout.KindTopic:
 		b.topicToRebuild(ref.Topic).topic = nil
 	case zklayout.KindTopicID:
-		if nodes := b.topicToRebuild(ref.Topic); nodes.lastID == ref.ID {
-			nodes.lastID = zklayout.ID{}
-			nodes.lastIDCzxid = 0
+		nodes := b.topicToRebuild(ref.Topic)
+		if nodes.backupID == ref.ID {
+			nodes.backupID = zklayout.ID{}
+			nodes.backupIDCzxid = 0
 		}
 	case zklayout.KindTopicConfig:
 		b.topicToRebuild(ref.Topic).config = nil
 	case zklayout.KindBroker:
-		delete(b.brokers(), ref.Broker)
+		delete(b.writableBrokers(), ref.Broker)
 	case zklayout.KindController:
 		b.nextImage().Controller = zklayout.NoLeader
 	case zklayout.KindClusterID:
 		b.nextImage().ClusterID = ""
 	case zklayout.KindIncarnation:
 		if b.image.Features[ref.Broker] != (zklayout.Features{}) {
-			delete(b.features(), ref.Broker)
+			delete(b.writableFeatures(), ref.Broker)
 		}
 	case zklayout.KindSuspicion:
-		delete(b.suspicions(), ref.Broker)
+		delete(b.writableSuspicions(), ref.Broker)
 	case zklayout.KindReport:
 		delete(b.reports, ref.Broker)
 		b.reportsDirty = true
 	case zklayout.KindDeleteTopic:
-		delete(b.deleting(), ref.Topic)
+		delete(b.writableDeleting(), ref.Topic)
 	case zklayout.KindTombstone:
-		delete(b.tombstones(), ref.ID)
+		delete(b.writableTombstones(), ref.ID)
 	case zklayout.KindTombstoneConfirm:
 		if b.image.Tombstones[ref.ID] != nil {
-			delete(b.tombstone(ref.ID).Confirmed, ref.Broker)
+			delete(b.writableTombstone(ref.ID).Confirmed, ref.Broker)
 		}
 	case zklayout.KindBrokerConfig:
-		delete(b.brokerConfigs(), ref.Entity)
+		delete(b.writableBrokerConfigs(), ref.Entity)
 	case zklayout.KindGroupConfig:
 		b.setGroupConfig(ref.Entity, nil)
 	case zklayout.KindACL, zklayout.KindClientConfig:
@@ -327,7 +330,7 @@ func (b *Builder) drop(ref zklayout.Ref) {
 func (b *Builder) nextImage() *Image {
 	if !b.copied.image {
 		next := *b.image
-		next.revision = new(byte)
+		next.revision = newRevision()
 		b.image = &next
 		b.copied.image = true
 	}
@@ -344,27 +347,27 @@ func copyOnWrite[K comparable, V any](b *Builder, copied *bool, field func(*Imag
 	return *m
 }
 
-func (b *Builder) brokers() map[int32]*Broker {
+func (b *Builder) writableBrokers() map[int32]*Broker {
 	return copyOnWrite(b, &b.copied.brokers, func(i *Image) *map[int32]*Broker { return &i.Brokers })
 }
 
-func (b *Builder) features() map[int32]zklayout.Features {
+func (b *Builder) writableFeatures() map[int32]zklayout.Features {
 	return copyOnWrite(b, &b.copied.features, func(i *Image) *map[int32]zklayout.Features { return &i.Features })
 }
 
-func (b *Builder) suspicions() map[int32]int64 {
+func (b *Builder) writableSuspicions() map[int32]int64 {
 	return copyOnWrite(b, &b.copied.suspicions, func(i *Image) *map[int32]int64 { return &i.suspicions })
 }
 
-func (b *Builder) deleting() map[string]bool {
+func (b *Builder) writableDeleting() map[string]bool {
 	return copyOnWrite(b, &b.copied.deleting, func(i *Image) *map[string]bool { return &i.Deleting })
 }
 
-func (b *Builder) tombstones() map[zklayout.ID]*Tombstone {
+func (b *Builder) writableTombstones() map[zklayout.ID]*Tombstone {
 	return copyOnWrite(b, &b.copied.tombstones, func(i *Image) *map[zklayout.ID]*Tombstone { return &i.Tombstones })
 }
 
-func (b *Builder) brokerConfigs() map[string]map[string]string {
+func (b *Builder) writableBrokerConfigs() map[string]map[string]string {
 	return copyOnWrite(b, &b.copied.configs, func(i *Image) *map[string]map[string]string { return &i.BrokerConfigs })
 }
 
@@ -380,9 +383,9 @@ func (b *Builder) setGroupConfig(entity string, c *groupConfig) {
 	next.groupNameBytes += (hashtrie.Len(next.groupConfigs) - before) * len(entity) // the difference is -1, 0 or 1
 }
 
-// tombstone returns a copy of a tombstone that the next image owns.
-func (b *Builder) tombstone(id zklayout.ID) *Tombstone {
-	m := b.tombstones()
+// writableTombstone returns a copy of a tombstone that the next image owns.
+func (b *Builder) writableTombstone(id zklayout.ID) *Tombstone {
+	m := b.writableTombstones()
 	t := &Tombstone{Confirmed: map[int32]bool{}}
 	if old := m[id]; old != nil {
 		t.Tombstone = old.Tombstone
@@ -408,7 +411,7 @@ func (b *Builder) Image() (img *Image, changed []string) {
 		clear(b.dirty)
 	}
 	if b.copied.brokers || b.copied.features || b.copied.configs {
-		b.image.brokersRevision = new(byte)
+		b.image.brokersRevision = newRevision()
 	}
 	if b.digest != b.image.Digest {
 		b.nextImage().Digest = b.digest
@@ -431,15 +434,15 @@ func (b *Builder) rebuild(next *Image, name string) {
 
 	n := b.topics[name]
 	if n.topic == nil {
-		if n.config == nil && len(n.states) == 0 && n.lastID.IsZero() {
+		if n.config == nil && len(n.states) == 0 && n.backupID.IsZero() {
 			delete(b.topics, name)
 		}
 		return
 	}
 
 	t := &Topic{Name: name, ID: n.topic.ID, Created: n.created, Czxid: n.czxid, Version: n.version, Config: n.config, Partitions: make([]Partition, len(n.topic.Replicas))}
-	if t.ID.IsZero() && n.lastIDCzxid >= n.czxid { // a tool has left out the id, and the controller is about to restore it
-		t.ID = n.lastID
+	if t.ID.IsZero() && n.backupIDCzxid >= n.czxid { // a tool has left out the id, and the controller is about to restore it
+		t.ID = n.backupID
 	}
 	t.Adding = n.topic.Adding
 	t.Removing = n.topic.Removing

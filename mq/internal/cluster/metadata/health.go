@@ -9,8 +9,6 @@ import (
 
 // Brokers report their failed disks and links in znodes. From those reports each image gets a diagnosis, which says
 // which brokers must give up their leaderships. This file also derives images that hide such leaders from clients.
-//
-// An image's revisions are pointers that are compared by identity, so new(byte) marks a part of the image as changed.
 
 func (b *Builder) putReport(broker int32, data []byte) error {
 	r, err := zklayout.DecodeReport(data)
@@ -45,8 +43,8 @@ func (img *Image) Resignations() bool {
 func (img *Image) WithoutBroker(id int32) *Image {
 	next := *img
 	next.Brokers = maps.Clone(img.Brokers)
-	next.revision = new(byte)
-	next.brokersRevision = new(byte)
+	next.revision = newRevision()
+	next.brokersRevision = newRevision()
 	delete(next.Brokers, id)
 	if next.Controller == id {
 		next.Controller = zklayout.NoLeader
@@ -57,7 +55,7 @@ func (img *Image) WithoutBroker(id int32) *Image {
 // WithoutLeaders returns an image in which some partitions, given by topic id, have no leader.
 func (img *Image) WithoutLeaders(partitions map[zklayout.ID][]int32) *Image {
 	next := *img
-	next.revision = new(byte)
+	next.revision = newRevision()
 	for id, indexes := range partitions {
 		old := img.TopicByID(id)
 		if old == nil {

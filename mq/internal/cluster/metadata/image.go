@@ -93,16 +93,19 @@ func (t *Topic) Factor(partition int32) int {
 // Partition is a partition's assignment and state.
 type Partition struct {
 	Replicas []int32
-	// State is meaningful if Version is not negative.
+	// State is meaningful if HasState is true.
 	State zklayout.PartitionState
 	// Version is the data version of the state znode, -1 if it is not there yet.
 	Version int32
 }
 
+// HasState reports whether the partition's state znode exists.
+func (p *Partition) HasState() bool { return p.Version >= 0 }
+
 // Leader is the partition's leader if it is alive and has begun to serve, else zklayout.NoLeader.
 func (img *Image) Leader(p *Partition) int32 {
 	// Pending is the reason why an elected leader does not serve yet.
-	if p.Version < 0 || img.Brokers[p.State.Leader] == nil || p.State.Pending != "" {
+	if !p.HasState() || img.Brokers[p.State.Leader] == nil || p.State.Pending != "" {
 		return zklayout.NoLeader
 	}
 	return p.State.Leader
@@ -133,6 +136,8 @@ func (img *Image) GroupVersion(group string) int64 {
 // Revision identifies a version of part of an image. If two images have the same revision, that part is equal. Only the
 // pointer's identity matters.
 type Revision *byte
+
+func newRevision() Revision { return new(byte) }
 
 // BrokersRevision returns the revision of Brokers, Features and BrokerConfigs.
 func (img *Image) BrokersRevision() Revision { return img.brokersRevision }
@@ -207,7 +212,8 @@ func (img *Image) TopicNames() []string {
 // client reveals.
 func (img *Image) Pass(broker int32) int32 {
 	if b := img.Brokers[broker]; b != nil {
-		return int32(b.Owner&(1<<29-1) | 1<<29) // far from an overflow, and from the ids with which clients begin
+		const base = 1 << 29 // far from an overflow, and from the ids with which clients begin
+		return base + int32(uint64(b.Owner)%base)
 	}
 	return 1
 }

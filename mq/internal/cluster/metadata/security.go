@@ -61,12 +61,12 @@ func (b *Builder) Hide(path string) {
 		b.security.hidden = map[string]bool{}
 	}
 	b.security.hidden[path] = true
-	b.recordMzxid(path, 0) // 0: unknown
-	b.acls()               // makes finishSecurity update ACLsHidden
+	b.recordMzxid(path, noMzxid)
+	b.writableACLs() // finishSecurity updates ACLsHidden only in an image that has its own copy
 }
 
-// acls returns the next image's ACLs, which it copies on the first call.
-func (b *Builder) acls() *acl.Set {
+// writableACLs returns the next image's ACLs, which it copies on the first call.
+func (b *Builder) writableACLs() *acl.Set {
 	if !b.security.aclsCopied {
 		next := b.nextImage()
 		next.ACLs = next.ACLs.Clone()
@@ -99,19 +99,23 @@ func (b *Builder) putSecurity(ref zklayout.Ref, n Node) error {
 // In acl.Stored, Value is the data of the list's znode.
 func (b *Builder) putACLs(path string, n Node) (err error) {
 	delete(b.security.hidden, path)
-	set := b.acls()
+	set := b.writableACLs()
 	next := b.nextImage()
-	var z ACLZnodes
-	r, ok := acl.ParsePath(path)
-	if ok {
-		z = hashtrie.Get(next.ACLZnodes, r)
+	r, isList := acl.ParsePath(path)
+	if !isList {
+		var isJournal bool
+		r, isJournal = acl.ParseJournalPath(path)
+		if !isJournal {
+			return nil
+		}
+	}
+
+	z := hashtrie.Get(next.ACLZnodes, r)
+	if isList {
 		z.Stored, err = z.WithValue(n.Data)
 		z.Mzxid = n.Mzxid
-	} else if r, ok = acl.ParseJournalPath(path); ok {
-		z = hashtrie.Get(next.ACLZnodes, r)
-		z.Stored, err = z.WithJournal(n.Data)
 	} else {
-		return nil
+		z.Stored, err = z.WithJournal(n.Data)
 	}
 
 	set.Put(r, z.List())
