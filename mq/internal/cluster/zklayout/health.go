@@ -53,8 +53,8 @@ func (r Report) Equal(o Report) bool {
 	return r.Incarnation == o.Incarnation && sameDisk && sameLinks
 }
 
-// concerns reports whether the disk fault concerns a partition.
-func (r Report) concerns(topic ID, partition int32) bool {
+// onFaultyDisk reports whether the report names a disk fault that affects a partition.
+func (r Report) onFaultyDisk(topic ID, partition int32) bool {
 	_, listed := slices.BinarySearch(r.Partitions[topic], partition)
 	return r.Disk != "" && (r.Partitions == nil || listed)
 }
@@ -109,21 +109,22 @@ func Diagnose(reports map[int32]Report, live map[int32]int64) Diagnosis {
 	var reported []link
 	for _, from := range slices.Sorted(maps.Keys(d.reports)) {
 		for _, to := range d.reports[from].Unreached {
-			if l := (link{from, to.Broker}); d.registered(to) && l.from != l.to {
-				reported = append(reported, l)
-				if slices.Contains(d.reports[l.to].Acknowledged, from) {
-					d.cut = append(d.cut, l)
-				}
+			if !d.registered(to) || to.Broker == from {
+				continue
+			}
+			reported = append(reported, link{from, to.Broker})
+			if slices.Contains(d.reports[to.Broker].Acknowledged, from) {
+				d.cut = append(d.cut, link{from, to.Broker})
 			}
 		}
 	}
 
 	// Each cut link needs one end that leads nothing. A broker whose whole disk has failed is such an end already.
-	unblamed := slices.DeleteFunc(slices.Clone(d.cut), func(l link) bool { return d.Unfit(l.from) || d.Unfit(l.to) })
-	for len(unblamed) > 0 {
-		b := culprit(unblamed, reported)
+	unresolved := slices.DeleteFunc(slices.Clone(d.cut), func(l link) bool { return d.Unfit(l.from) || d.Unfit(l.to) })
+	for len(unresolved) > 0 {
+		b := culprit(unresolved, reported)
 		d.blamed = append(d.blamed, b)
-		unblamed = slices.DeleteFunc(unblamed, func(l link) bool { return l.touches(b) })
+		unresolved = slices.DeleteFunc(unresolved, func(l link) bool { return l.touches(b) })
 	}
 	return d
 }
@@ -131,7 +132,7 @@ func Diagnose(reports map[int32]Report, live map[int32]int64) Diagnosis {
 // culprit picks the broker to blame among the ends of the links for which nobody is blamed yet. It prefers the broker
 // with the most reported links, then the one that most brokers cannot reach, then the highest id. Unacknowledged links
 // count too, so that the order of the acknowledgements does not matter.
-func culprit(unblamed, reported []link) int32 {
+func culprit(unresolved, reported []link) int32 {
 	all, incoming := map[int32]int{}, map[int32]int{}
 	for _, l := range reported {
 		all[l.from]++
@@ -139,7 +140,7 @@ func culprit(unblamed, reported []link) int32 {
 		incoming[l.to]++
 	}
 	var ends []int32
-	for _, l := range unblamed {
+	for _, l := range unresolved {
 		ends = append(ends, l.from, l.to)
 	}
 	return slices.MaxFunc(ends, func(a, b int32) int {
@@ -179,12 +180,12 @@ func (d *Diagnosis) Unfit(broker int32) bool {
 
 // Leads reports whether a broker is able to lead a partition.
 func (d *Diagnosis) Leads(broker int32, topic ID, partition int32) bool {
-	return d.Empty() || (!d.Blamed(broker) && !d.reports[broker].concerns(topic, partition))
+	return d.Empty() || (!d.Blamed(broker) && !d.reports[broker].onFaultyDisk(topic, partition))
 }
 
 // Follows reports whether a broker is able to copy a partition from a leader.
 func (d *Diagnosis) Follows(broker, leader int32, topic ID, partition int32) bool {
-	return d.Empty() || (!d.Cut(broker, leader) && !d.reports[broker].concerns(topic, partition))
+	return d.Empty() || (!d.Cut(broker, leader) && !d.reports[broker].onFaultyDisk(topic, partition))
 }
 
 // Accusers returns the brokers that list a live broker as unreached, ascending.

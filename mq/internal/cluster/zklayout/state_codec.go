@@ -70,15 +70,15 @@ func DecodeState(data []byte) (PartitionState, error) {
 // input ok is false and v is meaningless.
 func decodeStateFast(data []byte) (v stateJSON, ok bool) {
 	t := fixedJSON{rest: data}
-	v.Version = int(t.number(`{"version":`))
-	v.ControllerEpoch = t.number(`,"controller_epoch":`)
-	v.Leader = new(t.number(`,"leader":`))
-	v.LeaderEpoch = t.number(`,"leader_epoch":`)
-	v.ISR = append(make([]int32, 0, 4), t.number(`,"isr":[`))
+	v.Version = int(t.numberAfter(`{"version":`))
+	v.ControllerEpoch = t.numberAfter(`,"controller_epoch":`)
+	v.Leader = new(t.numberAfter(`,"leader":`))
+	v.LeaderEpoch = t.numberAfter(`,"leader_epoch":`)
+	v.ISR = append(make([]int32, 0, 4), t.numberAfter(`,"isr":[`))
 	for !t.bad && bytes.HasPrefix(t.rest, []byte(",")) {
-		v.ISR = append(v.ISR, t.number(","))
+		v.ISR = append(v.ISR, t.numberAfter(","))
 	}
-	v.LeaderIncarnation = new(int64(t.number(`],"leader_incarnation":`)))
+	v.LeaderIncarnation = new(int64(t.numberAfter(`],"leader_incarnation":`)))
 	return v, !t.bad && string(t.rest) == "}"
 }
 
@@ -88,12 +88,13 @@ type fixedJSON struct {
 	bad  bool
 }
 
-// number consumes the literal text before, and then a number of up to nine digits, which cannot overflow an int32.
-func (t *fixedJSON) number(before string) (n int32) {
-	rest, found := bytes.CutPrefix(t.rest, []byte(before))
+// numberAfter consumes the literal prefix, and then a number of up to nine digits, which cannot overflow an int32.
+func (t *fixedJSON) numberAfter(prefix string) (n int32) {
+	rest, found := bytes.CutPrefix(t.rest, []byte(prefix))
 	digits := 0
-	for ; digits < min(len(rest), 9) && rest[digits]-'0' <= 9; digits++ {
+	for digits < min(len(rest), 9) && '0' <= rest[digits] && rest[digits] <= '9' {
 		n = 10*n + int32(rest[digits]-'0')
+		digits++
 	}
 	malformed := digits == 0 || (digits > 1 && rest[0] == '0') // JSON forbids leading zeros
 	t.rest = rest[digits:]
