@@ -64,10 +64,8 @@ type Log struct {
 	log  *slog.Logger
 	wake chan struct{}
 
-	mu sync.Mutex
-	// reported is the last image whose changes a controller has seen. It does not advance while there is no controller,
-	// so that the next controller reports the loss of the previous one.
-	reported *metadata.Image
+	mu       sync.Mutex
+	baseline *metadata.Image // the image with which the next one is compared
 	pending  []*change
 	byTopic  map[changeKey]*change
 	// lostSettings has the topics whose settings have vanished since the last write, as they were before.
@@ -88,24 +86,30 @@ func New(self int32, log *slog.Logger) *Log {
 func (c *Log) ImageChanged(before, img *metadata.Image, topics []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	old := c.reported
-	// A controller that resigns moves its leaderships first, and may see the moves and its resignation in one image.
-	// Its successor may see the moves before it is the controller, so the resigning broker reports them.
-	resigned := old != nil && old.Controller == c.self && img.Controller != c.self && sameIncarnation(old, img, c.self)
-	noController := img.Brokers[img.Controller] == nil
-	if old != nil && noController && !resigned {
+	old := c.baseline
+	if old == nil {
+		c.baseline = img
 		return
 	}
 
-	c.reported = img
-	anotherReports := img.Controller != c.self && !resigned
-	if old == nil || anotherReports || !c.log.Enabled(context.Background(), slog.LevelWarn) {
+	// A controller that resigns moves its leaderships first, and may see the moves and its resignation in one image.
+	// Its successor may see the moves before it is the controller, so the resigning broker reports them.
+	isController := img.Controller == c.self
+	justResigned := old.Controller == c.self && !isController && sameIncarnation(old, img, c.self)
+	noController := img.Brokers[img.Controller] == nil
+	if noController && !justResigned {
+		return // the baseline stays, so that the next controller reports the loss of the previous one
+	}
+
+	c.baseline = img
+	reports := isController || justResigned
+	if !reports || !c.log.Enabled(context.Background(), slog.LevelWarn) {
 		return
 	}
 	if old != before { // images were skipped, so any topic may have changed
 		topics = img.TopicNames()
 	}
-	if !resigned {
+	if isController {
 		c.compareBrokersLocked(old, img)
 	}
 
@@ -127,8 +131,7 @@ func (c *Log) compareTopicsLocked(was, now *metadata.Topic) {
 	}
 	for i := range min(len(was.Partitions), len(now.Partitions)) {
 		before, after := &was.Partitions[i], &now.Partitions[i]
-		hadState := before.Version >= 0 // -1: the state znode did not exist yet
-		if hadState && after.Version > before.Version {
+		if before.HasState() && after.Version > before.Version {
 			c.compareStatesLocked(now.Name, int32(i), &before.State, &after.State)
 		}
 	}

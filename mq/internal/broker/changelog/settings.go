@@ -9,10 +9,10 @@ import "github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 // those topics as they were before.
 //
 // An ordinary deletion can look the same at first, because a broker may see a topic's znodes go in any order. So a
-// topic is skipped if the latest metadata (c.reported) shows it as deleted, created anew, or being deleted.
+// topic is skipped if the latest metadata (c.baseline) shows it as deleted, created anew, or being deleted.
 func (c *Log) writeLostSettings() {
 	c.mu.Lock()
-	img := c.reported
+	img := c.baseline
 	lost := c.lostSettings
 	c.lostSettings = nil
 	c.mu.Unlock()
