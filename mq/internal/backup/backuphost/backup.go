@@ -190,18 +190,24 @@ func (b *backup) Serve(dst []byte, req *backupwire.Args) []byte {
 }
 
 func (b *backup) serve(dst []byte, req *backupwire.Args) ([]byte, error) {
-	repeated := req.Op <= backupwire.Cut && req.Op < b.nextStep
-	notBegun := req.Op != backupwire.Begin && b.nextStep == backupwire.Begin
-	switch {
-	case b.ended != nil:
+	if b.ended != nil {
 		return nil, b.ended
-	case repeated, notBegun:
+	}
+	comesOnce := req.Op <= backupwire.Cut // Copy and the reads have higher numbers, and may be repeated
+	tooLate := comesOnce && req.Op < b.nextStep
+	notBegun := req.Op != backupwire.Begin && b.nextStep == backupwire.Begin
+	if tooLate || notBegun {
 		return nil, fmt.Errorf("step %d of a backup is out of order", req.Op)
-	case req.Op == backupwire.Copy:
+	}
+	if req.Op == backupwire.Copy {
 		return b.awaitCopy(dst)
 	}
 
-	b.nextStep = max(b.nextStep, min(req.Op, backupwire.Cut)+1) // a read rules out all steps up to Cut
+	if comesOnce {
+		b.nextStep = req.Op + 1
+	} else { // after a read, only reads may come
+		b.nextStep = backupwire.Cut + 1
+	}
 	switch req.Op {
 	case backupwire.Begin:
 		return b.begin(dst, req)
@@ -211,7 +217,7 @@ func (b *backup) serve(dst []byte, req *backupwire.Args) ([]byte, error) {
 			return nil, errors.New("another backup is taking its cut")
 		}
 		b.pinLeaders()
-		b.listLeaders() // for its effect: it adds the partitions that could not be pinned
+		b.addUnserved()
 		return dst, nil
 	case backupwire.Snapshot:
 		return b.snapshot(dst)
@@ -245,7 +251,7 @@ func (b *backup) begin(dst []byte, req *backupwire.Args) ([]byte, error) {
 		return nil, errors.New("it has no connection to the ensemble")
 	}
 	b.pinLeaders()
-	begun := b.listLeaders()
+	begun := b.addUnserved()
 	begun.Copies = b.cfg.BackUpZnodes == nil // no ZooKeeper server runs in this process
 	return appendJSON(dst, begun)
 }
@@ -262,22 +268,21 @@ func (b *backup) pinLeaders() {
 	}
 }
 
-// listLeaders returns the cluster's leaders according to the metadata, and a partition that has lost its leader, if
-// any. A partition that this broker should lead but has not pinned is added to b.logs with a Problem, because the
-// client takes a partition that is not listed for empty.
-func (b *backup) listLeaders() (seen backupwire.Begun) {
+// addUnserved adds the partitions that this broker should lead but has not pinned to b.logs, with a Problem, because
+// the client takes a partition that is not listed for empty. It returns what it has seen in the metadata: the cluster's
+// leaders, and a partition without a leader that serves, if any.
+func (b *backup) addUnserved() (seen backupwire.Begun) {
 	img := b.view.Image()
 	for _, t := range img.Topics.All() {
 		for i := range t.Partitions {
 			p := &t.Partitions[i]
 			part := backupwire.Part{Topic: t.ID, Index: int32(i)}
 			leader := img.Leader(p)
-			hasState := p.Version >= 0 // false until the partition's first election
-			if hasState && p.State.Leader == b.cfg.BrokerID && b.logs[part] == nil {
+			if p.HasState() && p.State.Leader == b.cfg.BrokerID && b.logs[part] == nil {
 				b.logs[part] = &pinnedLog{Log: backupwire.Log{Part: part, Problem: "its leader does not serve it"}}
 				leader = zklayout.NoLeader
 			}
-			if leader == zklayout.NoLeader && hasState {
+			if leader == zklayout.NoLeader && p.HasState() {
 				seen.Missing = fmt.Sprintf("%s-%d", t.Name, i)
 			} else if leader != zklayout.NoLeader && !slices.Contains(seen.Leaders, leader) {
 				seen.Leaders = append(seen.Leaders, leader)
@@ -302,9 +307,9 @@ func (b *backup) cut(dst []byte) ([]byte, error) {
 
 	ctx, cancel := context.WithTimeout(b.ctx, backupwire.CommitWait)
 	defer cancel()
-	waiting = slices.DeleteFunc(waiting, isDecided)
+	waiting = checkCommits(waiting)
 	for len(waiting) > 0 && retry.Sleep(ctx, commitPause) == nil {
-		waiting = slices.DeleteFunc(waiting, isDecided)
+		waiting = checkCommits(waiting)
 	}
 	for _, l := range waiting {
 		l.Problem = "its last records are not replicated: too few replicas are in sync"
@@ -320,14 +325,20 @@ func (b *backup) cut(dst []byte) ([]byte, error) {
 	return appendJSON(dst, logs)
 }
 
-// isDecided reports whether a cut can stop waiting for a log: its end is committed, or its leader has changed. In the
-// second case it sets the log's Problem.
-func isDecided(l *pinnedLog) bool {
-	epoch, committed, leads := l.replica.Leadership()
-	if !leads || epoch != l.Epoch {
-		l.Problem = "its leader has changed"
+// checkCommits gives each log whose leader has changed a Problem. Of the other logs, it returns those whose ends are
+// not committed yet.
+func checkCommits(logs []*pinnedLog) []*pinnedLog {
+	uncommitted := logs[:0]
+	for _, l := range logs {
+		epoch, highWatermark, leads := l.replica.Leadership()
+		if !leads || epoch != l.Epoch {
+			l.Problem = "its leader has changed"
+		}
+		if l.Problem == "" && highWatermark < l.End && l.Start != l.End {
+			uncommitted = append(uncommitted, l)
+		}
 	}
-	return l.Problem != "" || committed >= l.End || l.Start == l.End
+	return uncommitted
 }
 
 // read appends batches, and releases the pin after the last.
