@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"regexp"
-	"slices"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
@@ -62,13 +61,11 @@ func (c subcommand) usage(ctx context.Context) string {
 // like a typo.
 func unknownCommand(name string) error {
 	hint := "vivarium help lists them"
-	nearest := 1 + min(2, len(name)/3) // allows one edit for every three letters, and two at most
-	for _, s := range sections() {
-		for _, c := range s.commands {
-			if d := editDistance(name, c.name); d < nearest {
-				hint = "did you mean " + c.name + "?"
-				nearest = d
-			}
+	editsMax := min(2, len(name)/3)
+	for _, c := range allCommands() {
+		if edits := editDistance(name, c.name); edits <= editsMax {
+			hint = "did you mean " + c.name + "?"
+			editsMax = edits - 1 // only a nearer name replaces this one
 		}
 	}
 	return fmt.Errorf("%w: %q is not a command; %s", cmdline.ErrUsage, name, hint)
@@ -76,7 +73,7 @@ func unknownCommand(name string) error {
 
 // editDistance counts the insertions, deletions and replacements of bytes that turn a into b.
 func editDistance(a, b string) int {
-	row := make([]int, len(b)+1)
+	row := make([]int, len(b)+1) // of the Levenshtein table: row[j] is the distance between a[:i] and b[:j]
 	for j := range row {
 		row[j] = j
 	}
@@ -134,32 +131,48 @@ func completion(ctx context.Context, args []string, stdout, stderr io.Writer) er
 		return err
 	}
 
-	zsh := slices.Equal(words, []string{"zsh"})
-	if !zsh && !slices.Equal(words, []string{"bash"}) {
-		return fmt.Errorf("%w: completion needs bash or zsh, not %q", cmdline.ErrUsage, strings.Join(words, " "))
+	switch shell := strings.Join(words, " "); shell {
+	case "bash":
+		return writeBashCompletion(ctx, stdout)
+	case "zsh":
+		return writeZshCompletion(ctx, stdout)
+	default:
+		return fmt.Errorf("%w: completion needs bash or zsh, not %q", cmdline.ErrUsage, shell)
 	}
+}
 
+func writeBashCompletion(ctx context.Context, w io.Writer) error {
 	var names, cases strings.Builder
-	for _, s := range sections() {
-		for _, c := range s.commands {
-			var choices []string
-			for _, m := range listedWord.FindAllStringSubmatch(c.usage(ctx), -1) {
-				choices = append(choices, m[1])
-			}
-			if zsh {
-				fmt.Fprintf(&names, "      '%s:%s'\n", c.name, strings.ReplaceAll(c.summary, "'", `'\''`))
-				fmt.Fprintf(&cases, "    %s) choices=(%s) ;;\n", c.name, strings.Join(choices, " "))
-			} else {
-				names.WriteString(c.name + " ")
-				fmt.Fprintf(&cases, "    *:%s) words='%s' ;;\n", c.name, strings.Join(choices, " "))
-			}
-		}
+	for _, c := range allCommands() {
+		names.WriteString(c.name + " ")
+		fmt.Fprintf(&cases, "    *:%s) words='%s' ;;\n", c.name, c.flagsAndVerbs(ctx))
 	}
-
-	script := bashCompletion
-	if zsh {
-		script = zshCompletion
-	}
-	_, err = fmt.Fprintf(stdout, script, names.String(), cases.String())
+	_, err := fmt.Fprintf(w, bashCompletion, names.String(), cases.String())
 	return err
+}
+
+func writeZshCompletion(ctx context.Context, w io.Writer) error {
+	var summaries, cases strings.Builder
+	for _, c := range allCommands() {
+		fmt.Fprintf(&summaries, "      '%s:%s'\n", c.name, strings.ReplaceAll(c.summary, "'", `'\''`))
+		fmt.Fprintf(&cases, "    %s) choices=(%s) ;;\n", c.name, c.flagsAndVerbs(ctx))
+	}
+	_, err := fmt.Fprintf(w, zshCompletion, summaries.String(), cases.String())
+	return err
+}
+
+// flagsAndVerbs returns the words that the command's usage lists, separated by spaces.
+func (c subcommand) flagsAndVerbs(ctx context.Context) string {
+	var words []string
+	for _, m := range listedWord.FindAllStringSubmatch(c.usage(ctx), -1) {
+		words = append(words, m[1])
+	}
+	return strings.Join(words, " ")
+}
+
+func allCommands() (all []subcommand) {
+	for _, s := range sections() {
+		all = append(all, s.commands...)
+	}
+	return all
 }
