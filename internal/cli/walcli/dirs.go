@@ -44,11 +44,11 @@ func Dirs(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	// Nothing is repaired here: dataRepair is used for its search for data directories.
 	r := &dataRepair{dataCheck: newDataCheck(ctx, paths, stdout)}
 	for _, path := range paths {
-		before := len(r.dataDirs)
-		if err := r.findDataDirs(filepath.Clean(path)); err != nil {
+		found, err := r.search(path)
+		if err != nil {
 			return err
 		}
-		if len(r.dataDirs) == before && !r.isDataLogDir(filepath.Clean(path)) {
+		if !found {
 			return fmt.Errorf("there is no data directory of a broker at or below %s", path)
 		}
 	}

@@ -12,6 +12,17 @@ import (
 
 // This file finds the data directories of brokers and ZooKeeper servers below the paths that the user names.
 
+// search adds the data directories at and below path to r.dataDirs. It reports whether it has added any, or path is a
+// server's dataLogDir.
+func (r *dataRepair) search(path string) (found bool, _ error) {
+	path = filepath.Clean(path)
+	before := len(r.dataDirs)
+	if err := r.findDataDirs(path); err != nil {
+		return false, err
+	}
+	return len(r.dataDirs) > before || r.isDataLogDir(path), nil
+}
+
 // findDataDirs collects the data directories at and below dir.
 func (r *dataRepair) findDataDirs(dir string) error {
 	real, err := filepath.EvalSymlinks(dir)
@@ -31,7 +42,8 @@ func (r *dataRepair) findDataDirs(dir string) error {
 	}
 
 	// A cluster's directory lists its brokers. The search below would miss those whose directories are empty or gone.
-	r.dataDirs = append(r.dataDirs, slices.DeleteFunc(listedBrokers(dir), isBrokerDir)...)
+	emptyOrGone := slices.DeleteFunc(listedBrokers(dir), isBrokerDir)
+	r.dataDirs = append(r.dataDirs, emptyOrGone...)
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
 		isDataContent := isDataDir && (e.Name() == "topics" || e.Name() == "set-aside" || strings.HasPrefix(e.Name(), "aside-"))
@@ -70,8 +82,7 @@ func (r *dataRepair) enclosingDirs() (roots []string) {
 	return roots
 }
 
-// isDataLogDir reports whether path is a ZooKeeper server's separate dataLogDir. r.logDirs lists the candidates by the
-// id in their file myid, and path must be the only one for its id.
+// isDataLogDir reports whether path is a ZooKeeper server's separate dataLogDir: the only candidate with its myid.
 func (r *dataRepair) isDataLogDir(path string) bool {
-	return slices.Equal(r.logDirs[serverID(path)], []string{path})
+	return slices.Equal(r.dataLogDirsByID[serverID(path)], []string{path})
 }

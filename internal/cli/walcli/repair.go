@@ -7,7 +7,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -41,11 +40,11 @@ func Repair(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	}
 
 	for _, path := range paths {
-		before := len(r.dataDirs)
-		if err := r.findDataDirs(filepath.Clean(path)); err != nil {
+		found, err := r.search(path)
+		if err != nil {
 			return err
 		}
-		if len(r.dataDirs) == before && !r.isDataLogDir(filepath.Clean(path)) {
+		if !found {
 			return noDataDir(path)
 		}
 	}
@@ -107,10 +106,13 @@ func parsePaths(flags *flag.FlagSet, synopsis string, args []string, stderr io.W
 			paths = append(paths, arg)
 		}
 	}
-	if err := cmdline.Parse(flags, options, stderr); err != nil || len(paths) > 0 {
+	if err := cmdline.Parse(flags, options, stderr); err != nil {
 		return paths, err
 	}
-	return nil, fmt.Errorf("%w: %s", cmdline.ErrUsage, synopsis)
+	if len(paths) == 0 {
+		return nil, fmt.Errorf("%w: %s", cmdline.ErrUsage, synopsis)
+	}
+	return paths, nil
 }
 
 // dataRepair is one run of the command repair.
@@ -194,27 +196,29 @@ func (r *dataRepair) repairServer(dir string) error {
 func (r *dataRepair) print(dir string, report mq.DataDirRepair, failed error) {
 	r.repairable += len(report.Damage)
 	r.unrepairable += len(report.Left)
-	state, lost := "damaged", "would be lost"
-	switch {
-	case len(report.Damage)+len(report.Left) == 0 && failed != nil: // a failed check does not show that the directory is whole
+	noDamageFound := len(report.Damage)+len(report.Left) == 0
+	if noDamageFound && failed != nil { // a failed check does not show that the directory is whole
 		return
-	case len(report.Damage)+len(report.Left) == 0:
-		state, lost = "whole", "lost"
+	}
+	state, lostTitle := "damaged", "would be lost"
+	switch {
+	case noDamageFound:
+		state, lostTitle = "whole", "lost"
 	case r.apply && failed == nil && len(report.Damage) > 0:
-		state, lost = "repaired", "lost"
+		state, lostTitle = "repaired", "lost"
 	}
 
 	r.rows = append(r.rows, repairRow{Directory: dir, State: state, Damage: report.Damage, Lost: report.Lost, Left: report.Left, Aside: report.Aside})
 	fmt.Fprintf(r.out, "%s: %s\n", dir, state)
-	for _, part := range []struct {
-		title string
-		lines []string
-	}{{"damage", report.Damage}, {lost, report.Lost}, {"cannot be repaired", report.Left}} {
-		for _, line := range part.lines {
-			fmt.Fprintf(r.out, "  %s: %s\n", part.title, line)
+	list := func(title string, lines []string) {
+		for _, line := range lines {
+			fmt.Fprintf(r.out, "  %s: %s\n", title, line)
 		}
 	}
+	list("damage", report.Damage)
+	list(lostTitle, report.Lost)
+	list("cannot be repaired", report.Left)
 	if len(report.Damage) > 0 && len(report.Lost) == 0 && failed == nil {
-		fmt.Fprintf(r.out, "  %s: nothing\n", lost)
+		fmt.Fprintf(r.out, "  %s: nothing\n", lostTitle)
 	}
 }

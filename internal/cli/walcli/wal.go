@@ -1,6 +1,7 @@
 package walcli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -76,17 +77,17 @@ type dataCheck struct {
 	out     io.Writer
 	checked map[string]bool // paths that were checked, with all below them
 	visited map[string]bool // directories by their real paths, against cycles of symbolic links
-	// logDirs has the candidates for a ZooKeeper server's dataLogDir, keyed by the contents of their myid.
-	logDirs map[string][]string
+	// dataLogDirsByID has the candidates for a ZooKeeper server's dataLogDir, keyed by the contents of their myid.
+	dataLogDirsByID map[string][]string
 
 	intactCount, unreadCount int // counts of intact paths, and of files that no check has read
 	damage                   []error
 }
 
 func newDataCheck(ctx context.Context, paths []string, out io.Writer) *dataCheck {
-	c := &dataCheck{ctx: ctx, out: out, checked: map[string]bool{}, visited: map[string]bool{}, logDirs: map[string][]string{}}
+	c := &dataCheck{ctx: ctx, out: out, checked: map[string]bool{}, visited: map[string]bool{}, dataLogDirsByID: map[string][]string{}}
 	for _, path := range paths {
-		c.findLogDirs(filepath.Clean(path))
+		c.findDataLogDirs(filepath.Clean(path))
 	}
 	return c
 }
@@ -120,29 +121,29 @@ func (c *dataCheck) recordResult(path, summary string, err error) {
 	}
 }
 
+// checkPath checks a path that the user has named.
 func (c *dataCheck) checkPath(path string) {
-	switch info, err := os.Stat(path); {
-	case err == nil && info.IsDir():
-		c.descend(path, false)
-	case err == nil && isWALDir(filepath.Dir(path)):
-		c.descend(filepath.Dir(path), false) // a segment cannot be checked without its manifest
+	const inBrokerDir = false
+	info, statErr := os.Stat(path)
+	switch {
+	case statErr == nil && info.IsDir():
+		c.descend(path, inBrokerDir)
+	case statErr == nil && isWALDir(filepath.Dir(path)):
+		c.descend(filepath.Dir(path), inBrokerDir) // a segment cannot be checked without its manifest
 		return
 	default:
 		// Package mq can also check a file that it has set aside, and a packed partition, which has no directory.
 		mq.CheckDataDir(c.ctx, path, c.recordResult)
-		if err != nil && !c.hasRead(path) {
-			c.recordResult(path, "", err)
-		}
 	}
-	if !c.hasRead(path) {
-		c.recordResult(path, "", errNoLog)
+	if !c.anyCheckedIn(path) {
+		c.recordResult(path, "", cmp.Or(statErr, errNoLog))
 	}
 }
 
 var errNoLog = errors.New("it is no log, and holds none")
 
-// hasRead reports whether anything at or below path was checked.
-func (c *dataCheck) hasRead(path string) bool {
+// anyCheckedIn reports whether anything at or below path was checked.
+func (c *dataCheck) anyCheckedIn(path string) bool {
 	for name := range c.checked {
 		if rel, err := filepath.Rel(path, name); err == nil && filepath.IsLocal(rel) {
 			return true
@@ -170,19 +171,25 @@ func (c *dataCheck) descend(dir string, inBrokerDir bool) {
 	if !c.checked[dir] { // the check of a data directory covers its logs
 		inBrokerDir = c.checkDir(dir, inBrokerDir, isWAL)
 	}
-	if !c.checked[dir] || isWAL { // otherwise dir was unreadable, which has been reported
+	reportedUnreadable := c.checked[dir] && !isWAL
+	if !reportedUnreadable {
 		c.visitEntries(dir, entries, inBrokerDir, isWAL)
 	}
 }
 
 // checkDir runs the check that fits the kind of dir, if any. It reports whether dir is, or is in, a broker's directory.
 func (c *dataCheck) checkDir(dir string, inBrokerDir, isWAL bool) bool {
+	// Package mq checks a broker's directory, and also its journal of small partitions: a log named "packed".
+	mayBelongToBroker := !isWAL || filepath.Base(dir) == "packed"
+	if mayBelongToBroker && !inBrokerDir {
+		recognized := mq.CheckDataDir(c.ctx, dir, c.recordResult)
+		if recognized {
+			return true
+		}
+	}
+
 	switch {
-	case isWAL && filepath.Base(dir) != "packed": // package mq checks a broker's journal of packed partitions
-		c.checkLog(dir)
-	case !inBrokerDir && mq.CheckDataDir(c.ctx, dir, c.recordResult): // true if mq has recognized and checked dir
-		return true
-	case isWAL: // named "packed", but package mq has not checked it
+	case isWAL:
 		c.checkLog(dir)
 	case isServerDir(dir):
 		zk.CheckDataDir(dir, c.dataLogDirOf(dir), c.recordResult)
@@ -224,8 +231,8 @@ func (c *dataCheck) checkLog(dir string) {
 	}
 }
 
-// findLogDirs records the directories at and below path that have a server's myid and log, but not its other files.
-func (c *dataCheck) findLogDirs(path string) {
+// findDataLogDirs records the directories at and below path that have a server's myid and log, but not its other files.
+func (c *dataCheck) findDataLogDirs(path string) {
 	_ = filepath.WalkDir(path+string(filepath.Separator), func(name string, e fs.DirEntry, err error) error { // descend reports errors
 		isDirBelow := err == nil && e.IsDir() && filepath.Clean(name) != path
 		if isDirBelow && litter.Is(e.Name()) {
@@ -235,7 +242,7 @@ func (c *dataCheck) findLogDirs(path string) {
 		dir := filepath.Dir(name)
 		isIDFile := err == nil && e.Name() == "myid"
 		if isIDFile && !isServerDir(dir) && isWALDir(filepath.Join(dir, "log")) {
-			c.logDirs[serverID(dir)] = append(c.logDirs[serverID(dir)], dir)
+			c.dataLogDirsByID[serverID(dir)] = append(c.dataLogDirsByID[serverID(dir)], dir)
 		}
 		return c.ctx.Err()
 	})
@@ -243,7 +250,7 @@ func (c *dataCheck) findLogDirs(path string) {
 
 // dataLogDirOf returns the dataLogDir of a server that has no log in its dataDir, if exactly one fits; else "".
 func (c *dataCheck) dataLogDirOf(dir string) string {
-	if found := c.logDirs[serverID(dir)]; len(found) == 1 && !isWALDir(filepath.Join(dir, "log")) {
+	if found := c.dataLogDirsByID[serverID(dir)]; len(found) == 1 && !isWALDir(filepath.Join(dir, "log")) {
 		return found[0]
 	}
 	return ""
