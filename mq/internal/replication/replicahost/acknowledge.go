@@ -23,7 +23,7 @@ type effects struct {
 	roleChanged       bool
 	suspensionChanged bool // a leader that may have been replaced has begun or ceased to refuse clients
 	watermarkMoved    bool // the high watermark has moved
-	markDirty         bool // the replica follows, and its fetch position may have changed
+	notifyFetcher     bool // the replica follows, and its fetch position may have changed
 }
 
 // drainLocked collects the core's pending effects.
@@ -51,13 +51,15 @@ func (p *Replica) drainLocked() effects {
 		fx.readState = fx.readState || rd.Read
 		fx.watermarkMoved = fx.watermarkMoved || rd.HighWatermarkMoved
 		for _, a := range rd.Acks {
-			if w, ok := p.mu.acks[a.Token]; ok {
-				delete(p.mu.acks, a.Token)
-				if a.Code != kerr.None {
-					w.res = refused(a.Code)
-				}
-				fx.acks = append(fx.acks, w)
+			waiter, waits := p.mu.acks[a.Token]
+			if !waits {
+				continue
 			}
+			delete(p.mu.acks, a.Token)
+			if a.Code != kerr.None {
+				waiter.res = refused(a.Code)
+			}
+			fx.acks = append(fx.acks, waiter)
 		}
 	}
 
@@ -73,10 +75,10 @@ func (p *Replica) drainLocked() effects {
 		p.wakeConsumersLocked()
 	}
 
-	fx.markDirty = p.mu.core.Role().Kind == replicastate.Follower
-	if !p.mu.behind && p.mu.core.Behind() { // the core now needs ticks, as for timing a lagging follower
-		p.mu.behind = true
-		p.shared.behind.Add(p)
+	fx.notifyFetcher = p.mu.core.Role().Kind == replicastate.Follower
+	if !p.mu.queuedForTick && p.mu.core.Behind() { // the core runs a timeout, as for a lagging follower
+		p.mu.queuedForTick = true
+		p.shared.toTick.Add(p)
 	}
 	if fx.watermarkMoved {
 		p.shared.watermarks.dirty.Store(true)
@@ -136,8 +138,8 @@ func (p *Replica) carryOut(fx *effects) {
 	if fx.write != nil {
 		p.writeState(fx.write)
 	}
-	if fx.markDirty {
-		p.markDirty()
+	if fx.notifyFetcher {
+		p.notifyFetcher()
 	}
 	if fx.readState {
 		p.shared.readState(p)

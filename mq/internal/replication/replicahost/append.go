@@ -43,7 +43,7 @@ func (p *Replica) Cold(size int) bool { return p.log.Cold(size) }
 func (p *Replica) Append(records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
 	in, err := p.log.Inspect(records, p.shared.cfg.Clock.Now(), budget)
 	if err != nil {
-		done(p.failedAppend(err))
+		done(p.failureResult(err))
 		return
 	}
 	p.appendInspected(anyEpoch, in, acks, done)
@@ -52,12 +52,12 @@ func (p *Replica) Append(records []byte, budget *codec.Budget, acks int16, done 
 // AppendAlone implements backend.Partition. It is Append for an otherwise idle broker, and responds to the waiting
 // followers on the caller's goroutine, instead of waking theirs.
 func (p *Replica) AppendAlone(records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
-	p.directAppends.Add(1)
+	p.appendAloneCalls.Add(1)
 	p.Append(records, budget, acks, done)
 
 	followers := make([]backend.Watcher, 0, 4)
 	p.mu.Lock()
-	p.directAppends.Add(-1)
+	p.appendAloneCalls.Add(-1)
 	for _, w := range p.mu.watchers {
 		if w.follower {
 			followers = append(followers, w.w)
@@ -92,8 +92,8 @@ func (p *Replica) appendToLog(epoch int32, in partition.Inspected) (partition.Ap
 	return a, nil
 }
 
-// appendWith calls change between the core's BeginAppend and EndAppend.
-func (p *Replica) appendWith(epoch int32, acks int16, change func(epoch int32) (partition.Appended, error), done func(backend.AppendResult)) {
+// appendWith calls write with the current leader epoch, if the replica leads in wantEpoch and the ISR suffices.
+func (p *Replica) appendWith(wantEpoch int32, acks int16, write func(epoch int32) (partition.Appended, error), done func(backend.AppendResult)) {
 	p.shared.pace.Wrote()
 	if p.skipsHungDisk() { // do not block: the connection may carry records for healthy directories too
 		p.traffic.produced(kerr.KafkaStorageError)
@@ -111,7 +111,7 @@ func (p *Replica) appendWith(epoch int32, acks int16, change func(epoch int32) (
 		return
 	}
 	needsMinInsync := acks < 0 // acksAll or acksOwn
-	epoch, code := p.mu.core.BeginAppend(epoch, needsMinInsync)
+	epoch, code := p.mu.core.BeginAppend(wantEpoch, needsMinInsync)
 	p.mu.Unlock()
 	if code != kerr.None {
 		p.unlockLog()
@@ -127,13 +127,17 @@ func (p *Replica) appendWith(epoch int32, acks int16, change func(epoch int32) (
 		return
 	}
 
-	a, err := change(epoch)
-	p.finishAppend(epoch, a, err, acks, done)
+	a, err := write(epoch)
+	if err != nil {
+		p.abortAppend(err, done)
+		return
+	}
+	p.finishAppend(epoch, a, acks, done)
 }
 
-// failedAppend counts a failed append and returns its result. As in Kafka, the result has the log start offset if it
+// failureResult counts a failed append and returns its result. As in Kafka, the result has the log start offset if it
 // was the log that rejected the batch.
-func (p *Replica) failedAppend(err error) backend.AppendResult {
+func (p *Replica) failureResult(err error) backend.AppendResult {
 	res := refused(appendCode(err))
 	p.traffic.produced(res.Code)
 	if res.Code != kerr.KafkaStorageError {
@@ -150,37 +154,44 @@ func (p *Replica) failedAppend(err error) backend.AppendResult {
 	return res
 }
 
-// finishAppend ends an append, and completes or queues the producer's request. The log is locked, and is unlocked here.
-func (p *Replica) finishAppend(epoch int32, a partition.Appended, err error, acks int16, done func(backend.AppendResult)) {
-	res := backend.AppendResult{BaseOffset: a.BaseOffset, LogAppendTime: a.LogAppendTime, LogStart: a.LogStart}
-	if err != nil {
-		res = p.failedAppend(err)
-	} else {
-		p.traffic.produced(kerr.None)
-	}
+// abortAppend ends an append whose write has failed, and responds. The log is locked, and is unlocked here.
+func (p *Replica) abortAppend(err error, done func(backend.AppendResult)) {
+	res := p.failureResult(err)
 
 	p.mu.Lock()
-	switch {
-	case err == nil:
-		p.endAppendLocked()
-		if acks != acksNone {
-			p.queueAckLocked(epoch, a.NextOffset, acks, ackWaiter{done, res})
-		}
-		for _, w := range p.mu.watchers {
-			if w.follower && p.directAppends.Load() == 0 { // otherwise a running AppendAlone serves the followers
-				w.w.Wake()
-			}
-		}
-	case p.log.Err() != nil:
+	if p.log.Err() != nil {
 		p.mu.core.Fail()
-	default: // the log has rejected the batch, and still works
+	} else { // the log has rejected the batch, and still works
 		p.endAppendLocked()
 	}
 	fx := p.drainLocked()
 	p.mu.Unlock()
 	p.unlockLog()
 
-	if err != nil || acks == acksNone {
+	done(res)
+	p.carryOut(&fx)
+}
+
+// finishAppend ends a successful append, and responds or queues the response. The log is locked, and is unlocked here.
+func (p *Replica) finishAppend(epoch int32, a partition.Appended, acks int16, done func(backend.AppendResult)) {
+	res := backend.AppendResult{BaseOffset: a.BaseOffset, LogAppendTime: a.LogAppendTime, LogStart: a.LogStart}
+	p.traffic.produced(kerr.None)
+
+	p.mu.Lock()
+	p.endAppendLocked()
+	if acks != acksNone {
+		p.queueAckLocked(epoch, a.NextOffset, acks, ackWaiter{done, res})
+	}
+	for _, w := range p.mu.watchers {
+		if w.follower && p.appendAloneCalls.Load() == 0 { // otherwise a running AppendAlone serves the followers
+			w.w.Wake()
+		}
+	}
+	fx := p.drainLocked()
+	p.mu.Unlock()
+	p.unlockLog()
+
+	if acks == acksNone {
 		done(res)
 	}
 	p.carryOut(&fx)

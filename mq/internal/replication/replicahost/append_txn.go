@@ -22,9 +22,9 @@ import (
 //  2. AppendTxn passes the guard with the batch. The log refuses the batch if a marker has invalidated the guard.
 //  3. AppendMarker ends the transaction.
 
-// Join implements backend.Partition.
+// Join implements backend.Partition. It checks that the producer's open transaction includes this partition.
 func (p *Replica) Join(t *backend.Txn, done func(backend.Joined)) {
-	p.lockInRole() // a new leader epoch begins without guards
+	p.lockInRole() // locks p.mu once the log has begun the current leader epoch, which starts without guards
 	closed := p.mu.closed
 	role := p.mu.core.Role()
 	p.mu.Unlock()
@@ -44,32 +44,34 @@ func (p *Replica) Join(t *backend.Txn, done func(backend.Joined)) {
 		firstSequence = min(firstSequence, 0)
 	}
 	joined := backend.Joined{LeaderEpoch: role.Epoch, Guard: p.log.Txns.GuardSequence(t.Producer, t.ProducerEpoch, firstSequence)}
-	switch {
-	case joined.Guard == 0: // the transaction is already open in this partition
+	if joined.Guard == 0 { // the transaction is already open in this partition
 		done(joined)
-	case t.ID == "": // without a transactional id there is no coordinator to ask
-		done(backend.Joined{Code: kerr.InvalidRequest})
-	default:
-		p.shared.hooks.ConfirmTxn(t.ID, t.Producer, t.ProducerEpoch, p.topic, p.key.Index, t.Add, func(code kerr.Code, coordinatorEpoch int32) {
-			switch {
-			case code == kerr.InvalidProducerEpoch:
-				p.log.Txns.DropGuard(t.Producer, joined.Guard) // a guard with a false epoch would block the producer's real one
-			case code == kerr.InvalidTxnState && t.Abortable: // the client knows the newer code
-				code = kerr.TransactionAbortable
-			case code == kerr.None && p.log.Txns.CoordinatorEpoch(t.Producer) > coordinatorEpoch: // a newer coordinator may have aborted the transaction
-				code = kerr.NotEnoughReplicas // a code on which producers retry
-			}
-			joined.Code = code
-			done(joined)
-		})
+		return
 	}
+	if t.ID == "" { // without a transactional id there is no coordinator to ask
+		done(backend.Joined{Code: kerr.InvalidRequest})
+		return
+	}
+
+	p.shared.hooks.ConfirmTxn(t.ID, t.Producer, t.ProducerEpoch, p.topic, p.key.Index, t.Add, func(code kerr.Code, coordinatorEpoch int32) {
+		switch {
+		case code == kerr.InvalidProducerEpoch:
+			p.log.Txns.DropGuard(t.Producer, joined.Guard) // a guard with a false epoch would block the producer's real one
+		case code == kerr.InvalidTxnState && t.Abortable: // the client knows the newer code
+			code = kerr.TransactionAbortable
+		case code == kerr.None && p.log.Txns.CoordinatorEpoch(t.Producer) > coordinatorEpoch: // a newer coordinator may have aborted the transaction
+			code = kerr.NotEnoughReplicas // a code on which producers retry
+		}
+		joined.Code = code
+		done(joined)
+	})
 }
 
 // AppendTxn implements backend.Partition.
 func (p *Replica) AppendTxn(j backend.Joined, records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
 	in, err := p.log.Inspect(records, p.shared.cfg.Clock.Now(), budget)
 	if err != nil {
-		done(p.failedAppend(err))
+		done(p.failureResult(err))
 		return
 	}
 	p.appendInspected(j.LeaderEpoch, in.Guarded(j.Guard), acks, func(r backend.AppendResult) {

@@ -25,11 +25,11 @@ type deleter struct {
 	env
 	replicas   *registry
 	watermarks *watermarkFiles
-	release    func(p *Replica, clean bool) // closes a replica; with clean, it writes a checkpoint first
-	applySoon  func()                       // wakes Host.run, which calls the deleter again
+	release    func(p *Replica, checkpoint bool) // closes a replica
+	applySoon  func()                            // wakes Host.run, which calls the deleter again
 
-	toCheck wake.Set[string]      // the topics that may have strays
-	missed  wake.Set[zklayout.ID] // the topics that were deleted while a directory was offline
+	toCheck             wake.Set[string]      // the topics that may have strays
+	deletedWhileOffline wake.Set[zklayout.ID] // the topics that were deleted while a directory was offline
 }
 
 // removalBackoff paces the attempts to delete files. On Windows a scanner or a backup may hold a file for a while.
@@ -41,8 +41,8 @@ type removalRetry struct {
 	timer    *time.Timer
 }
 
-// note takes the outcome of an attempt. After a failure it schedules wakeUp, later with each failure in a row.
-func (r *removalRetry) note(done bool, wakeUp func()) {
+// retryUnless schedules wakeUp unless the removals are done. The delay grows with each failure in a row.
+func (r *removalRetry) retryUnless(done bool, wakeUp func()) {
 	r.stop()
 	if done {
 		r.failures = 0
@@ -60,7 +60,7 @@ func (r *removalRetry) stop() {
 
 // dropAll deletes all data that is due. It logs failures, and reports whether there was none.
 func (del *deleter) dropAll(img *metadata.Image, session *zksession.Session) (done bool) {
-	err := errors.Join(del.dropTombstoned(img, session), del.dropMissed(), del.dropStrays(img, session))
+	err := errors.Join(del.dropTombstoned(img, session), del.dropDeletedWhileOffline(), del.dropStrays(img, session))
 	if err != nil && session.Context().Err() == nil {
 		del.log.Warn("the data of a deleted topic or a reassigned partition cannot be deleted yet: the broker keeps trying", "err", err,
 			"cure", logdir.DiskCure)
@@ -68,13 +68,13 @@ func (del *deleter) dropAll(img *metadata.Image, session *zksession.Session) (do
 	return err == nil
 }
 
-// dropMissed deletes topics from the directories that were offline at their deletion. It returns the last failure.
-func (del *deleter) dropMissed() (failure error) {
-	for id := range del.missed.Take() {
+// dropDeletedWhileOffline deletes topics from the directories that have returned. It returns the last failure.
+func (del *deleter) dropDeletedWhileOffline() (failure error) {
+	for id := range del.deletedWhileOffline.Take() {
 		err := del.dirs.Each(func(d *logdir.Dir) error { return errors.Join(d.RemoveTopic(id), d.SyncRemovals()) })
 		if err != nil {
 			failure = fmt.Errorf("topic with id %s: %w", id, err)
-			del.missed.Add(id)
+			del.deletedWhileOffline.Add(id)
 		}
 	}
 	return failure
@@ -87,15 +87,15 @@ func (del *deleter) dropStrays(img *metadata.Image, session *zksession.Session) 
 			err := del.dirs.Each(func(d *logdir.Dir) error { return del.dropStraysOf(d, t, session) })
 			if err != nil {
 				failure = fmt.Errorf("topic %s: %w", name, err)
-				del.mayHaveStrays(name)
+				del.queueStrayCheck(name)
 			}
 		}
 	}
 	return failure
 }
 
-// mayHaveStrays makes dropStrays check a topic.
-func (del *deleter) mayHaveStrays(topic string) { del.toCheck.Add(topic) }
+// queueStrayCheck makes dropStrays check a topic.
+func (del *deleter) queueStrayCheck(topic string) { del.toCheck.Add(topic) }
 
 // dropStraysOf deletes a topic's strays in one directory. The candidates are the partitions with files but no open
 // replica.
@@ -104,10 +104,10 @@ func (del *deleter) mayHaveStrays(topic string) { del.toCheck.Add(topic) }
 // the assignment from ZooKeeper. An assignment after that read is harmless: it begins a new leader epoch, in which this
 // broker has fetched nothing.
 func (del *deleter) dropStraysOf(d *logdir.Dir, t *metadata.Topic, session *zksession.Session) error {
-	strays, err := d.PartitionsOf(t.ID)
-	strays = slices.DeleteFunc(strays, func(key logdir.Key) bool { return del.replicas.byKey(key) != nil })
-	if len(strays) == 0 {
-		return err
+	unopened, listErr := d.PartitionsOf(t.ID)
+	unopened = slices.DeleteFunc(unopened, func(key logdir.Key) bool { return del.replicas.byKey(key) != nil })
+	if len(unopened) == 0 {
+		return listErr
 	}
 
 	current, err := session.ReadTopic(t.Name)
@@ -115,8 +115,9 @@ func (del *deleter) dropStraysOf(d *logdir.Dir, t *metadata.Topic, session *zkse
 		return err
 	}
 
-	for _, key := range strays {
-		if int(key.Index) >= len(current.Replicas) || slices.Contains(current.Replicas[key.Index], del.self) {
+	for _, key := range unopened {
+		assignedElsewhere := int(key.Index) < len(current.Replicas) && !slices.Contains(current.Replicas[key.Index], del.self)
+		if !assignedElsewhere {
 			continue
 		}
 		if err := d.RemovePartition(key); err != nil {
@@ -165,10 +166,10 @@ func (del *deleter) dropTombstoned(img *metadata.Image, session *zksession.Sessi
 func (del *deleter) deleteTopic(name string, id zklayout.ID, partitions int) error {
 	for _, p := range del.replicas.ofTopic(name) {
 		if p.key.Topic == id {
-			del.release(p, false)
+			del.release(p, withoutCheckpoint)
 		}
 	}
-	del.replicas.forgetBroken(id)
+	del.replicas.forgetUnopenable(id)
 	del.dirs.Forget(id, partitions)
 	del.watermarks.dirty.Store(true) // vivarium repair would report a high watermark without files as a lost partition
 	return del.dirs.Each(func(d *logdir.Dir) error { return d.RemoveTopic(id) })

@@ -40,7 +40,8 @@ func (h *Host) MoveReplica(topic string, partition int32, dir string) kerr.Code 
 	}
 
 	key := logdir.Key{Topic: img.Topics.Get(topic).ID, Index: partition}
-	switch p := h.ByKey(key); {
+	p := h.ByKey(key)
+	switch {
 	case h.replicas.cannotOpen(key):
 		return kerr.KafkaStorageError
 	case p == nil:
@@ -48,12 +49,13 @@ func (h *Host) MoveReplica(topic string, partition int32, dir string) kerr.Code 
 		return kerr.ReplicaNotAvailable
 	case h.registeredSession() == nil: // the broker is not registered in ZooKeeper now
 		return kerr.ReplicaNotAvailable
-	case p.failed(), h.repairs.Pending(key), to.Full() && p.dir.Load() != to:
+	case p.failed() || h.repairs.Pending(key):
 		return kerr.KafkaStorageError
-	default:
-		if err := h.moves.moveTo(p, to); err != nil {
-			return kerr.KafkaStorageError
-		}
+	case to.Full() && p.dir.Load() != to: // naming the replica's own directory only cancels a move
+		return kerr.KafkaStorageError
+	}
+	if err := h.moves.moveTo(p, to); err != nil {
+		return kerr.KafkaStorageError
 	}
 	return kerr.None
 }
@@ -97,8 +99,8 @@ func (h *Host) LogDirs(wanted func(string, int32) bool) []kmsg.DescribeLogDirsRe
 		d := p.dir.Load()
 		add(d, p, kmsg.DescribeLogDirsResponseDirTopicPartition{Size: p.log.StoredSize(), OffsetLag: p.lag()})
 		if m := moves[p]; m != nil && m.to != d {
-			lag := p.log.LEO() - max(m.end.Load(), p.log.LogStart())
-			add(m.to, p, kmsg.DescribeLogDirsResponseDirTopicPartition{Size: m.size.Load(), OffsetLag: max(lag, 0), IsFuture: true})
+			lag := p.log.LEO() - max(m.copyEnd.Load(), p.log.LogStart())
+			add(m.to, p, kmsg.DescribeLogDirsResponseDirTopicPartition{Size: m.copyBytes.Load(), OffsetLag: max(lag, 0), IsFuture: true})
 		}
 	}
 	return dirs

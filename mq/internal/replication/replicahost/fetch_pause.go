@@ -24,17 +24,17 @@ const (
 type fetchPauses struct {
 	// failing keeps a partition after its pause has ended, so that the pause after another failure is longer.
 	failing map[*Replica]*fetchPause
-	// If retrying is set, the fetcher must call resume at retryAt.
-	retrying bool
-	retryAt  time.Time
+	// If retryScheduled is set, the fetcher must call resume at retryAt.
+	retryScheduled bool
+	retryAt        time.Time
 }
 
-// fetchPause counts a partition's failed fetches in one leader epoch.
+// fetchPause counts a partition's pauses in one leader epoch.
 type fetchPause struct {
-	epoch int32
-	fails int
-	early int       // short pauses, which fails does not count
-	until time.Time // zero once the pause has ended
+	epoch       int32
+	shortPauses int // of the earlyRetries
+	longPauses  int
+	until       time.Time // zero once the pause has ended
 }
 
 func newFetchPauses() fetchPauses { return fetchPauses{failing: map[*Replica]*fetchPause{}} }
@@ -46,16 +46,16 @@ func (ps *fetchPauses) add(p *Replica, epoch int32, code kerr.Code) {
 		pause = &fetchPause{epoch: epoch}
 		ps.failing[p] = pause
 	}
-	if code == kerr.UnknownTopicID && pause.early < earlyRetries && len(ps.failing) <= earlyPausedMax {
-		delay := earlyRetryPause << pause.early
-		pause.early++
+	if code == kerr.UnknownTopicID && pause.shortPauses < earlyRetries && len(ps.failing) <= earlyPausedMax {
+		delay := earlyRetryPause << pause.shortPauses
+		pause.shortPauses++
 		pause.until = time.Now().Add(delay)
 		ps.retryWithin(delay)
 		return
 	}
 
-	pause.fails++
-	pause.until = time.Now().Add(retry.Backoff{First: fetchRetryPause, Max: fetchRetryPauseMax}.Delay(pause.fails))
+	pause.longPauses++
+	pause.until = time.Now().Add(retry.Backoff{First: fetchRetryPause, Max: fetchRetryPauseMax}.Delay(pause.longPauses))
 	ps.retryWithin(fetchRetryPause)
 }
 
@@ -77,8 +77,8 @@ func (ps *fetchPauses) forgetOtherEpoch(p *Replica, epoch int32) {
 
 // retryWithin makes resume run after d at the latest.
 func (ps *fetchPauses) retryWithin(d time.Duration) {
-	if at := time.Now().Add(d); !ps.retrying || at.Before(ps.retryAt) {
-		ps.retrying = true
+	if at := time.Now().Add(d); !ps.retryScheduled || at.Before(ps.retryAt) {
+		ps.retryScheduled = true
 		ps.retryAt = at
 	}
 }
@@ -96,7 +96,7 @@ func (ps *fetchPauses) resume(fetchAgain func(*Replica)) {
 		}
 	}
 
-	ps.retrying = false
+	ps.retryScheduled = false
 	if stillPaused {
 		ps.retryWithin(fetchRetryPause)
 	}

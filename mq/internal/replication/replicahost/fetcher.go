@@ -41,8 +41,8 @@ type fetcher struct {
 	}
 }
 
-// markDirty makes the replica's fetcher, if it has one, inspect it.
-func (p *Replica) markDirty() {
+// notifyFetcher makes the replica's fetcher, if it has one, inspect it.
+func (p *Replica) notifyFetcher() {
 	if f := p.fetcher.Load(); f != nil {
 		f.markDirty(p)
 	}
@@ -60,8 +60,8 @@ func (f *fetcher) markDirty(p *Replica) {
 
 // dirtyReplica is a replica to inspect, and whether the fetcher still copies it.
 type dirtyReplica struct {
-	p      *Replica
-	copied bool
+	p        *Replica
+	assigned bool
 }
 
 // takeDirty appends the dirty replicas to out, and clears the set.
@@ -69,8 +69,8 @@ func (f *fetcher) takeDirty(out []dirtyReplica) []dirtyReplica {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for p := range f.mu.dirty {
-		_, copied := f.mu.replicas[p]
-		out = append(out, dirtyReplica{p, copied})
+		_, assigned := f.mu.replicas[p]
+		out = append(out, dirtyReplica{p, assigned})
 	}
 	clear(f.mu.dirty)
 	return out

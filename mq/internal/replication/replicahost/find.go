@@ -12,8 +12,7 @@ import (
 
 // This file finds the replica that serves a request. The image, the broker's copy of the metadata, may name this broker
 // as leader a moment before the replica leads, so a request waits briefly for that. It fails at once if the replica
-// rejects requests: it is suspended, or its disk hangs and it does not lead. rejectsRequests is false for a nil
-// replica.
+// rejects requests: it is suspended, or its disk hangs and it does not lead.
 
 // Find implements backend.Logs.
 func (h *Host) Find(topic string, index int32) (backend.Partition, kerr.Code) {
@@ -27,13 +26,7 @@ func (h *Host) Find(topic string, index int32) (backend.Partition, kerr.Code) {
 	if mp == nil {
 		return nil, kerr.UnknownTopicOrPartition
 	}
-	if h.aboutToLead(mp) && !p.rejectsRequests() {
-		p = h.awaitLeading(logdir.Key{Topic: img.Topics.Get(topic).ID, Index: index})
-	}
-	if p == nil || p.rejectsRequests() {
-		return nil, kerr.NotLeaderOrFollower
-	}
-	return p, kerr.None
+	return h.awaitIfElected(p, logdir.Key{Topic: img.Topics.Get(topic).ID, Index: index}, mp)
 }
 
 // FindByID implements backend.Logs.
@@ -50,7 +43,14 @@ func (h *Host) FindByID(topic zklayout.ID, index int32) (backend.Partition, kerr
 		return nil, kerr.UnknownTopicID
 	case index < 0 || int(index) >= len(t.Partitions):
 		return nil, kerr.UnknownTopicOrPartition
-	case h.aboutToLead(&t.Partitions[index]) && !p.rejectsRequests():
+	}
+	return h.awaitIfElected(p, key, &t.Partitions[index])
+}
+
+// awaitIfElected ends the search for a replica that does not lead now. p is nil if the replica is not open. The result
+// may be a follower: each of a replica's methods checks the role that it needs.
+func (h *Host) awaitIfElected(p *Replica, key logdir.Key, mp *metadata.Partition) (backend.Partition, kerr.Code) {
+	if h.aboutToLead(mp) && (p == nil || !p.rejectsRequests()) {
 		p = h.awaitLeading(key)
 	}
 	if p == nil || p.rejectsRequests() {
@@ -79,8 +79,8 @@ func (h *Host) Replica(topic zklayout.ID, index int32) backend.Partition {
 // imageAfterFailover waits for a failover that is under way, and returns the image. Another broker may already have
 // told the client that this one leads.
 func (h *Host) imageAfterFailover() *metadata.Image {
-	const hasMovedRecords = false // true would also wait for a failover that has not been noticed yet
-	h.view.AwaitFailover(hasMovedRecords)
+	const alsoIfNotYetNoticed = false
+	h.view.AwaitFailover(alsoIfNotYetNoticed)
 	return h.view.Image()
 }
 
@@ -88,9 +88,8 @@ func (h *Host) imageAfterFailover() *metadata.Image {
 // does not lead yet, it soon will.
 func (h *Host) aboutToLead(mp *metadata.Partition) bool {
 	session := h.view.Session()
-	hasStateZnode := mp.Version >= 0
 	mayServe := mp.State.Pending == "" // otherwise it is the reason why the leader must wait
-	elected := hasStateZnode && mp.State.Leader == h.self && mayServe
+	elected := mp.HasState() && mp.State.Leader == h.self && mayServe
 	return elected && session != nil && mp.State.LeaderIncarnation == session.Incarnation()
 }
 
@@ -103,7 +102,7 @@ func (h *Host) awaitLeading(key logdir.Key) *Replica {
 	deadline := time.NewTimer(leadWait)
 	defer deadline.Stop()
 	for {
-		next := h.replicas.nextProgress()
+		next := h.replicas.nextWakeUp()
 		p := h.ByKey(key)
 		decided := p != nil && (p.leads.Load() || p.failed())
 		if decided || h.replicas.cannotOpen(key) {

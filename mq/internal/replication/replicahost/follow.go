@@ -35,7 +35,7 @@ func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchRespo
 		return false
 	}
 	action := p.mu.core.HandleFetch(resp, len(rp.RecordBatches) > 0)
-	fx := p.drainLocked()
+	decisionEffects := p.drainLocked()
 	p.mu.Unlock()
 
 	failed = action.Kind == replicastate.Stale || resp.Code != kerr.None
@@ -52,7 +52,7 @@ func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchRespo
 	}
 
 	p.mu.Lock()
-	more := p.drainLocked()
+	changeEffects := p.drainLocked()
 	// A replica that had lost records may have caught up with a leader that lacks them too. Its saved high watermark is
 	// then too high.
 	if p.mu.savedWatermarkMax > p.mu.core.Checkpoint() {
@@ -63,10 +63,10 @@ func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchRespo
 	p.unlockLog()
 
 	// applyRole has dealt with any new role.
-	fx.roleChanged = false
-	more.roleChanged = false
-	p.carryOut(&fx)
-	p.carryOut(&more)
+	decisionEffects.roleChanged = false
+	changeEffects.roleChanged = false
+	p.carryOut(&decisionEffects)
+	p.carryOut(&changeEffects)
 	return failed
 }
 
@@ -91,8 +91,10 @@ func (p *Replica) responseForCore(req replicastate.FetchRequest, rp *kmsg.FetchR
 
 // logFollowError logs why the log could not be changed, or begins a repair if the cause is damage.
 func (p *Replica) logFollowError(err error) {
-	alreadyLogged := errors.Is(err, logdir.ErrFull) || errors.Is(err, errSetAsideLater)
-	if alreadyLogged || p.reportDamage(err) {
+	if errors.Is(err, logdir.ErrFull) || errors.Is(err, errSetAsideLater) { // logged already
+		return
+	}
+	if isDamage := p.reportDamage(err); isDamage {
 		return
 	}
 	p.shared.log.Warn("following failed", "topic", p.topic, "partition", p.key.Index, "err", err,
@@ -118,46 +120,59 @@ func (p *Replica) followStart(start int64) {
 }
 
 // applyAction carries out the core's action on the log, and reports the result to the core. The log is locked.
-func (p *Replica) applyAction(action replicastate.Action, epoch int32, rp *kmsg.FetchResponseTopicPartition, syncNow bool) (err error) {
-	if action.Kind == replicastate.Truncate || action.Kind == replicastate.Reset {
-		if err := p.prepareTruncation(action); err != nil {
-			p.mu.Lock()
-			defer p.mu.Unlock()
-			p.mu.core.CancelChange()
-			return err
-		}
+func (p *Replica) applyAction(action replicastate.Action, epoch int32, rp *kmsg.FetchResponseTopicPartition, syncNow bool) error {
+	switch action.Kind {
+	case replicastate.Append:
+		return p.appendFetched(epoch, rp.RecordBatches, syncNow)
+	case replicastate.Truncate, replicastate.Reset:
+		return p.truncateOrReset(action, epoch, rp)
+	}
+	return nil // Ignore and Stale leave the log as it is
+}
+
+func (p *Replica) appendFetched(epoch int32, records []byte, syncNow bool) (err error) {
+	switch {
+	case p.dir.Load().Refuses(p.topic):
+		err = logdir.ErrFull
+	case syncNow:
+		_, err = p.log.AppendAsFollowerNow(epoch, records)
+	default:
+		_, err = p.log.AppendAsFollower(epoch, records)
+	}
+	p.traffic.replicationIn.Add(int64(len(records)))
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.log.Err() != nil {
+		p.mu.core.Fail()
+	} else { // the log still works, even if it has rejected the records
+		p.endAppendLocked()
+	}
+	return err
+}
+
+func (p *Replica) truncateOrReset(action replicastate.Action, epoch int32, rp *kmsg.FetchResponseTopicPartition) (err error) {
+	if err := p.prepareTruncation(action); err != nil {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.mu.core.CancelChange()
+		return err
 	}
 
 	var end int64
-	switch action.Kind {
-	case replicastate.Append:
-		records := rp.RecordBatches
-		switch {
-		case p.dir.Load().Refuses(p.topic):
-			err = logdir.ErrFull
-		case syncNow:
-			_, err = p.log.AppendAsFollowerNow(epoch, records)
-		default:
-			_, err = p.log.AppendAsFollower(epoch, records)
-		}
-		p.traffic.replicationIn.Add(int64(len(records)))
-	case replicastate.Truncate:
+	if action.Kind == replicastate.Truncate {
 		p.shared.log.Debug("dropping records that the new leader never got", "topic", p.topic, "partition", p.key.Index, "from", action.Offset, "end", p.log.LEO())
 		end, err = p.log.TruncateTo(epoch, action.Offset)
-	case replicastate.Reset:
+	} else {
 		p.shared.log.Info("copying the log anew from where the leader's begins", "topic", p.topic, "partition", p.key.Index, "at", action.Offset, "end", p.log.LEO())
 		err = p.log.TruncateFullyAndStartAt(epoch, action.Offset, action.Erased, backend.FetchedProducers(rp))
-	case replicastate.Ignore, replicastate.Stale:
-		return nil
 	}
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
-	case p.log.Err() != nil || (err != nil && action.Kind != replicastate.Append):
+	case p.log.Err() != nil || err != nil:
 		p.mu.core.Fail()
-	case action.Kind == replicastate.Append:
-		p.endAppendLocked()
 	case action.Kind == replicastate.Truncate:
 		p.mu.core.EndTruncate(end)
 	default:

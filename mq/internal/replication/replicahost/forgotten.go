@@ -107,34 +107,38 @@ func (h *Host) DescribeForgotten(topics []logdir.Forgotten) string {
 // refuses to lead in an earlier epoch.
 func (h *Host) raiseEpochs(ctx context.Context, s *zksession.Session, img *metadata.Image) error {
 	for _, p := range h.All() {
-		t, mp := h.assigned(img, p.key) // the image's topic and partition
-		last := p.log.LatestEpoch()     // negative if the log has no epoch
-		hasStateZnode := mp != nil && mp.Version >= 0
-		epochKnown := hasStateZnode && last <= mp.State.LeaderEpoch
-		if mp == nil || last < 0 || epochKnown {
-			continue
-		}
-
-		// raise returns a state with the raised epoch and no leader, and whether that needs to be written.
-		raise := func(state zklayout.PartitionState) (zklayout.PartitionState, bool) {
-			next := state.Clone()
-			next.Leader = zklayout.NoLeader
-			next.LeaderIncarnation = zklayout.NoIncarnation
-			next.LeaderEpoch = int32(min(int64(last)+epochsSkipped, math.MaxInt32))
-			return next, last > state.LeaderEpoch
-		}
-		var err error
-		if !hasStateZnode {
-			first, _ := raise(zklayout.PartitionState{ISR: mp.Replicas})
-			err = h.createState(ctx, s, t.Name, p.key.Index, first)
-		} else {
-			_, err = s.AmendState(ctx, t, p.key.Index, raise)
-		}
-		if err != nil {
+		if err := h.raiseEpoch(ctx, s, img, p); err != nil {
 			return fmt.Errorf("raising the leader epoch of %s-%d: %w", p.topic, p.key.Index, err)
 		}
 	}
 	return nil
+}
+
+func (h *Host) raiseEpoch(ctx context.Context, s *zksession.Session, img *metadata.Image, p *Replica) error {
+	t, mp := h.assigned(img, p.key) // the image's topic and partition
+	logEpoch := p.log.LatestEpoch() // negative if the log has no epoch
+	if mp == nil || logEpoch < 0 {
+		return nil
+	}
+	if !mp.HasState() {
+		return h.createState(ctx, s, t.Name, p.key.Index, leaderlessBeyond(logEpoch, zklayout.PartitionState{ISR: mp.Replicas}))
+	}
+	if logEpoch <= mp.State.LeaderEpoch {
+		return nil
+	}
+	_, err := s.AmendState(ctx, t, p.key.Index, func(state zklayout.PartitionState) (_ zklayout.PartitionState, write bool) {
+		return leaderlessBeyond(logEpoch, state), logEpoch > state.LeaderEpoch
+	})
+	return err
+}
+
+// leaderlessBeyond returns a copy of state that has no leader, and an epoch well beyond logEpoch.
+func leaderlessBeyond(logEpoch int32, state zklayout.PartitionState) zklayout.PartitionState {
+	next := state.Clone()
+	next.Leader = zklayout.NoLeader
+	next.LeaderIncarnation = zklayout.NoIncarnation
+	next.LeaderEpoch = int32(min(int64(logEpoch)+epochsSkipped, math.MaxInt32))
+	return next
 }
 
 // createState gives a partition a state, unless it has got one meanwhile or its topic is gone.

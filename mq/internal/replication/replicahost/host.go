@@ -96,7 +96,7 @@ type Host struct {
 	}
 	wake     chan struct{}
 	activity chan struct{} // capacity 1: tick must stop skipping ticks
-	applying chan struct{} // held by run while it applies an image; see pauseRun
+	applying chan struct{} // held by run while it applies an image; see lockApplying
 
 	ticks    atomic.Int64 // the clock of the replicas' state machines
 	setAside atomic.Int64 // how many records the replicas have saved to files before truncating them
@@ -159,14 +159,15 @@ func (h *Host) run() {
 			continue // Register wakes this loop again
 		}
 
-		resume := h.pauseRun()
+		unlock := h.lockApplying()
 		h.watchdog.BeginApply(h.ticks.Load())
 		img := h.applyChanges(session)
 		deleted := h.deleter.dropAll(img, session)
-		discarded := h.repairs.DiscardJournals(func() bool { return h.replicas.hasBroken(img, h.self) })
-		removals.note(deleted && discarded, h.wakeUp) // schedules a retry unless both have succeeded
+		// A damaged journal of packed partitions is kept while a replica that cannot be opened may be in it.
+		discarded := h.repairs.DiscardJournals(func() bool { return h.replicas.anyUnopenable(img, h.self) })
+		removals.retryUnless(deleted && discarded, h.wakeUp)
 		h.watchdog.EndApply()
-		resume()
+		unlock()
 	}
 }
 
@@ -178,7 +179,7 @@ func (h *Host) applyChanges(session *zksession.Session) *metadata.Image {
 	h.pending.topics = map[string]struct{}{}
 	h.pending.all = false
 	h.pending.Unlock()
-	h.relaxed.forgetHardened() // before applyTopic can let a topic skip syncs again
+	h.relaxed.unlistHardened() // before applyTopic can let a topic skip syncs again
 
 	img := h.view.Image()
 	if all {
@@ -193,21 +194,21 @@ func (h *Host) applyChanges(session *zksession.Session) *metadata.Image {
 	// Damaged and failed replicas are closed, and their topics added, so that applyTopic opens them anew.
 	h.repairs.QuarantineGranted(img, topics, func(key logdir.Key) {
 		if p := h.ByKey(key); p != nil {
-			h.closeBroken(p)
+			h.closeForReopening(p)
 		}
 	})
 	h.closeFailed(topics)
 
-	h.relaxed.note(img, slices.Collect(maps.Keys(topics)))
+	h.relaxed.listOnDisk(img, slices.Collect(maps.Keys(topics)))
 	for name := range topics {
 		h.applyTopic(img, name, session.Incarnation())
 	}
-	h.replicas.progressed() // wakes the requests that wait for a replica to lead or to get new settings
+	h.replicas.wakeWaiters() // wakes the requests that wait for a replica to lead or to get new settings
 	return img
 }
 
-// pauseRun waits until no image is being applied. Until resume is called, only the caller may open and close replicas.
-func (h *Host) pauseRun() (resume func()) {
+// lockApplying waits until no image is being applied. Until unlock, only the caller may open and close replicas.
+func (h *Host) lockApplying() (unlock func()) {
 	h.applying <- struct{}{}
 	return func() { <-h.applying }
 }

@@ -57,7 +57,8 @@ type dirMove struct {
 	p         *Replica
 	to        *logdir.Dir
 	cancelled atomic.Bool
-	size, end atomic.Int64 // the bytes copied so far, and the offset at which the copy ends
+	copyBytes atomic.Int64
+	copyEnd   atomic.Int64 // the offset at which the copy ends so far
 }
 
 func (ms *mover) all() []*dirMove {
@@ -139,10 +140,12 @@ func (ms *mover) resume() {
 			if s == logdir.StageObsolete || !elsewhere || ms.of(key) != nil {
 				continue
 			}
-			// A copy that was ready goes back to future, because transfer starts it over.
-			if s == logdir.StageFuture || d.SetStage(key, logdir.StageFuture) == nil {
-				ms.add(&dirMove{p: p, to: d})
+			if s != logdir.StageFuture { // the copy was ready, but transfer starts it over
+				if err := d.SetStage(key, logdir.StageFuture); err != nil {
+					continue
+				}
 			}
+			ms.add(&dirMove{p: p, to: d})
 		}
 	}
 }
@@ -153,7 +156,7 @@ func (ms *mover) run() {
 	defer removals.stop()
 	for wake.Wait(ms.ctx, ms.wake) {
 		err := ms.dirs.Each(ms.sweep)
-		removals.note(err == nil, func() { wake.Up(ms.wake) })
+		removals.retryUnless(err == nil, func() { wake.Up(ms.wake) })
 		if err != nil && ms.ctx.Err() == nil {
 			ms.log.Warn("the copy that a move between data directories has left cannot be deleted", "err", err)
 		}
@@ -200,7 +203,7 @@ func (ms *mover) transfer(m *dirMove) error {
 		return err
 	}
 	return m.p.log.Move(m.to.LogConfig(m.p.key), moveSteps{
-		copied: func(piece int, size, end int64) error { return ms.copied(m, piece, size, end) },
+		copied: func(piece int, size, end int64) error { return ms.afterPiece(m, piece, size, end) },
 		commit: func() error { return ms.commit(m) },
 	})
 }
@@ -248,13 +251,13 @@ func (s moveSteps) Copied(piece int, size, end int64) error { return s.copied(pi
 
 func (s moveSteps) Commit() error { return s.commit() }
 
-// copied records a move's progress after a piece of the given size in bytes, and sleeps for as long as that piece takes
-// at the throttled rate. It sleeps in steps of moveRatePeriod, and reads the rate again after each.
-func (ms *mover) copied(m *dirMove, piece int, size, end int64) error {
-	m.size.Store(size)
-	m.end.Store(end)
+// afterPiece records a move's progress, and sleeps for as long as the copied piece takes at the throttled rate. It
+// sleeps in steps of moveRatePeriod, and reads the rate again after each.
+func (ms *mover) afterPiece(m *dirMove, pieceBytes int, size, end int64) error {
+	m.copyBytes.Store(size)
+	m.copyEnd.Store(end)
 
-	for bytesOwed := float64(piece); bytesOwed > 0 && ms.abortReason(m) == nil; {
+	for bytesOwed := float64(pieceBytes); bytesOwed > 0 && ms.abortReason(m) == nil; {
 		settings := ms.cfg.Dynamic(ms.view.Image())
 		rate := settings.Rate(brokercfg.MoveThrottle)
 		if rate == 0 { // not throttled

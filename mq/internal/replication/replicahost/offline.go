@@ -50,13 +50,7 @@ func (m *offlineReporter) run() {
 		for _, t := range img.Topics.All() {
 			for i := range int32(len(t.Partitions)) {
 				if amend := m.neededAmendment(img, t, i); amend != nil {
-					writing.Go(func() {
-						if session == nil {
-							m.updateSoon()
-						} else if _, err := session.AmendState(session.Context(), t, i, amend); err != nil {
-							m.updateSoon()
-						}
-					})
+					writing.Go(func() { m.writeOrRetryLater(session, t, i, amend) })
 				}
 			}
 		}
@@ -65,12 +59,22 @@ func (m *offlineReporter) run() {
 	}
 }
 
+func (m *offlineReporter) writeOrRetryLater(session *zksession.Session, t *metadata.Topic, index int32, amend zksession.Amendment) {
+	if session == nil {
+		m.updateSoon()
+		return
+	}
+	if _, err := session.AmendState(session.Context(), t, index, amend); err != nil {
+		m.updateSoon()
+	}
+}
+
 // neededAmendment returns the amendment that brings a partition's state in line with the condition of this broker's
 // replica. It returns nil if none is needed.
 func (m *offlineReporter) neededAmendment(img *metadata.Image, t *metadata.Topic, index int32) zksession.Amendment {
 	mp := &t.Partitions[index]
 	key := logdir.Key{Topic: t.ID, Index: index}
-	if mp.Version < 0 || !slices.Contains(mp.Replicas, m.self) { // a negative version: there is no state znode yet
+	if !mp.HasState() || !slices.Contains(mp.Replicas, m.self) {
 		return nil
 	}
 	if amend := m.repairs.Due(mp, key); amend != nil { // the list of damaged replicas is out of date
@@ -82,16 +86,19 @@ func (m *offlineReporter) neededAmendment(img *metadata.Image, t *metadata.Topic
 		if !m.unopenedIsOffline(mp, key) {
 			return nil
 		}
-		return m.listOffline(img, mp, false)
+		const untrusted = false
+		return m.listOffline(img, mp, untrusted)
 	}
 
 	// A failed replica may have lost acknowledged records if its topic relaxes flush, and so acknowledges them before
 	// they are synced, or if its directory was unmounted or replaced.
 	switch d := p.dir.Load(); {
 	case d.Failure() != nil:
-		return m.listOffline(img, mp, d.Relaxes(t.ID) || errors.Is(d.Failure(), logdir.ErrVanished))
+		untrusted := d.Relaxes(t.ID) || errors.Is(d.Failure(), logdir.ErrVanished)
+		return m.listOffline(img, mp, untrusted)
 	case p.log.Err() != nil && d.Relaxes(t.ID):
-		return m.listOffline(img, mp, true)
+		const untrusted = true
+		return m.listOffline(img, mp, untrusted)
 	case slices.Contains(mp.State.Offline, m.self):
 		return func(s zklayout.PartitionState) (zklayout.PartitionState, bool) { return replicastate.Online(s, m.self) }
 	}
@@ -114,9 +121,9 @@ func (m *offlineReporter) listOffline(img *metadata.Image, mp *metadata.Partitio
 	// The last member of the ISR stays in it even when it is offline. A controller of an earlier release would drop the
 	// list of offline replicas and elect that member, again and again. So while such a broker runs, a partition with
 	// one in-sync replica gets the listing only for an untrusted replica.
-	allKnowOffline := !slices.ContainsFunc(img.BrokerIDs(), func(id int32) bool { return id != m.self && !img.Features[id].OfflineReplicas })
+	earlierReleaseRuns := slices.ContainsFunc(img.BrokerIDs(), func(id int32) bool { return id != m.self && !img.Features[id].OfflineReplicas })
 	amend := func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
-		if !allKnowOffline && !untrusted && len(s.ISR) < 2 {
+		if earlierReleaseRuns && !untrusted && len(s.ISR) < 2 {
 			return s, false
 		}
 		return replicastate.Offline(s, m.self, untrusted)

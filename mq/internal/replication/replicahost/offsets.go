@@ -27,13 +27,14 @@ func (p *Replica) ListOffset(currentEpoch int32, at int64, follower, committed b
 		return out
 	}
 	code := p.mu.core.CheckReader(currentEpoch)
-	hw, known := p.mu.core.HighWatermark()
+	hw, hwKnown := p.mu.core.HighWatermark()
 	end, _ := p.mu.core.LogEnd()
 	epoch := p.mu.core.Role().Epoch
 	p.mu.Unlock()
 
+	visibleEnd := hw
 	if committed {
-		hw = p.log.Txns.LastStable(hw)
+		visibleEnd = p.log.Txns.LastStable(hw)
 	}
 	switch {
 	case code != kerr.None:
@@ -50,16 +51,16 @@ func (p *Replica) ListOffset(currentEpoch int32, at int64, follower, committed b
 		return out
 	case at == backend.OffsetLatestTiered, at == backend.OffsetPendingUpload: // there is no tiered storage
 		return out
-	case !known: // a new leader's high watermark may still be below its predecessor's
+	case !hwKnown: // a new leader's high watermark may still be below its predecessor's
 		out.Code = kerr.OffsetNotAvailable
 		return out
 	case at == backend.OffsetLatest:
-		out.Offset = hw
+		out.Offset = visibleEnd
 		out.LeaderEpoch = epoch
 		return out
 	}
 
-	f, ok, err := p.searchByTime(at, hw)
+	f, ok, err := p.searchByTime(at, visibleEnd)
 	switch {
 	case err != nil:
 		p.reportDamage(err)
@@ -111,14 +112,14 @@ func (p *Replica) DeletionCost(offset int64) int64 { return p.log.Eraser.Cost(of
 func (p *Replica) DeleteRecords(offset int64) (int64, kerr.Code) {
 	p.mu.Lock()
 	leads := !p.mu.closed && p.mu.core.Role().Kind == replicastate.Leader
-	hw, known := p.mu.core.HighWatermark()
+	hw, hwKnown := p.mu.core.HighWatermark()
 	p.mu.Unlock()
 	switch {
 	case !leads:
 		return -1, kerr.NotLeaderOrFollower
 	case offset < -1:
 		return -1, kerr.OffsetOutOfRange
-	case !known && (offset == -1 || offset > hw): // a new leader does not know yet what the last one has acknowledged
+	case !hwKnown && (offset == -1 || offset > hw): // a new leader does not know yet what the last one has acknowledged
 		return -1, kerr.OffsetNotAvailable
 	case offset == -1:
 		offset = hw

@@ -2,6 +2,7 @@ package replicahost
 
 import (
 	"cmp"
+	"math"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
@@ -79,9 +80,9 @@ func (h *Host) openLog(p *Replica, s *brokercfg.TopicSettings) (*partition.Parti
 	if err != nil {
 		return nil, err
 	}
-	// Unstage deletes a copy that an unfinished move between directories has left. CreateBesideJournal keeps a new
-	// replica out of the journal that small partitions share, if that is damaged.
-	if err := cmp.Or(d.Unstage(p.key), d.CreateBesideJournal(p.key)); err != nil {
+	unstageErr := d.Unstage(p.key)            // deletes a copy that an unfinished move between directories has left
+	createErr := d.CreateBesideJournal(p.key) // keeps a new replica out of the small partitions' journal, if that is damaged
+	if err := cmp.Or(unstageErr, createErr); err != nil {
 		return nil, err
 	}
 	p.dir.Store(d)
@@ -107,7 +108,8 @@ func (h *Host) createCore(p *Replica, incarnation int64, knownDamage error) {
 	d := p.dir.Load()
 	// The saved high watermark counts at the broker's start, and when a failed replica is opened again. A replica that
 	// has just been reassigned here must ignore it, since it is out of date.
-	restarted := incarnation < 0 || h.replicas.cannotOpen(p.key)
+	brokerStarting := incarnation < 0
+	restarted := brokerStarting || h.replicas.cannotOpen(p.key)
 	if restarted {
 		p.mu.savedWatermarkMax = d.SavedWatermark(p.key)
 	}
@@ -129,14 +131,17 @@ func (h *Host) createCore(p *Replica, incarnation int64, knownDamage error) {
 	}
 }
 
-// release closes a replica, whose data stays on disk. With clean, it writes a checkpoint first.
-func (h *Host) release(p *Replica, clean bool) {
+// A log is closed either cleanly, with a checkpoint, or as a crash would leave it.
+const withCheckpoint, withoutCheckpoint = true, false
+
+// release closes a replica, whose data stays on disk.
+func (h *Host) release(p *Replica, checkpoint bool) {
 	h.replicas.remove(p)
-	if err := p.close(clean); err != nil {
+	if err := p.close(checkpoint); err != nil {
 		h.log.Warn("closing a partition failed", "topic", p.topic, "partition", p.key.Index, "err", err)
 	}
 	h.fetchers.assign(p, replicastate.Role{Kind: replicastate.Waiting, Leader: zklayout.NoLeader}) // after close has applied the last pending role
-	h.RoleChanged(p, replicastate.Role{Kind: replicastate.Waiting, Leader: zklayout.NoLeader, Epoch: 1<<31 - 1})
+	h.RoleChanged(p, replicastate.Role{Kind: replicastate.Waiting, Leader: zklayout.NoLeader, Epoch: math.MaxInt32})
 }
 
 // closeFailed closes the failed replicas whose disks work again, and adds their topics to topics. Host.run then applies
@@ -150,20 +155,20 @@ func (h *Host) closeFailed(topics map[string]struct{}) {
 	h.log.Info("opening failed replicas again: their disks take writes", "replicas", len(ready))
 	for _, p := range ready {
 		if h.ByKey(p.key) == p {
-			h.closeBroken(p)
+			h.closeForReopening(p)
 		}
 		topics[p.topic] = struct{}{}
 		h.reopener.add(p) // in case it cannot be opened
 	}
 }
 
-// closeBroken closes a replica that is to be opened again as after a restart. It keeps the high watermark, which shows
-// later whether the log has lost records.
-func (h *Host) closeBroken(p *Replica) {
+// closeForReopening closes a replica that is to be opened again as after a restart. It keeps the high watermark, which
+// shows later whether the log has lost records.
+func (h *Host) closeForReopening(p *Replica) {
 	p.mu.Lock()
 	hw := p.mu.core.Checkpoint()
 	p.mu.Unlock()
 	p.dir.Load().KeepWatermark(p.key, hw)
 	h.replicas.recordOpenResult(p.key, partition.ErrClosed) // makes createCore treat the next open as a restart
-	h.release(p, false)
+	h.release(p, withoutCheckpoint)
 }

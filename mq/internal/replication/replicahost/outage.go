@@ -47,8 +47,8 @@ type dirSupervisor struct {
 
 // applyLoop is the goroutine that opens and closes replicas; see Host.run.
 type applyLoop interface {
-	pauseRun() (resume func())
-	closeBroken(*Replica)
+	lockApplying() (unlock func())
+	closeForReopening(*Replica)
 	ChangedAll()
 	wakeUp()
 }
@@ -77,7 +77,7 @@ func (sup *dirSupervisor) supervise(d *logdir.Dir) {
 			sup.watchDisk(d)
 		}
 
-		if time.Since(began) > 2*reopenBackoff.Max {
+		if time.Since(began) > reopenBackoffResetAfter {
 			failures = 1
 		}
 		o := &outage{dir: d, ends: map[logdir.Key]logEnd{}}
@@ -120,9 +120,14 @@ func (sup *dirSupervisor) awaitReturn(o *outage, notBefore time.Time) *logdir.Di
 	if o.dir.Failure() != nil { // otherwise the host is ending
 		o.dir.Fence() // forbids access by path, since the path may now lead to another directory
 	}
-	for attempts := 0; retry.Sleep(sup.ctx, logdir.ProbePeriod) == nil; {
+	failedAdmissions := 0
+	for retry.Sleep(sup.ctx, logdir.ProbePeriod) == nil {
 		session := sup.registeredSession()
-		if session == nil || !sup.closeReplicas(o, session) {
+		if session == nil {
+			continue
+		}
+		allClosed := sup.closeReplicas(o, session)
+		if !allClosed {
 			continue
 		}
 		o.dir.Retire() // closes the directory, so that its disk can be unmounted
@@ -137,8 +142,8 @@ func (sup *dirSupervisor) awaitReturn(o *outage, notBefore time.Time) *logdir.Di
 		}
 		if err := sup.admit(o, session, back); err != nil {
 			back.Abort()
-			attempts++
-			notBefore = time.Now().Add(reopenBackoff.Delay(attempts))
+			failedAdmissions++
+			notBefore = time.Now().Add(reopenBackoff.Delay(failedAdmissions))
 			sup.logStillOffline(o, err)
 			continue
 		}
@@ -164,20 +169,19 @@ func (sup *dirSupervisor) closeReplicas(o *outage, session *zksession.Session) b
 	defer cancel()
 
 	img := sup.view.Image()
-	open := sup.replicas.inDir(o.dir)
-	var ready []*Replica
+	var closed []*Replica
 	var working bulkio.Group
-	for _, p := range open {
+	for _, p := range sup.replicas.inDir(o.dir) {
 		p.failIfDirOffline()
 		t, mp := sup.assigned(img, p.key)
-		hasState := mp != nil && mp.Version >= 0 // -1: the state znode does not exist yet
+		hasState := mp != nil && mp.HasState()
 		// The state znode does not show the failure yet. The replica stays open until a later call.
 		if hasState && sup.offline.neededAmendment(img, t, p.key.Index) != nil {
 			sup.offline.updateSoon()
 			continue
 		}
-		// The partition still relies on the replica. If that is its leader and alone in sync, endEpoch ends its epoch.
-		if hasState && !p.mayReopen(mp) {
+		// If the replica is the leader and alone in sync, endEpoch ends its epoch.
+		if hasState && !p.partitionHasMovedOn(mp) {
 			working.Go(func() { _, _ = session.AmendState(ctx, t, p.key.Index, p.endEpoch) }) // the next round tries again
 			continue
 		}
@@ -189,16 +193,16 @@ func (sup *dirSupervisor) closeReplicas(o *outage, session *zksession.Session) b
 			end := p.log.SyncedEnd()
 			o.ends[p.key] = logEnd{replicastate.Position{Epoch: p.log.EpochAt(end - 1), End: end}, mp.State.LeaderEpoch}
 		}
-		ready = append(ready, p)
-		working.Go(func() { _ = p.close(false) }) // before the pause below, since Host.run must not wait for this disk
+		closed = append(closed, p)
+		working.Go(func() { _ = p.close(withoutCheckpoint) }) // before the lock below, since Host.run must not wait for this disk
 	}
 	working.Wait()
 
-	resume := sup.loop.pauseRun()
-	defer resume()
-	for _, p := range ready {
+	unlock := sup.loop.lockApplying()
+	defer unlock()
+	for _, p := range closed {
 		if sup.replicas.byKey(p.key) == p {
-			sup.loop.closeBroken(p)
+			sup.loop.closeForReopening(p)
 		}
 	}
 	if len(sup.replicas.inDir(o.dir)) > 0 {
@@ -232,20 +236,20 @@ func (sup *dirSupervisor) admit(o *outage, session *zksession.Session, back *log
 		return err
 	}
 
-	resume := sup.loop.pauseRun()
+	unlock := sup.loop.lockApplying()
 	// Host.run must not meet the directory in the middle of a pass: before it opens a log there, it has to record in
 	// the directory which topics do not sync their records.
 	deleted, duplicates := back.Commit()
 	sup.repairs.Forget(o.dir)
 	// Topics may have been reassigned or deleted during the outage, so the deleter looks for files that are left over.
 	for name := range sup.view.Image().Topics.Keys() {
-		sup.deleter.mayHaveStrays(name)
+		sup.deleter.queueStrayCheck(name)
 	}
 	for _, id := range deleted {
-		sup.deleter.missed.Add(id)
+		sup.deleter.deletedWhileOffline.Add(id)
 	}
 	sup.loop.ChangedAll()
-	resume()
+	unlock()
 	sup.moveSoon()
 
 	sup.log.Info("a data directory is online again", "dir", back.Dir.Label())

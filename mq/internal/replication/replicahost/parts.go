@@ -79,7 +79,7 @@ func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *p
 	h.services = &services{
 		env: e, hooks: &h.Hooks, ticks: &h.ticks, upkeep: h.upkeep, repairs: h.repairs, watermarks: h.watermarks,
 		assignFetcher: h.fetchers.assign, readState: h.states.add, reopenLater: h.reopener.add,
-		reportOffline: h.offline.updateSoon, wakeRequests: replicas.progressed,
+		reportOffline: h.offline.updateSoon, wakeRequests: replicas.wakeWaiters,
 		leaderThrottle: newThrottle(cfg, view.Image, brokercfg.LeaderThrottle),
 	}
 	return h

@@ -38,15 +38,15 @@ func TestFailedLeaderReopensAfterItsEpochHasEnded(t *testing.T) {
 		p, state := bareReplica(replicastate.Log{}), zklayout.PartitionState{Leader: 1, LeaderEpoch: 4, ISR: isr}
 		p.mu.core.SetState(state, 0)
 		p.mu.core.Fail()
-		require.False(t, p.mayReopen(&metadata.Partition{State: state}))
+		require.False(t, p.partitionHasMovedOn(&metadata.Partition{State: state}))
 
 		state, changed := p.endEpoch(state)
 		require.True(t, changed)
 		require.Empty(t, state.Untrusted)
-		require.True(t, p.mayReopen(&metadata.Partition{State: state}))
+		require.True(t, p.partitionHasMovedOn(&metadata.Partition{State: state}))
 
 		state.ISR = []int32{1, 2}
-		require.False(t, p.mayReopen(&metadata.Partition{State: state}), "it may come back without its tail")
+		require.False(t, p.partitionHasMovedOn(&metadata.Partition{State: state}), "it may come back without its tail")
 	}
 }
 
@@ -215,13 +215,13 @@ func TestTopicRelaxesFlushOnlyWhileItIsListed(t *testing.T) {
 	img := imageWith(t, map[string]string{"flush.messages": "1000"})
 	require.True(t, relaxed.settingsOf(img, img.Topics.Get("t")).Durable)
 
-	relaxed.note(img, []string{"t"})
+	relaxed.listOnDisk(img, []string{"t"})
 	require.False(t, relaxed.settingsOf(img, img.Topics.Get("t")).Durable)
 
 	for _, relaxedAgain := range []bool{true, false} {
-		relaxed.synced.Add(p.key.Topic)
+		relaxed.toUnlist.Add(p.key.Topic)
 		p.relaxed.Store(relaxedAgain)
-		relaxed.forgetHardened()
+		relaxed.unlistHardened()
 		require.Equal(t, relaxedAgain, e.dirs.Relaxes(p.key.Topic))
 	}
 }

@@ -25,8 +25,8 @@ func (p *Replica) Read(dst []byte, r *backend.Read) ([]byte, backend.ReadResult)
 		return dst, res
 	}
 	dst, res := p.readConsumer(dst, r)
-	if (res.Code == kerr.OffsetOutOfRange || res.DivergingEpoch >= 0) && !p.leads.Load() {
-		// A follower may lag, so it must not make the consumer give up its position.
+	rejectsPosition := res.Code == kerr.OffsetOutOfRange || res.DivergingEpoch >= 0
+	if rejectsPosition && !p.leads.Load() { // a follower may lag, so it must not make the consumer give up its position
 		res = emptyRead(kerr.NotLeaderOrFollower)
 	}
 	return dst, res
@@ -71,7 +71,7 @@ func (p *Replica) readConsumer(dst []byte, r *backend.Read) ([]byte, backend.Rea
 	code := p.mu.core.CheckReader(r.CurrentEpoch)
 	follower, referred := int32(0), false
 	switch namesRack := r.Rack != ""; {
-	case namesRack && code == kerr.None && !r.Again:
+	case namesRack && code == kerr.None && !r.Again: // the leader, at the request's first read
 		follower, referred = p.referLocked(r)
 	case namesRack && code == kerr.NotLeaderOrFollower && p.mu.core.FollowsInSync():
 		code = kerr.None
@@ -114,26 +114,26 @@ func (p *Replica) readConsumer(dst []byte, r *backend.Read) ([]byte, backend.Rea
 	return p.readLog(dst, r, hw, res)
 }
 
-// readLog appends batches below upTo.
+// readLog appends batches below upTo. With r.Whole, it appends the first even if that exceeds r.MaxBytes.
 func (p *Replica) readLog(dst []byte, r *backend.Read, upTo int64, res backend.ReadResult) ([]byte, backend.ReadResult) {
 	if r.Offset >= upTo || (r.MaxBytes <= 0 && !r.Whole) {
 		return dst, res
 	}
 
 	p.noteUse()
-	at := len(dst)
+	bytesMax := max(r.MaxBytes, 1)
 	var out []byte
 	var err error
 	var regions []backend.FileRegion
 	switch {
 	case r.Committed && r.Follower < 0:
-		out, res.Aborted, err = p.log.Reader.ReadCommitted(dst, nil, r.Offset, max(r.MaxBytes, 1), upTo)
-	case r.Regions:
-		out, err = p.log.Reader.ReadWithRegions(dst, r.Offset, max(r.MaxBytes, 1), upTo, func(at int, rest wal.Extent) {
+		out, res.Aborted, err = p.log.Reader.ReadCommitted(dst, nil, r.Offset, bytesMax, upTo)
+	case r.Regions: // the connection can send straight from the files
+		out, err = p.log.Reader.ReadWithRegions(dst, r.Offset, bytesMax, upTo, func(at int, rest wal.Extent) {
 			regions = append(regions, backend.FileRegion{At: at, Len: rest.Len(), From: rest})
 		})
 	default:
-		out, err = p.log.Read(dst, r.Offset, max(r.MaxBytes, 1), upTo)
+		out, err = p.log.Read(dst, r.Offset, bytesMax, upTo)
 	}
 
 	if err != nil {
@@ -141,9 +141,9 @@ func (p *Replica) readLog(dst []byte, r *backend.Read, upTo int64, res backend.R
 		return dst, res
 	}
 
-	if !r.Whole && len(out)-at > r.MaxBytes {
+	if !r.Whole && len(out)-len(dst) > r.MaxBytes {
 		res.Aborted = nil
-		return out[:at], res // the first batch alone exceeds the space left in the response
+		return out[:len(dst)], res // the first batch alone exceeds the space left in the response
 	}
 	res.Regions = regions
 	return out, res
@@ -248,12 +248,15 @@ func (p *Replica) Unwatch(w backend.Watcher) {
 
 // producersFor returns the state of idempotent producers if a response may make the follower empty its log, and
 // otherwise nil. The follower cannot rebuild that state from the batches below its new start, which it never gets.
-// See replicastate.Replica.HandleFetch for the cases.
 func (p *Replica) producersFor(r *backend.Read, res *backend.ReadResult) []byte {
-	switch logEnd := res.LastStable; { // readFollower puts the log end there
-	case res.Code == kerr.OffsetOutOfRange && r.Offset > logEnd:
+	logEnd := res.LastStable // readFollower puts the log end there
+	outOfRange := res.Code == kerr.OffsetOutOfRange
+	diverged := res.Code == kerr.None && res.DivergingEpoch >= 0
+	missedTombstones := res.Code == kerr.None && res.Erased > 0
+	switch {
+	case outOfRange && r.Offset > logEnd:
 		return p.log.ProducersBelow(logEnd)
-	case res.Code == kerr.OffsetOutOfRange, res.Code == kerr.None && (res.DivergingEpoch >= 0 || res.Erased > 0):
+	case outOfRange, diverged, missedTombstones:
 		return p.log.ProducersBelow(res.LogStart)
 	}
 	return nil

@@ -27,8 +27,8 @@ import (
 // to register with.
 func (h *Host) Recover(ctx context.Context, s *zksession.Session, former []zklayout.Directory, incarnation int64) error {
 	// Each directory has an identity file, by which the broker recognizes it as one of former. Replace the damaged ones
-	// where that is safe. lastCopy tells whether this broker has the only in-sync copy of some partition.
-	if err := h.dirs.MendIdentities(former, h.trust.lastCopy); err != nil {
+	// where that is safe. findLastCopy tells whether this broker has the only in-sync copy of some partition.
+	if err := h.dirs.MendIdentities(former, h.trust.findLastCopy); err != nil {
 		return err
 	}
 	h.forgotten.set(h.FindForgotten()) // topics that are on the disk, but unknown to ZooKeeper
@@ -66,7 +66,7 @@ func (h *Host) Recover(ctx context.Context, s *zksession.Session, former []zklay
 // openReplicas opens the broker's replicas, and brings their partitions' states in line with what it finds.
 func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 	img := h.view.Image()
-	h.relaxed.note(img, img.TopicNames())
+	h.relaxed.listOnDisk(img, img.TopicNames())
 	h.openAll(img, s.Incarnation())
 	for _, name := range img.TopicNames() {
 		h.applyTopic(img, name, s.Incarnation())
@@ -88,7 +88,7 @@ func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 	for _, name := range img.TopicNames() {
 		t := img.Topics.Get(name)
 		if len(h.OfTopic(name)) < len(t.Partitions) {
-			h.deleter.mayHaveStrays(name) // the disk may still have files of the partitions without a replica here
+			h.deleter.queueStrayCheck(name) // the disk may still have files of the partitions without a replica here
 		}
 		for i := range int32(len(t.Partitions)) {
 			h.remindOfLoss(t, i)
@@ -118,18 +118,16 @@ func (h *Host) remindOfLoss(t *metadata.Topic, index int32) {
 //	has other members  any      leaves the ISR; if it were elected, the healthy replicas would drop out
 //	only this replica  relaxed  is listed as untrusted, since it may have lost records
 //	only this replica  durable  stays electable, since the cause may pass
-//
-// missingUnknown is the text that tells the operator that the extent of the loss is unknown.
 func (h *Host) leaveISRIfUnopened(ctx context.Context, s *zksession.Session, img *metadata.Image, t *metadata.Topic, index int32) error {
 	if !h.replicas.cannotOpen(logdir.Key{Topic: t.ID, Index: index}) {
 		return nil
 	}
 	mp := &t.Partitions[index]
 	if len(mp.State.ISR) > 1 || !h.cfg.TopicSettings(img, t).Durable {
-		return h.trust.leaveISR(ctx, s, t, index, missingUnknown)
+		return h.trust.leaveISR(ctx, s, t, index, lossUnknownText)
 	}
 	if slices.Equal(mp.State.ISR, []int32{h.self}) && len(mp.Replicas) > 1 { // an unclean election can choose another replica
-		h.trust.logOffline(t.Name, index, missingUnknown)
+		h.trust.logOffline(t.Name, index, lossUnknownText)
 	}
 	return nil
 }

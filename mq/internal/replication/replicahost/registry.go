@@ -16,13 +16,13 @@ import (
 type registry struct {
 	mu struct {
 		sync.RWMutex
-		closed   bool
-		byName   map[partitionName]*Replica
-		byID     map[logdir.Key]*Replica
-		topics   map[string]*hostedTopic
-		broken   map[logdir.Key]struct{} // replicas that cannot be opened
-		progress chan struct{}           // closed and replaced to wake the requests that wait for a replica
-		released Traffic                 // the traffic of replicas that have been closed
+		closed        bool
+		byName        map[partitionName]*Replica
+		byKey         map[logdir.Key]*Replica
+		topics        map[string]*hostedTopic
+		unopenable    map[logdir.Key]struct{}
+		wakeUp        chan struct{} // closed and replaced to wake the requests that wait for a replica
+		closedTraffic Traffic       // the traffic of replicas that have been closed
 	}
 }
 
@@ -39,17 +39,17 @@ type hostedTopic struct {
 	// have not changed since are skipped.
 	applied *metadata.Topic
 	// settings are those of the serving replicas. They are zero until the Host has configured all replicas once.
-	settings brokercfg.TopicSettings
-	released Traffic // the traffic of replicas that have been closed
+	settings      brokercfg.TopicSettings
+	closedTraffic Traffic // the traffic of replicas that have been closed
 }
 
 func newRegistry() *registry {
 	r := &registry{}
 	r.mu.byName = map[partitionName]*Replica{}
-	r.mu.byID = map[logdir.Key]*Replica{}
+	r.mu.byKey = map[logdir.Key]*Replica{}
 	r.mu.topics = map[string]*hostedTopic{}
-	r.mu.broken = map[logdir.Key]struct{}{}
-	r.mu.progress = make(chan struct{})
+	r.mu.unopenable = map[logdir.Key]struct{}{}
+	r.mu.wakeUp = make(chan struct{})
 	return r
 }
 
@@ -62,7 +62,7 @@ func (r *registry) add(p *Replica) bool {
 	}
 
 	r.mu.byName[partitionName{p.topic, p.key.Index}] = p
-	r.mu.byID[p.key] = p
+	r.mu.byKey[p.key] = p
 	r.topicLocked(p.topic).replicas[p] = struct{}{}
 	return true
 }
@@ -72,7 +72,7 @@ func (r *registry) remove(p *Replica) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.keepTrafficLocked(p)
-	delete(r.mu.byID, p.key)
+	delete(r.mu.byKey, p.key)
 	if name := (partitionName{p.topic, p.key.Index}); r.mu.byName[name] == p {
 		delete(r.mu.byName, name)
 	}
@@ -94,7 +94,7 @@ func (r *registry) close() {
 func (r *registry) count() int {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return len(r.mu.byID)
+	return len(r.mu.byKey)
 }
 
 // byName returns the open replica of a partition, or nil.
@@ -108,22 +108,22 @@ func (r *registry) byName(topic string, index int32) *Replica {
 func (r *registry) byKey(key logdir.Key) *Replica {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.mu.byID[key]
+	return r.mu.byKey[key]
 }
 
 // all returns every replica.
 func (r *registry) all() []*Replica {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return slices.AppendSeq(make([]*Replica, 0, len(r.mu.byID)), maps.Values(r.mu.byID))
+	return slices.AppendSeq(make([]*Replica, 0, len(r.mu.byKey)), maps.Values(r.mu.byKey))
 }
 
 // collect returns what convert makes of each open replica.
 func collect[T any](r *registry, convert func(*Replica) T) []T {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	all := make([]T, 0, len(r.mu.byID))
-	for _, p := range r.mu.byID {
+	all := make([]T, 0, len(r.mu.byKey))
+	for _, p := range r.mu.byKey {
 		all = append(all, convert(p))
 	}
 	return all
@@ -194,9 +194,9 @@ func (r *registry) hasSettings(name string, current brokercfg.TopicSettings) boo
 func (r *registry) recordOpenResult(key logdir.Key, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	delete(r.mu.broken, key)
+	delete(r.mu.unopenable, key)
 	if err != nil {
-		r.mu.broken[key] = struct{}{}
+		r.mu.unopenable[key] = struct{}{}
 	}
 }
 
@@ -204,15 +204,15 @@ func (r *registry) recordOpenResult(key logdir.Key, err error) {
 func (r *registry) cannotOpen(key logdir.Key) bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	_, broken := r.mu.broken[key]
-	return broken
+	_, unopenable := r.mu.unopenable[key]
+	return unopenable
 }
 
-// hasBroken reports whether a replica that is still assigned to the broker cannot be opened.
-func (r *registry) hasBroken(img *metadata.Image, broker int32) bool {
+// anyUnopenable reports whether a replica that is still assigned to the broker cannot be opened.
+func (r *registry) anyUnopenable(img *metadata.Image, broker int32) bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	for key := range r.mu.broken {
+	for key := range r.mu.unopenable {
 		if _, mp := img.AssignedTo(broker, key.Topic, key.Index); mp != nil {
 			return true
 		}
@@ -220,38 +220,36 @@ func (r *registry) hasBroken(img *metadata.Image, broker int32) bool {
 	return false
 }
 
-// forgetBroken forgets which replicas of a deleted topic could not be opened.
-func (r *registry) forgetBroken(id zklayout.ID) {
+// forgetUnopenable forgets which replicas of a deleted topic could not be opened.
+func (r *registry) forgetUnopenable(id zklayout.ID) {
 	r.mu.Lock()
-	maps.DeleteFunc(r.mu.broken, func(k logdir.Key, _ struct{}) bool { return k.Topic == id })
+	maps.DeleteFunc(r.mu.unopenable, func(k logdir.Key, _ struct{}) bool { return k.Topic == id })
 	r.mu.Unlock()
 }
 
-// watermarksOfBroken returns the saved high watermarks of replicas that cannot be opened. They are kept because a
-// repair may shorten those logs.
-//
-// A high watermark beyond the log's end is then the evidence that records are lost.
-func (r *registry) watermarksOfBroken(d *logdir.Dir) (offsets []partition.Offset) {
+// watermarksOfUnopenable returns the saved high watermarks of replicas that cannot be opened. They are kept because a
+// repair may shorten those logs. A high watermark beyond the log's end is then the evidence that records are lost.
+func (r *registry) watermarksOfUnopenable(d *logdir.Dir) (offsets []partition.Offset) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	for key := range r.mu.broken {
-		if hw := d.SavedWatermark(key); hw > 0 && r.mu.byID[key] == nil {
+	for key := range r.mu.unopenable {
+		if hw := d.SavedWatermark(key); hw > 0 && r.mu.byKey[key] == nil {
 			offsets = append(offsets, partition.Offset{TopicID: key.Topic, Partition: key.Index, Offset: hw})
 		}
 	}
 	return offsets
 }
 
-// relaxing returns the topics that may have records which were acknowledged before they were synced. That includes
-// every topic with a replica that cannot be opened.
-func (r *registry) relaxing() map[zklayout.ID]bool {
+// possiblyRelaxed returns the topics that may have records which were acknowledged before they were synced. That
+// includes every topic with a replica that cannot be opened.
+func (r *registry) possiblyRelaxed() map[zklayout.ID]bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	topics := map[zklayout.ID]bool{}
-	for key := range r.mu.broken {
+	for key := range r.mu.unopenable {
 		topics[key.Topic] = true
 	}
-	for key, p := range r.mu.byID {
+	for key, p := range r.mu.byKey {
 		if p.relaxed.Load() {
 			topics[key.Topic] = true
 		}
@@ -259,26 +257,26 @@ func (r *registry) relaxing() map[zklayout.ID]bool {
 	return topics
 }
 
-// nextProgress returns a channel that the next call of progressed closes.
-func (r *registry) nextProgress() <-chan struct{} {
+// nextWakeUp returns a channel that the next call of wakeWaiters closes.
+func (r *registry) nextWakeUp() <-chan struct{} {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.mu.progress
+	return r.mu.wakeUp
 }
 
-// progressed wakes the requests that wait for a replica to lead or to get new settings.
-func (r *registry) progressed() {
+// wakeWaiters wakes the requests that wait for a replica to lead or to get new settings.
+func (r *registry) wakeWaiters() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	close(r.mu.progress)
-	r.mu.progress = make(chan struct{})
+	close(r.mu.wakeUp)
+	r.mu.wakeUp = make(chan struct{})
 }
 
 // keepTrafficLocked keeps the traffic of a replica that is about to be released, so that no total decreases.
 func (r *registry) keepTrafficLocked(p *Replica) {
-	if t := r.mu.topics[p.topic]; t != nil && r.mu.byID[p.key] == p {
-		t.released.add(&p.traffic)
-		r.mu.released.add(&p.traffic)
+	if t := r.mu.topics[p.topic]; t != nil && r.mu.byKey[p.key] == p {
+		t.closedTraffic.add(&p.traffic)
+		r.mu.closedTraffic.add(&p.traffic)
 	}
 }
 
@@ -286,10 +284,10 @@ func (r *registry) keepTrafficLocked(p *Replica) {
 func (r *registry) traffic() (Traffic, map[string]Traffic) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	all := r.mu.released
+	all := r.mu.closedTraffic
 	topics := make(map[string]Traffic, len(r.mu.topics))
 	for name, t := range r.mu.topics {
-		sum := t.released
+		sum := t.closedTraffic
 		for p := range t.replicas {
 			sum.add(&p.traffic)
 			all.add(&p.traffic)

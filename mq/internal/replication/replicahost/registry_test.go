@@ -34,8 +34,8 @@ func TestRemovedReplicaLeavesItsSuccessorAndItsTraffic(t *testing.T) {
 func TestBrokenReplicaKeepsItsTopicRelaxed(t *testing.T) {
 	r, key := newRegistry(), logdir.Key{Topic: zklayout.ID{1}}
 	r.recordOpenResult(key, partition.ErrCorrupt)
-	require.True(t, r.relaxing()[key.Topic])
+	require.True(t, r.possiblyRelaxed()[key.Topic])
 
 	r.recordOpenResult(key, nil)
-	require.Empty(t, r.relaxing())
+	require.Empty(t, r.possiblyRelaxed())
 }

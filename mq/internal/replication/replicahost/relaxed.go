@@ -14,21 +14,21 @@ import (
 // must know which topics that concerns, even if their settings have changed since. Invariant: the data directories list
 // a topic as relaxed for as long as it may have such records.
 //
-//  1. note lists the topic. Only then does settingsOf let it relax flush.
+//  1. listOnDisk lists the topic. Only then does settingsOf let it relax flush.
 //  2. When the topic is hardened, which means that it syncs again, syncHardened syncs its logs.
-//  3. forgetHardened takes it off the list.
+//  3. unlistHardened takes it off the list.
 
 // relaxedTopics keeps the data directories' lists of relaxed topics up to date.
 type relaxedTopics struct {
 	env
 	replicas  *registry
-	applySoon func() // wakes Host.run, which calls forgetHardened
+	applySoon func() // wakes Host.run, which calls unlistHardened
 
-	synced wake.Set[zklayout.ID] // the topics that syncHardened has synced
+	toUnlist wake.Set[zklayout.ID] // the topics that syncHardened has synced
 }
 
-// note records on disk which of these topics relax flush and have a replica here.
-func (rt *relaxedTopics) note(img *metadata.Image, topics []string) {
+// listOnDisk records on disk which of these topics relax flush and have a replica here.
+func (rt *relaxedTopics) listOnDisk(img *metadata.Image, topics []string) {
 	var relaxed []zklayout.ID
 	for _, name := range topics {
 		t := img.Topics.Get(name)
@@ -60,53 +60,53 @@ func (rt *relaxedTopics) settingsOf(img *metadata.Image, t *metadata.Topic) brok
 }
 
 // syncHardened syncs the replicas of topics that are listed as relaxed but no longer are, and queues those topics for
-// forgetHardened.
+// unlistHardened.
 func (rt *relaxedTopics) syncHardened() {
 	listed := rt.dirs.RelaxedTopics()
 	if len(listed) == 0 || rt.registeredSession() == nil {
 		return // until the broker has registered, the replicas may not be open yet
 	}
 
-	relaxing := rt.replicas.relaxing()
-	synced := map[zklayout.ID]bool{}
+	stillRelaxed := rt.replicas.possiblyRelaxed()
+	hardened := map[zklayout.ID]bool{}
 	for id := range listed {
-		if !relaxing[id] {
-			synced[id] = true
+		if !stillRelaxed[id] {
+			hardened[id] = true
 		}
 	}
-	if len(synced) == 0 {
+	if len(hardened) == 0 {
 		return
 	}
 
 	for _, p := range rt.replicas.all() {
-		if !synced[p.key.Topic] {
+		if !hardened[p.key.Topic] {
 			continue
 		}
 		p.lockLog() // waits for an append that began under the former settings
 		p.unlockLog()
-		if p.log.Flush() != nil {
-			delete(synced, p.key.Topic)
+		if err := p.log.Flush(); err != nil {
+			delete(hardened, p.key.Topic)
 		}
 	}
-	if len(synced) == 0 {
+	if len(hardened) == 0 {
 		return
 	}
 
-	for id := range synced {
-		rt.synced.Add(id)
+	for id := range hardened {
+		rt.toUnlist.Add(id)
 	}
 	rt.applySoon()
 }
 
-// forgetHardened removes synced topics from the record of relaxed ones, unless they have been relaxed again.
-func (rt *relaxedTopics) forgetHardened() {
-	synced := slices.Collect(maps.Keys(rt.synced.Take()))
-	if len(synced) == 0 {
+// unlistHardened removes synced topics from the record of relaxed ones, unless they have been relaxed again.
+func (rt *relaxedTopics) unlistHardened() {
+	hardened := slices.Collect(maps.Keys(rt.toUnlist.Take()))
+	if len(hardened) == 0 {
 		return
 	}
-	relaxing := rt.replicas.relaxing()
-	synced = slices.DeleteFunc(synced, func(id zklayout.ID) bool { return relaxing[id] })
-	if err := rt.dirs.ForgetRelaxed(synced); err != nil {
-		rt.log.Warn("topics stay noted as relaxed", "topics", len(synced), "err", err) // until the next checkpoint
+	stillRelaxed := rt.replicas.possiblyRelaxed()
+	hardened = slices.DeleteFunc(hardened, func(id zklayout.ID) bool { return stillRelaxed[id] })
+	if err := rt.dirs.ForgetRelaxed(hardened); err != nil {
+		rt.log.Warn("topics stay noted as relaxed", "topics", len(hardened), "err", err) // until the next checkpoint
 	}
 }

@@ -18,7 +18,7 @@ import (
 )
 
 // A log whose write or sync has failed takes no more appends (K15). Its files are intact up to the failure, so it needs
-// no new copy. Invariant: it is opened again only after the partition's state has stopped relying on it; see mayReopen.
+// no new copy. Invariant: it is opened again only after the partition's state has stopped relying on it.
 //
 //  1. After a pause, the reopener checks that the directory takes writes again.
 //  2. If the replica is still named as the leader, the reopener ends its epoch.
@@ -27,9 +27,11 @@ import (
 // An amendment is a change that this broker writes to the partition's state in ZooKeeper. That state lists a member of
 // the ISR as untrusted if it may have lost records.
 
-// reopenBackoff is the pause before failed replicas are opened again. It grows while they keep failing, and begins anew
-// after twice its maximum without a failure.
+// reopenBackoff is the pause before failed replicas are opened again. It grows while they keep failing.
 var reopenBackoff = retry.Backoff{First: 2 * time.Second, Max: 5 * time.Minute}
+
+// reopenBackoffResetAfter is the time without a failure after which reopenBackoff begins anew.
+var reopenBackoffResetAfter = 2 * reopenBackoff.Max
 
 // reopener decides when replicas are opened again that have failed, or that could not be opened.
 type reopener struct {
@@ -39,8 +41,8 @@ type reopener struct {
 	offline   *offlineReporter
 	applySoon func() // wakes Host.run
 
-	openFailed chan struct{} // wakes retryOpens
-	failed     wake.Set[*Replica]
+	openFailed chan struct{}      // wakes retryOpens, which handles the replicas that could not be opened
+	failed     wake.Set[*Replica] // for round: the replicas that failed while they were open
 
 	// Only round uses these fields.
 	attempts int       // how often replicas were opened again lately, for reopenBackoff
@@ -66,7 +68,7 @@ func (r *reopener) retryOpens(applyAll func()) {
 	attempts, lastTry := 0, time.Now()
 	for wake.Wait(r.ctx, r.openFailed) {
 		attempts++
-		if time.Since(lastTry) > 2*reopenBackoff.Max {
+		if time.Since(lastTry) > reopenBackoffResetAfter {
 			attempts = 1
 		}
 		if retry.Sleep(r.ctx, reopenBackoff.Delay(attempts)) == nil {
@@ -96,21 +98,22 @@ func (r *reopener) round() (waiting bool) {
 	}
 
 	if r.due.IsZero() {
-		if time.Since(r.lastTry) > 2*reopenBackoff.Max {
+		if time.Since(r.lastTry) > reopenBackoffResetAfter {
 			r.attempts = 0
 		}
 		r.due = time.Now().Add(reopenBackoff.Delay(r.attempts + 1))
 	}
 	if session := r.registeredSession(); session != nil && !time.Now().Before(r.due) {
 		r.due = time.Now().Add(reopenBackoff.First) // if no replica is ready, the pause does not grow
-		if r.reopenReady(session, failed) {
+		anyReady := r.handOverReady(session, failed)
+		if anyReady {
 			r.attempts++
 			r.lastTry = time.Now()
 			r.due = time.Time{}
 		}
 	}
 
-	for p := range failed {
+	for p := range failed { // those that were not handed over
 		r.failed.Add(p)
 	}
 	return true
@@ -127,8 +130,8 @@ func (r *reopener) needsReopening(p *Replica) bool {
 	return mp != nil && stillDown && !unusable
 }
 
-// reopenReady moves the replicas that can be opened again from failed to r.ready, and reports whether there were any.
-func (r *reopener) reopenReady(session *zksession.Session, failed map[*Replica]struct{}) bool {
+// handOverReady moves the replicas that can be opened again from failed to r.ready, and reports whether there were any.
+func (r *reopener) handOverReady(session *zksession.Session, failed map[*Replica]struct{}) bool {
 	ctx, cancel := context.WithTimeout(session.Context(), zksession.CallTimeout)
 	defer cancel()
 
@@ -148,7 +151,7 @@ func (r *reopener) reopenReady(session *zksession.Session, failed map[*Replica]s
 		if r.offline.neededAmendment(img, t, p.key.Index) != nil {
 			continue // the partition's state must record the failure first
 		}
-		if !p.mayReopen(mp) {
+		if !p.partitionHasMovedOn(mp) {
 			writing.Go(func() { _, _ = session.AmendState(ctx, t, p.key.Index, p.endEpoch) }) // the next round tries again
 			continue
 		}
@@ -166,9 +169,9 @@ func (r *reopener) reopenReady(session *zksession.Session, failed map[*Replica]s
 	return len(ready) > 0
 }
 
-// mayReopen reports whether the partition has moved on from the failed replica. The log may come back without its
-// unsynced tail, so it must neither stay in an ISR that others can lead, nor write in its old epoch again.
-func (p *Replica) mayReopen(mp *metadata.Partition) bool {
+// partitionHasMovedOn reports whether the partition no longer relies on the failed replica. The log may come back
+// without its unsynced tail, so it must neither stay in an ISR that others can lead, nor write in its old epoch.
+func (p *Replica) partitionHasMovedOn(mp *metadata.Partition) bool {
 	s, self := mp.State, p.shared.self
 	epoch := p.Role().Epoch
 	sharesISR := len(s.ISR) > 1 && slices.Contains(s.ISR, self)

@@ -27,17 +27,17 @@ import (
 // guards the core and is never held across I/O. It may be taken while the log is locked, but not the other way round.
 // When the core changes its role, the next goroutine that locks the log applies the role to it first (applyRole).
 type Replica struct {
-	shared        *services
-	topic         string
-	key           logdir.Key
-	log           *partition.Partition
-	dir           atomic.Pointer[logdir.Dir] // where the log is
-	logLock       chan struct{}
-	leads         atomic.Bool             // whether the core's role is Leader, and it is not suspended
-	relaxed       atomic.Bool             // whether records are acknowledged before they are synced
-	fetcher       atomic.Pointer[fetcher] // nil unless the replica follows a leader
-	directAppends atomic.Int32            // running calls of AppendAlone, which respond to the followers themselves
-	traffic       trafficCounters
+	shared           *services
+	topic            string
+	key              logdir.Key
+	log              *partition.Partition
+	dir              atomic.Pointer[logdir.Dir] // where the log is
+	logLock          chan struct{}
+	leads            atomic.Bool             // whether the core's role is Leader, and it is not suspended
+	relaxed          atomic.Bool             // whether records are acknowledged before they are synced
+	fetcher          atomic.Pointer[fetcher] // nil unless the replica follows a leader
+	appendAloneCalls atomic.Int32            // running calls of AppendAlone, which respond to the followers themselves
+	traffic          trafficCounters
 	// suspensionChanges counts the beginnings and ends of suspensions; see suspend.go.
 	suspensionChanges atomic.Int64
 	announcing        sync.Mutex // keeps the calls of Hooks.RoleChanged in order
@@ -55,7 +55,7 @@ type Replica struct {
 		appliedRole         replicastate.Role
 		wokenAtVersion      int32 // of the partition's state when the watchers were last woken
 		savedWatermarkMax   int64 // an upper bound of the saved high watermark
-		behind              bool  // whether it is in services.behind, the replicas that need ticks
+		queuedForTick       bool  // whether it is in services.toTick
 		settings            brokercfg.TopicSettings
 		replicas            []int32 // the assignment
 		acks                map[uint64]ackWaiter
@@ -139,7 +139,7 @@ func (p *Replica) applyRole() {
 	if role.Kind == replicastate.Failed {
 		p.shared.reopenLater(p)
 	}
-	p.announceRole(true)
+	p.announceRole(withLogLock)
 	if wasComparing { // requests may have waited for the outcome
 		p.shared.wakeRequests()
 	}

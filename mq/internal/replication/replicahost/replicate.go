@@ -38,6 +38,13 @@ const (
 	syncWaitMax = 20 * time.Millisecond
 )
 
+// The special ids and epochs of fetch sessions (KIP-227).
+const (
+	noSessionID      = 0
+	openingEpoch     = 0 // asks the leader to open a session
+	sessionlessEpoch = -1
+)
+
 // fetchLoop is the state that only a fetcher's own goroutine uses.
 //
 // A request lists a partition once, and again only after the leader has responded for it or its fetch position has
@@ -48,20 +55,19 @@ type fetchLoop struct {
 	*fetcher // the part that other goroutines share
 	conn     *peer.Conn
 	// unwatch cancels the closing of conn by the context.
-	unwatch func() bool
-	// session is the id of the fetch session on this connection, and epoch the number of its next request. 0 and 0 mean
-	// that there is no session yet, 0 and -1 that the leader keeps none.
-	session, epoch int32
+	unwatch      func() bool
+	sessionID    int32 // of the fetch session on this connection
+	sessionEpoch int32 // the number of the session's next request
 
-	sent      map[logdir.Key]*position // positions that the leader has, and has not responded to
-	unsent    map[logdir.Key]*position // positions for the next request, which may replace sent ones
-	forgotten map[logdir.Key]struct{}  // partitions that the next request removes from the session
-	syncing   map[*Replica]struct{}    // replicas that will fetch once their logs are synced
-	pauses    fetchPauses
-	retry     *time.Timer // fires at pauses.retryAt
-	syncWait  *time.Timer
-	dirty     []dirtyReplica    // scratch
-	req       kmsg.FetchRequest // the last one, whose memory the next reuses
+	sent     map[logdir.Key]*position // positions that the leader has, and has not responded to
+	unsent   map[logdir.Key]*position // positions for the next request, which may replace sent ones
+	toForget map[logdir.Key]struct{}  // partitions that the next request removes from the session
+	syncing  map[*Replica]struct{}    // replicas that will fetch once their logs are synced
+	pauses   fetchPauses
+	retry    *time.Timer // fires at pauses.retryAt
+	syncWait *time.Timer
+	dirty    []dirtyReplica    // scratch
+	req      kmsg.FetchRequest // the last one, whose memory the next reuses
 }
 
 // position is where a replica fetches from.
@@ -76,7 +82,7 @@ type position struct {
 
 func newFetchLoop(f *fetcher) *fetchLoop {
 	l := &fetchLoop{
-		fetcher: f, sent: map[logdir.Key]*position{}, unsent: map[logdir.Key]*position{}, forgotten: map[logdir.Key]struct{}{},
+		fetcher: f, sent: map[logdir.Key]*position{}, unsent: map[logdir.Key]*position{}, toForget: map[logdir.Key]struct{}{},
 		syncing: map[*Replica]struct{}{}, pauses: newFetchPauses(), retry: time.NewTimer(time.Hour), syncWait: time.NewTimer(time.Hour),
 	}
 	l.retry.Stop()
@@ -98,7 +104,7 @@ func (f *fetchLoop) run(ctx context.Context) {
 		if len(f.sent)+len(f.unsent) == 0 {
 			streak = retry.Lasting{}
 			f.requestedAt.Store(0)
-			f.await(ctx, nil)
+			f.await(ctx, nil) // without a timeout
 			continue
 		}
 
@@ -121,17 +127,17 @@ func (f *fetchLoop) run(ctx context.Context) {
 	}
 }
 
-// await waits until a fetch position may have changed. It returns false if ctx has ended or over has fired.
-func (f *fetchLoop) await(ctx context.Context, over <-chan time.Time) bool {
+// await waits until a fetch position may have changed. It returns false if ctx has ended or timeout has fired.
+func (f *fetchLoop) await(ctx context.Context, timeout <-chan time.Time) bool {
 	var retryDue <-chan time.Time
-	if f.pauses.retrying {
+	if f.pauses.retryScheduled {
 		retryDue = timer.Reset(f.retry, time.Until(f.pauses.retryAt))
 	}
 	select {
 	case <-f.wake:
 	case <-retryDue:
 		f.pauses.resume(f.markDirty)
-	case <-over:
+	case <-timeout:
 		return false
 	case <-ctx.Done():
 		return false
@@ -152,7 +158,7 @@ func (f *fetchLoop) waitSynced(ctx context.Context) {
 func (f *fetchLoop) inspectDirty() {
 	f.dirty = f.takeDirty(f.dirty[:0])
 	for _, s := range f.dirty {
-		f.inspect(s.p, s.copied)
+		f.inspect(s.p, s.assigned)
 	}
 	clear(f.dirty)
 }
@@ -180,40 +186,51 @@ func (f *fetchLoop) inspect(p *Replica, assigned bool) {
 		f.pauses.forgetOtherEpoch(p, req.LeaderEpoch)
 	}
 
-	old := f.unsent[p.key]
-	if old == nil {
-		old = f.sent[p.key]
-	}
-	hasPosition := old != nil && old.p == p // old may belong to a closed replica of the same partition
-	if !active || !wantsFetch || req.Leader != f.leader {
-		if hasPosition {
-			f.drop(p.key)
-		}
-		return
-	}
-
-	unchanged := hasPosition && old.req == req && old.stateVersion == stateVersion
-	if unchanged || f.pauses.holds(p) {
-		return
-	}
-	if old == nil && outsideISR && f.throttle.exhausted(p.key) {
-		f.pauses.add(p, req.LeaderEpoch, kerr.ThrottlingQuotaExceeded)
-		return
-	}
-
-	f.unsent[p.key] = &position{p, req, stateVersion, outsideISR}
-	delete(f.forgotten, p.key)
-	if !verified {
-		// The replica needs a response even if the leader has nothing new. A leader sends one for a partition that
-		// is new to the session, and forgets partitions before it adds any.
-		f.forgotten[p.key] = struct{}{}
+	if active && wantsFetch && req.Leader == f.leader {
+		f.queuePosition(position{p, req, stateVersion, outsideISR}, verified)
+	} else {
+		f.drop(p)
 	}
 }
 
-// drop removes a partition from the session.
-func (f *fetchLoop) drop(key logdir.Key) {
+// latestPosition returns a partition's position, or nil. It may belong to an earlier replica, which has been closed.
+func (f *fetchLoop) latestPosition(key logdir.Key) *position {
+	if q := f.unsent[key]; q != nil {
+		return q
+	}
+	return f.sent[key]
+}
+
+// queuePosition puts a position into the next request, unless it is unchanged, or its replica is paused or throttled.
+func (f *fetchLoop) queuePosition(next position, verified bool) {
+	p := next.p
+	old := f.latestPosition(p.key)
+	unchanged := old != nil && old.p == p && old.req == next.req && old.stateVersion == next.stateVersion
+	if unchanged || f.pauses.holds(p) {
+		return
+	}
+	if old == nil && next.outsideISR && f.throttle.exhausted(p.key) {
+		f.pauses.add(p, next.req.LeaderEpoch, kerr.ThrottlingQuotaExceeded)
+		return
+	}
+
+	f.unsent[p.key] = new(next)
+	delete(f.toForget, p.key)
+	if !verified {
+		// The replica needs a response even if the leader has nothing new. A leader sends one for a partition that
+		// is new to the session, and forgets partitions before it adds any.
+		f.toForget[p.key] = struct{}{}
+	}
+}
+
+// drop removes a replica's position, if it has one, from the session.
+func (f *fetchLoop) drop(p *Replica) {
+	key := p.key
+	if q := f.latestPosition(key); q == nil || q.p != p {
+		return
+	}
 	if f.sent[key] != nil { // also without a session: the request in flight may open one
-		f.forgotten[key] = struct{}{}
+		f.toForget[key] = struct{}{}
 	}
 	delete(f.sent, key)
 	delete(f.unsent, key)
@@ -245,9 +262,9 @@ func (f *fetchLoop) disconnect() {
 	f.unwatch()
 	f.conn.Close()
 	f.conn = nil
-	f.session = 0
-	f.epoch = 0
-	clear(f.forgotten)
+	f.sessionID = noSessionID
+	f.sessionEpoch = openingEpoch
+	clear(f.toForget)
 	f.resendAll()
 }
 
@@ -271,7 +288,8 @@ func (f *fetchLoop) fetch(ctx context.Context) error {
 	req := f.request()
 	if f.cfg.ReplicaFetchWaitMax > peer.DialTimeout { // the deadline below would come too late after an outage
 		// Guard closes the connection once waiting is pointless, as when the leader has left the cluster.
-		defer c.Guard(ctx, f.view.Image, f.leader)()
+		stopGuard := c.Guard(ctx, f.view.Image, f.leader)
+		defer stopGuard()
 	}
 	// A silent leader is noticed by this deadline for the beginning of the response, and then by the connection's
 	// Patience.
@@ -312,7 +330,7 @@ func (f *fetchLoop) fetch(ctx context.Context) error {
 func (f *fetchLoop) awaitOrInterrupt(deadline time.Time) (interrupt kmsg.Request, err error) {
 	for len(f.unsent) == 0 {
 		until := deadline
-		if f.pauses.retrying && f.pauses.retryAt.Before(until) {
+		if f.pauses.retryScheduled && f.pauses.retryAt.Before(until) {
 			until = f.pauses.retryAt
 		}
 		err := f.awaitResponse(f.conn, until)
@@ -321,7 +339,7 @@ func (f *fetchLoop) awaitOrInterrupt(deadline time.Time) (interrupt kmsg.Request
 		if !wokenEarly {
 			return nil, err // nil if the response has begun
 		}
-		if f.pauses.retrying && !time.Now().Before(f.pauses.retryAt) {
+		if f.pauses.retryScheduled && !time.Now().Before(f.pauses.retryAt) {
 			f.pauses.resume(f.markDirty)
 		}
 		f.inspectDirty()
@@ -333,17 +351,18 @@ func (f *fetchLoop) awaitOrInterrupt(deadline time.Time) (interrupt kmsg.Request
 // request builds the Fetch for the unsent positions, and marks them as sent.
 func (f *fetchLoop) request() *kmsg.FetchRequest {
 	cfg := f.cfg
-	req, lists := &f.req, f.req.Topics[:0]
+	req := &f.req
+	reusedTopics := req.Topics[:0]
 	*req = kmsg.NewFetchRequest()
 	req.Version = FetchVersion
-	req.Topics = lists
+	req.Topics = reusedTopics
 	req.MaxWaitMillis = int32(cfg.ReplicaFetchWaitMax.Milliseconds())
 	req.MinBytes = 1
 	req.MaxBytes = cfg.ReplicaFetchResponseBytesMax
 	req.ReplicaState.ID = f.self
 	req.ReplicaState.Epoch = -1
-	req.SessionID = f.session
-	req.SessionEpoch = f.epoch
+	req.SessionID = f.sessionID
+	req.SessionEpoch = f.sessionEpoch
 
 	for _, q := range f.unsent {
 		req.ReplicaState.Epoch = max(req.ReplicaState.Epoch, q.req.Incarnation) // a position with an older incarnation is about to be replaced
@@ -354,7 +373,7 @@ func (f *fetchLoop) request() *kmsg.FetchRequest {
 		if !ok {
 			i = len(req.Topics)
 			topics[key.Topic] = i
-			req.Topics = slices.Grow(req.Topics, 1)[:i+1]
+			req.Topics = slices.Grow(req.Topics, 1)[:i+1] // unlike append, keeps the old element's memory
 			req.Topics[i].TopicID = key.Topic
 			req.Topics[i].Partitions = req.Topics[i].Partitions[:0]
 		}
@@ -369,17 +388,17 @@ func (f *fetchLoop) request() *kmsg.FetchRequest {
 		f.sent[key] = q
 	}
 
-	if f.session == 0 {
-		clear(f.forgotten)
+	if f.sessionID == noSessionID {
+		clear(f.toForget)
 	}
-	for key := range f.forgotten {
+	for key := range f.toForget {
 		t := kmsg.NewFetchRequestForgottenTopic()
 		t.TopicID = key.Topic
 		t.Partitions = []int32{key.Index}
 		req.ForgottenTopics = append(req.ForgottenTopics, t)
 	}
 	clear(f.unsent)
-	clear(f.forgotten)
+	clear(f.toForget)
 	return req
 }
 
@@ -392,33 +411,33 @@ func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
 	}
 
 	switch {
-	case resp.SessionID != 0:
-		f.session = resp.SessionID
-		f.epoch++
-	case f.epoch == 0: // the leader has declined to open a session
-		f.epoch = -1
+	case resp.SessionID != noSessionID:
+		f.sessionID = resp.SessionID
+		f.sessionEpoch++
+	case f.sessionEpoch == openingEpoch: // the leader has declined to open a session
+		f.sessionEpoch = sessionlessEpoch
 	}
 
 	// After the last partition with records, the fetcher has nothing to do but wait for the syncs, so it syncs that
 	// partition itself. It does not with several data directories, where a hung disk would hold up the other disks'
 	// partitions.
-	remaining := f.warm(resp)
+	withRecordsLeft := f.warm(resp)
 	for i := range resp.Topics {
 		t := &resp.Topics[i]
 		for j := range t.Partitions {
 			rp := &t.Partitions[j]
 			key := logdir.Key{Topic: t.TopicID, Index: rp.Partition}
 			if len(rp.RecordBatches) > 0 {
-				remaining--
+				withRecordsLeft--
 			}
-			syncNow := remaining == 0 && len(f.cfg.ExtraDataDirs) == 0
+			syncNow := withRecordsLeft == 0 && len(f.cfg.ExtraDataDirs) == 0
 			if q := f.sent[key]; q != nil {
 				f.takePartition(q, rp, syncNow)
 			}
 		}
 	}
 
-	if f.session == 0 {
+	if f.sessionID == noSessionID {
 		f.resendAll()
 	}
 	return nil

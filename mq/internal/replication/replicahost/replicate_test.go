@@ -46,7 +46,7 @@ func TestFollowerSoonRetriesATopicThatItsLeaderLacks(t *testing.T) {
 		pauses, p := newFetchPauses(), &Replica{}
 		for _, want := range []time.Duration{time.Millisecond, 2 * time.Millisecond, 4 * time.Millisecond, fetchRetryPause} {
 			began := time.Now()
-			pauses.retrying = false
+			pauses.retryScheduled = false
 			pauses.retryWithin(fetchRetryPause) // for another partition
 			pauses.add(p, 0, kerr.UnknownTopicID)
 			require.Equal(t, want, pauses.retryAt.Sub(began))
@@ -55,6 +55,6 @@ func TestFollowerSoonRetriesATopicThatItsLeaderLacks(t *testing.T) {
 			p = &Replica{}
 			pauses.add(p, 0, kerr.UnknownTopicID)
 		}
-		require.Zero(t, pauses.failing[p].early, "many partitions fail")
+		require.Zero(t, pauses.failing[p].shortPauses, "many partitions fail")
 	})
 }

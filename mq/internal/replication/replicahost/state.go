@@ -72,28 +72,26 @@ func (r *stateReader) add(p *Replica) {
 
 func (r *stateReader) run() {
 	for wake.Wait(r.ctx, r.wake) {
-		r.read(slices.Collect(maps.Keys(r.stale.Take())))
+		unread := r.read(slices.Collect(maps.Keys(r.stale.Take())))
+		for _, p := range unread {
+			r.wg.Go(p.readLater)
+		}
 	}
 }
 
-// read reads the states of the replicas' partitions. After an error, the replicas that are left ask again later.
-func (r *stateReader) read(stale []*Replica) {
-	defer func() {
-		for _, unread := range stale {
-			r.wg.Go(unread.readLater)
-		}
-	}()
-
+// read reads the states of the replicas' partitions. After an error, it returns the replicas that are left.
+func (r *stateReader) read(stale []*Replica) (unread []*Replica) {
 	session := r.view.Session()
 	if session == nil || len(stale) == 0 {
-		return
+		return stale
 	}
 	ctx, cancel := context.WithTimeout(session.Context(), zksession.CallTimeout)
 	defer cancel()
-	if session.ZK.Sync(ctx, zklayout.TopicsPath) != nil {
-		return
+	if err := session.ZK.Sync(ctx, zklayout.TopicsPath); err != nil {
+		return stale
 	}
 
+	unread = stale
 	for chunk := range slices.Chunk(stale, zksession.ReadChunk) {
 		ops := make([]zk.Op, len(chunk))
 		for i, p := range chunk {
@@ -101,21 +99,25 @@ func (r *stateReader) read(stale []*Replica) {
 		}
 		results, err := session.ZK.MultiRead(ctx, ops...)
 		if err != nil {
-			return
+			return unread
 		}
 		for i, p := range chunk {
-			r.wg.Go(func() { p.stateRead(results[i].Data, results[i].Stat.Version, results[i].Err) }) // its log may be locked for a long time
+			r.wg.Go(func() { p.finishRead(results[i].Data, results[i].Stat.Version, results[i].Err) }) // its log may be locked for a long time
 		}
-		stale = stale[len(chunk):]
+		unread = unread[len(chunk):]
 	}
+	return nil
 }
 
-// stateRead passes the result of reading the state to the core.
-func (p *Replica) stateRead(data []byte, version int32, err error) {
+// The outcomes that the core's ReadDone takes.
+const readSucceeded, readFailed = true, false
+
+// finishRead passes the result of reading the state to the core.
+func (p *Replica) finishRead(data []byte, version int32, err error) {
 	if errors.Is(err, zk.ErrNoNode) {
 		p.withRoleApplied(func(c *replicastate.Replica) {
 			c.StateGone()
-			c.ReadDone(true)
+			c.ReadDone(readSucceeded)
 		})
 		return
 	}
@@ -131,20 +133,20 @@ func (p *Replica) stateRead(data []byte, version int32, err error) {
 	}
 	p.withRoleApplied(func(c *replicastate.Replica) {
 		c.SetState(state, version)
-		c.ReadDone(true)
+		c.ReadDone(readSucceeded)
 	})
 }
 
 // readLater reports a failed read after a pause, which makes the core ask again.
 func (p *Replica) readLater() {
 	if retry.Sleep(p.shared.ctx, zksession.RetryPause) == nil {
-		p.withCore(func(c *replicastate.Replica) { c.ReadDone(false) })
+		p.withCore(func(c *replicastate.Replica) { c.ReadDone(readFailed) })
 	}
 }
 
 // applyState passes the partition's state in the image to the core.
 func (p *Replica) applyState(mp *metadata.Partition) {
-	if mp.Version < 0 { // the state znode does not exist yet
+	if !mp.HasState() {
 		return
 	}
 	p.withRoleApplied(func(c *replicastate.Replica) { c.SetState(mp.State, mp.Version) })

@@ -55,7 +55,7 @@ func (l StateLog) Append(epoch int32, records []byte, guard uint64, done func(of
 	respond := func(res backend.AppendResult) { done(res.BaseOffset, res.Code) }
 	inspected, err := p.log.InspectOwn(records, p.shared.cfg.Clock.Now())
 	if err != nil {
-		respond(p.failedAppend(err))
+		respond(p.failureResult(err))
 		return
 	}
 

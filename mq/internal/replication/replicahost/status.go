@@ -82,14 +82,13 @@ func (p *Replica) status() (ReplicaStatus, error) {
 	return s, err
 }
 
-// Faults describes the first replica that is not healthy, and counts the others. With inSync, a replica that lags
-// counts too. It returns "" if all are healthy.
-func (h *Host) Faults(img *metadata.Image, inSync bool) (first string) {
+// Faults describes the first replica that is not healthy, and counts the others. It returns "" if all are healthy.
+func (h *Host) Faults(img *metadata.Image, lagIsFault bool) (first string) {
 	n := 0
 	for _, name := range img.TopicNames() {
 		t := img.Topics.Get(name)
 		for i := range int32(len(t.Partitions)) {
-			if why := h.faultOf(img, t, i, inSync); why != "" {
+			if why := h.faultOf(img, t, i, lagIsFault); why != "" {
 				n++
 				if n == 1 {
 					first = fmt.Sprintf("its replica of %s-%d %s", name, i, why)
@@ -103,12 +102,11 @@ func (h *Host) Faults(img *metadata.Image, inSync bool) (first string) {
 	return first
 }
 
-// faultOf describes what is wrong with this broker's replica of a partition, or returns "". With inSync, lagging is a
-// fault too.
+// faultOf describes what is wrong with this broker's replica of a partition, or returns "".
 //
 // An Untrusted replica is an ISR member that may have lost data, as in a crash without fsync. Only an operator can have
 // it elected.
-func (h *Host) faultOf(img *metadata.Image, t *metadata.Topic, index int32, inSync bool) string {
+func (h *Host) faultOf(img *metadata.Image, t *metadata.Topic, index int32, lagIsFault bool) string {
 	meta := &t.Partitions[index]
 	key := logdir.Key{Topic: t.ID, Index: index}
 	if !slices.Contains(meta.Replicas, h.self) || img.Deleting[t.Name] {
@@ -119,15 +117,16 @@ func (h *Host) faultOf(img *metadata.Image, t *metadata.Topic, index int32, inSy
 	}
 
 	p := h.ByKey(key)
+	untrusted := slices.Contains(meta.State.Untrusted, h.self)
 	onlyReplica := p != nil && len(meta.Replicas) == 1
 	switch {
 	case p == nil && h.replicas.cannotOpen(key), p != nil && p.failed():
 		return "is offline"
 	case onlyReplica && p.lacksRecords() && !p.dir.Load().InMemory():
 		return "has lost records, and there is no other one: stop the broker and run " + p.dir.Load().RepairAdvice()
-	case slices.Contains(meta.State.Untrusted, h.self) && h.repairSeesCluster():
+	case untrusted && h.repairSeesCluster():
 		return "may have lost records, and no other one is in sync: stop the process and run vivarium repair " + h.cfg.Owner.Root
-	case slices.Contains(meta.State.Untrusted, h.self):
+	case untrusted:
 		return "may have lost records, and no other one is in sync: to accept it as it is, " + h.howToElect(t.Name, index)
 	case meta.State.Pending == zklayout.PendingRecords && meta.State.Leader == h.self:
 		return "lacks records that an absent replica may have: to go on without them, " + h.howToElect(t.Name, index)
@@ -135,16 +134,18 @@ func (h *Host) faultOf(img *metadata.Image, t *metadata.Topic, index int32, inSy
 		return "is on a full disk"
 	}
 
-	isNew := meta.Version < 0 || slices.Contains(t.Adding[index], h.self) // just created, or added by a reassignment
-	if !inSync || isNew {
+	isNew := !meta.HasState() || slices.Contains(t.Adding[index], h.self) // just created, or added by a reassignment
+	if !lagIsFault || isNew {
 		return ""
 	}
+	hasLeader := img.Leader(meta) >= 0
+	inISR := slices.Contains(meta.State.ISR, h.self)
 	switch {
-	case img.Leader(meta) >= 0 && !slices.Contains(meta.State.ISR, h.self):
+	case hasLeader && !inISR:
 		return "is not in sync"
-	case img.Leader(meta) < 0 && slices.Contains(meta.State.ISR, h.self):
+	case !hasLeader && inISR:
 		return "has no leader"
-	case img.Leader(meta) >= 0 && p != nil && !p.verified():
+	case hasLeader && p != nil && !p.verified():
 		return "has not been compared with the others since the start"
 	}
 	return ""

@@ -9,6 +9,9 @@ import (
 // its role, but refuses clients (see package replicastate). The group and transaction coordinators that live on such a
 // partition must stop too, and start afresh when the suspension ends.
 
+// The values of announceRole's logLocked.
+const withLogLock, withoutLogLock = true, false
+
 // announceRole tells the coordinators the role that the log is in; a suspended leader counts as waiting. Only a caller
 // that has locked the log announces a leader, so that no append of an earlier coordinator is under way.
 func (p *Replica) announceRole(logLocked bool) {
@@ -34,13 +37,13 @@ func (p *Replica) announceRole(logLocked bool) {
 // locking the log, since a hung disk may hold that lock. It announces an end from a goroutine that can wait for it.
 func (p *Replica) announceSuspension() {
 	if !p.leads.Load() {
-		p.announceRole(false)
+		p.announceRole(withoutLogLock)
 		return
 	}
 	p.shared.wg.Go(func() {
 		p.lockLog()
 		defer p.unlockLog()
-		p.announceRole(true)
+		p.announceRole(withLogLock)
 	})
 }
 
@@ -49,11 +52,8 @@ func (p *Replica) announceSuspension() {
 func (p *Replica) skipsHungDisk() bool { return p.dir.Load().Hung() && p.shared.dirs.Several() }
 
 // rejectsRequests reports whether requests must be rejected without trying the replica: it is suspended, or it does not
-// lead and its disk hangs. p may be nil.
+// lead and its disk hangs.
 func (p *Replica) rejectsRequests() bool {
-	if p == nil {
-		return false
-	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.mu.core.Suspended() || (!p.leads.Load() && p.dir.Load().Hung())

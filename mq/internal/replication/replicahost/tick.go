@@ -8,7 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replication/health"
 )
 
-// Replicas measure their timeouts in ticks, which h.ticks counts. Only the replicas in the set services.behind need to
+// Replicas measure their timeouts in ticks, which h.ticks counts. Only the replicas in the set services.toTick need to
 // be ticked, such as leaders whose followers lag. The watchdog looks for stalled disks and broken links.
 
 // tick ticks the watchdog, and the replicas that wait for followers. It never waits for a disk: one stalled
@@ -34,13 +34,13 @@ func (h *Host) tick() {
 		case <-timer.C:
 		}
 
-		if !quietSince.IsZero() && h.quiet() { // skipped ticks must not count towards a timeout that has just begun
+		if !quietSince.IsZero() && h.armIfQuiet() { // skipped ticks must not count towards a timeout that has just begun
 			h.countSkippedTicks(time.Since(quietSince))
 		}
 		h.watchdog.Check(int(h.ticks.Add(1)))
 		h.tickReplicas()
 
-		if h.quiet() {
+		if h.armIfQuiet() {
 			quietSince = time.Now()
 			timer.AgainQuiet()
 		} else {
@@ -50,13 +50,13 @@ func (h *Host) tick() {
 	}
 }
 
-// quiet reports whether no timeout is running. If so, whatever starts one signals h.activity.
-func (h *Host) quiet() bool {
+// armIfQuiet reports whether no timeout is running. If so, it arranges that starting one signals h.activity.
+func (h *Host) armIfQuiet() bool {
 	if !h.watchdog.Quiet(h.activity) {
 		return false
 	}
-	h.services.behind.Added.Arm(h.activity) // before the check, so that no addition is missed
-	return h.services.behind.Empty()
+	h.services.toTick.Added.Arm(h.activity) // before the check, so that no addition is missed
+	return h.services.toTick.Empty()
 }
 
 // countSkippedTicks advances the clock by all but the last tick of a sleep. A pause of the process does not count.
@@ -68,12 +68,12 @@ func (h *Host) countSkippedTicks(slept time.Duration) {
 	}
 }
 
-// tickReplicas advances the clock of each replica in services.behind, and takes the replica out of that set.
+// tickReplicas advances the clock of each replica in services.toTick, and takes the replica out of that set.
 func (h *Host) tickReplicas() {
-	for p := range h.services.behind.Take() {
+	for p := range h.services.toTick.Take() {
 		h.pace.Wake()
 		p.mu.Lock()
-		p.mu.behind = false // drainLocked sets it again if a follower still lags
+		p.mu.queuedForTick = false // drainLocked sets it again if a follower still lags
 		p.mu.Unlock()
 		p.withCore(func(*replicastate.Replica) {}) // withCore itself sets the core's clock
 	}

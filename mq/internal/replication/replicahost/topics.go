@@ -30,7 +30,10 @@ func (h *Host) AwaitSettings(ctx context.Context, topic string) {
 
 	// Gateways describe the brokers every few seconds, which must not cost a look at every topic.
 	version := h.view.Image().BrokersRevision()
-	if h.appliedBrokers.Load() != version && h.awaitSettingsOf(ctx, h.replicas.topicNames()) {
+	if h.appliedBrokers.Load() == version {
+		return
+	}
+	if applied := h.awaitSettingsOf(ctx, h.replicas.topicNames()); applied {
 		h.appliedBrokers.Store(version)
 	}
 }
@@ -38,7 +41,7 @@ func (h *Host) AwaitSettings(ctx context.Context, topic string) {
 // awaitSettingsOf waits until the replicas of some topics have their settings. It returns false if ctx ends first.
 func (h *Host) awaitSettingsOf(ctx context.Context, names []string) bool {
 	for {
-		next := h.replicas.nextProgress()
+		next := h.replicas.nextWakeUp()
 		if names = slices.DeleteFunc(names, h.hasCurrentSettings); len(names) == 0 {
 			return true
 		}
@@ -92,56 +95,57 @@ func (h *Host) openAll(img *metadata.Image, incarnation int64) {
 }
 
 // applyTopic opens, configures and closes the replicas of one topic as the image says. A topic may have thousands of
-// partitions, so it visits only those that differ from applied, the version of the topic that was last applied in full.
-// If applied is nil, it visits all.
+// partitions, so it skips those that are the same as in the version of the topic that was last applied in full.
 func (h *Host) applyTopic(img *metadata.Image, name string, incarnation int64) {
 	t := img.Topics.Get(name)
 	if t != nil && img.Tombstones[t.ID] != nil {
 		t = nil // its deletion has begun, which takes several steps for a large topic
 	}
 
-	applied, settings := h.replicas.appliedTopic(name)
-	sameTopic := t != nil && applied != nil && applied.ID == t.ID
-	if !sameTopic || len(applied.Partitions) > len(t.Partitions) {
-		applied = nil
-		for _, p := range h.OfTopic(name) {
-			if t == nil || t.ID != p.key.Topic || int(p.key.Index) >= len(t.Partitions) {
-				h.release(p, img.Tombstones[p.key.Topic] == nil) // files that are about to be deleted need no checkpoint
-			}
-		}
+	last, lastSettings := h.replicas.appliedTopic(name)
+	sameTopic := t != nil && last != nil && last.ID == t.ID
+	noneRemoved := sameTopic && len(last.Partitions) <= len(t.Partitions)
+	if !noneRemoved {
+		h.releaseRemoved(img, name, t)
 	}
 	if t == nil || t.ID.IsZero() {
 		return
 	}
 
 	s := h.relaxed.settingsOf(img, t)
-	if settings != s {
-		applied = nil
-	}
-
+	incremental := noneRemoved && s == lastSettings
 	allApplied := true
 	for i := range t.Partitions {
 		// s has the min.insync.replicas for the first partition's replication factor. A partition with another factor
 		// may need new settings although s is unchanged.
-		unchanged := applied != nil && partitionUnchanged(applied, t, i) && t.Factor(int32(i)) == t.Factor(0)
+		unchanged := incremental && partitionUnchanged(last, t, i) && t.Factor(int32(i)) == t.Factor(0)
 		if unchanged {
 			continue
 		}
-		if !h.applyPartition(img, t, int32(i), &s, incarnation) {
-			allApplied = false
-		}
+		applied := h.applyPartition(img, t, int32(i), &s, incarnation)
+		allApplied = allApplied && applied
 		// The partition's state must show whether this broker's replica is offline.
 		if h.offline.neededAmendment(img, t, int32(i)) != nil {
 			h.offline.updateSoon()
 		}
 	}
 
+	// After a failure, an incremental pass is repeated against the same last version, and a full pass in full.
 	if allApplied {
-		applied = t
-	} else if applied != nil {
-		return // the next call compares with the same applied topic, and the settings have not changed
+		h.replicas.setApplied(name, t, &s)
+	} else if !incremental {
+		h.replicas.setApplied(name, nil, &s)
 	}
-	h.replicas.setApplied(name, applied, &s)
+}
+
+// releaseRemoved closes the replicas under a topic's name that are not partitions of t, which is nil after a deletion.
+func (h *Host) releaseRemoved(img *metadata.Image, name string, t *metadata.Topic) {
+	for _, p := range h.OfTopic(name) {
+		if t == nil || t.ID != p.key.Topic || int(p.key.Index) >= len(t.Partitions) {
+			checkpoint := img.Tombstones[p.key.Topic] == nil // files that are about to be deleted need none
+			h.release(p, checkpoint)
+		}
+	}
 }
 
 // applyPartition opens, configures or closes one replica as the image says. It returns false if the replica cannot be
@@ -155,11 +159,10 @@ func (h *Host) applyPartition(img *metadata.Image, t *metadata.Topic, i int32, s
 	}
 	if !slices.Contains(mp.Replicas, h.self) {
 		if p != nil {
-			const writeCheckpoint = true
-			h.release(p, writeCheckpoint)
+			h.release(p, withCheckpoint)
 		}
 		if p != nil || h.replicas.cannotOpen(key) {
-			h.deleter.mayHaveStrays(t.Name) // the files of the replica that has moved away may still be here
+			h.deleter.queueStrayCheck(t.Name) // the files of the replica that has moved away may still be here
 		}
 		return true
 	}
@@ -177,7 +180,8 @@ func (h *Host) applyPartition(img *metadata.Image, t *metadata.Topic, i int32, s
 		if err != nil {
 			// An offline directory is logged once, not for each replica.
 			expected := errors.Is(err, logdir.ErrOffline) || errors.Is(err, kerr.ErrClosed)
-			if !h.repairs.OpenFailed(t.Name, key, err) && !expected {
+			isDamage := h.repairs.OpenFailed(t.Name, key, err) // if so, a repair begins
+			if !isDamage && !expected {
 				h.log.Error("a partition cannot be opened", "topic", t.Name, "partition", i, "err", err,
 					"cure", logdir.DiskCure)
 				wake.Up(h.reopener.openFailed)

@@ -23,16 +23,15 @@ type trustCheck struct {
 	replicas *registry
 }
 
-// missingUnknown describes for the operator what a log may lack that cannot be examined.
-const missingUnknown = "unknown: the log cannot be opened"
+// lossUnknownText describes for the operator what a log may lack that cannot be examined.
+const lossUnknownText = "unknown: the log cannot be opened"
 
-// lastCopy names a partition that no other broker has in sync; "" if there is none.
-func (tc *trustCheck) lastCopy() string {
+// findLastCopy names a partition that no other broker has in sync; "" if there is none.
+func (tc *trustCheck) findLastCopy() string {
 	img := tc.view.Image()
 	for _, name := range img.TopicNames() {
 		for i, mp := range img.Topics.Get(name).Partitions {
-			hasState := mp.Version >= 0 // without a state znode there is no ISR yet
-			if hasState && slices.Contains(mp.Replicas, tc.self) && mp.LastCopyOn(tc.self) {
+			if mp.HasState() && slices.Contains(mp.Replicas, tc.self) && mp.LastCopyOn(tc.self) {
 				return fmt.Sprintf("%s-%d", name, i)
 			}
 		}
@@ -44,9 +43,8 @@ func (tc *trustCheck) lastCopy() string {
 // directory is a different one, or the machine went down while the topic relaxed flush. If the broker has the last copy
 // and an operator has accepted it with vivarium repair, the broker stays, and is no longer untrusted.
 //
-// judge returns the directory with a replica's files, or nil, and describes the records that the replica may have lost
-// with a directory, or returns "".
-func (tc *trustCheck) leaveUntrusted(ctx context.Context, s *zksession.Session, judge func(logdir.Key) (*logdir.Dir, string)) error {
+// judge returns at most one of: the trusted directory with a replica's files, or what the replica may have lost.
+func (tc *trustCheck) leaveUntrusted(ctx context.Context, s *zksession.Session, judge func(logdir.Key) (home *logdir.Dir, loss string)) error {
 	img := tc.view.Image()
 	for _, name := range img.TopicNames() {
 		t := img.Topics.Get(name)
@@ -57,28 +55,28 @@ func (tc *trustCheck) leaveUntrusted(ctx context.Context, s *zksession.Session, 
 		for i := range t.Partitions {
 			p := &t.Partitions[i]
 			key := logdir.Key{Topic: t.ID, Index: int32(i)}
-			hasState := p.Version >= 0
-			if !slices.Contains(p.Replicas, tc.self) || !hasState {
+			if !slices.Contains(p.Replicas, tc.self) || !p.HasState() {
 				continue
 			}
 
-			d, missing := judge(key)
+			d, loss := judge(key)
 			lostPageCache := d != nil && !d.PageCacheSurvived()
 			// A topic relaxes flush if it acknowledges records before they are synced. The directory keeps a note of
 			// that, since the setting may have changed meanwhile.
 			if lostPageCache && (!settings.Durable || d.Relaxes(t.ID)) {
-				missing = tc.lostUnsynced(d, key, &settings)
+				loss = tc.lostUnsynced(d, key, &settings)
 			}
-			if p.LastCopyOn(tc.self) && tc.dirs.HasConsent(key) {
+			acceptedByOperator := p.LastCopyOn(tc.self) && tc.dirs.HasConsent(key)
+			if acceptedByOperator {
 				if _, err := s.AmendState(ctx, t, key.Index, repair.ClearUntrusted(tc.self)); err != nil {
 					return fmt.Errorf("accepting %s-%d as it is: %w", name, i, err)
 				}
 				continue
 			}
-			if missing == "" {
+			if loss == "" {
 				continue
 			}
-			if err := tc.leaveISR(ctx, s, t, int32(i), missing); err != nil {
+			if err := tc.leaveISR(ctx, s, t, int32(i), loss); err != nil {
 				return fmt.Errorf("leaving the in-sync set of %s-%d: %w", name, i, err)
 			}
 		}
@@ -88,13 +86,13 @@ func (tc *trustCheck) leaveUntrusted(ctx context.Context, s *zksession.Session, 
 
 // lostUnsynced describes the unsynced records that a log may have lost with the page cache. It returns "" if it lost
 // none.
-func (tc *trustCheck) lostUnsynced(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings) (missing string) {
+func (tc *trustCheck) lostUnsynced(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings) (loss string) {
 	if p := tc.replicas.byKey(key); p != nil { // opened by an earlier attempt to start, which lost its session
 		return describeUnsynced(p.log)
 	}
 	log, err := tc.peekLog(d, key, s)
 	if err != nil {
-		return missingUnknown
+		return lossUnknownText
 	}
 	defer log.Abort()
 	return describeUnsynced(log)
@@ -107,9 +105,9 @@ func describeUnsynced(log *partition.Partition) string {
 	return fmt.Sprintf("what was written from offset %d on and not synced when the machine went down, or the disk failed or went away", log.LEO())
 }
 
-// leaveISR takes the broker out of one ISR, or lists it as untrusted if it is the only member. missing describes what
+// leaveISR takes the broker out of one ISR, or lists it as untrusted if it is the only member. loss describes what
 // its data may lack.
-func (tc *trustCheck) leaveISR(ctx context.Context, s *zksession.Session, t *metadata.Topic, index int32, missing string) error {
+func (tc *trustCheck) leaveISR(ctx context.Context, s *zksession.Session, t *metadata.Topic, index int32, loss string) error {
 	next, err := s.AmendState(ctx, t, index, func(state zklayout.PartitionState) (zklayout.PartitionState, bool) {
 		return replicastate.Leave(state, tc.self)
 	})
@@ -117,17 +115,17 @@ func (tc *trustCheck) leaveISR(ctx context.Context, s *zksession.Session, t *met
 		return err
 	}
 	if slices.Contains(next.Untrusted, tc.self) {
-		tc.logOffline(t.Name, index, missing)
+		tc.logOffline(t.Name, index, loss)
 	} else {
-		tc.log.Info("this replica copies what it lacks from the others", "topic", t.Name, "partition", index, "isr", next.ISR, "missing", missing)
+		tc.log.Info("this replica copies what it lacks from the others", "topic", t.Name, "partition", index, "isr", next.ISR, "missing", loss)
 	}
 	return err
 }
 
 // logOffline logs what an operator has to know to decide about a partition that no other broker has in sync.
-func (tc *trustCheck) logOffline(topic string, index int32, missing string) {
+func (tc *trustCheck) logOffline(topic string, index int32, loss string) {
 	tc.log.Error("a partition is offline: its last in-sync replica is this one, which may have lost records", "topic", topic, "partition", index,
-		"missing", missing, "cure", "to accept it as it is, run "+electAdvice(topic, index))
+		"missing", loss, "cure", "to accept it as it is, run "+electAdvice(topic, index))
 }
 
 // acceptComplete takes this broker off a partition's list of untrusted replicas, if its log has come back with the end

@@ -65,7 +65,7 @@ func (w *watermarkFiles) save(d *logdir.Dir) error {
 			p.mu.Unlock()
 			offsets = append(offsets, partition.Offset{TopicID: p.key.Topic, Partition: p.key.Index, Offset: written[p]})
 		}
-		return slices.Concat(offsets, w.replicas.watermarksOfBroken(d), w.watermarksOfForgotten(d))
+		return slices.Concat(offsets, w.replicas.watermarksOfUnopenable(d), w.watermarksOfForgotten(d))
 	}
 	afterWrite := func() {
 		for p, hw := range written {
