@@ -1,6 +1,7 @@
 package memnet
 
 import (
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,7 +21,11 @@ const graceTimeout = 30 * time.Second
 // A nil Grace never holds, and that is what clients and servers have outside of tests. It is safe for concurrent use.
 type Grace struct {
 	suspended atomic.Bool
-	connected sync.Map // its keys are the ids of sessions
+
+	mu struct {
+		sync.Mutex
+		connected map[int64]bool // by session id
+	}
 }
 
 // GraceOf returns the Grace that is attached to a network, or nil.
@@ -39,22 +44,39 @@ func (g *Grace) Extend(timeout time.Duration) time.Duration {
 
 // Connected records that the client of a session has an open connection.
 func (g *Grace) Connected(session int64) {
-	if g != nil {
-		g.connected.Store(session, true)
+	if g == nil {
+		return
 	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.mu.connected == nil {
+		g.mu.connected = map[int64]bool{}
+	}
+	g.mu.connected[session] = true
 }
 
 // Disconnected undoes Connected.
 func (g *Grace) Disconnected(session int64) {
-	if g != nil {
-		g.connected.Delete(session)
+	if g == nil {
+		return
 	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	delete(g.mu.connected, session)
 }
 
 // Excused yields the sessions that count as alive although they may be silent: all connected ones while the Grace
 // holds, and otherwise none.
 func (g *Grace) Excused(yield func(session int64) bool) {
-	if g.Holds() {
-		g.connected.Range(func(session, _ any) bool { return yield(session.(int64)) })
+	if !g.Holds() {
+		return
+	}
+	g.mu.Lock()
+	connected := maps.Clone(g.mu.connected)
+	g.mu.Unlock()
+	for session := range connected {
+		if !yield(session) {
+			return
+		}
 	}
 }

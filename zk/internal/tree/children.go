@@ -13,8 +13,14 @@ import (
 // A set that a visible version holds is never changed; the writer changes a clone.
 type childSet struct {
 	few  []*entry
-	many *btree.BTreeG[*entry] // nil while few holds the set
+	many *largeSet // nil while few holds the set
 }
+
+// largeSet hides the B-tree's type. Otherwise each package that can reach a Tree compiles the B-tree again: see
+// mq/fronts.go.
+type largeSet struct{ btree any }
+
+func btreeOf(s *largeSet) *btree.BTreeG[*entry] { return s.btree.(*btree.BTreeG[*entry]) }
 
 const (
 	fewChildrenMax = 24 // beyond it a set becomes a B-tree
@@ -29,7 +35,7 @@ func (c *childSet) len() int {
 	case c == nil:
 		return 0
 	case c.many != nil:
-		return c.many.Len()
+		return btreeOf(c.many).Len()
 	}
 	return len(c.few)
 }
@@ -40,7 +46,7 @@ func (c *childSet) clone() *childSet {
 	case c == nil:
 		return &childSet{}
 	case c.many != nil:
-		return &childSet{many: c.many.Clone()}
+		return &childSet{many: &largeSet{btreeOf(c.many).Clone()}}
 	}
 	few := make([]*entry, len(c.few), len(c.few)+2)
 	copy(few, c.few)
@@ -49,7 +55,7 @@ func (c *childSet) clone() *childSet {
 
 func (c *childSet) insert(e *entry) {
 	if c.many != nil {
-		c.many.ReplaceOrInsert(e)
+		btreeOf(c.many).ReplaceOrInsert(e)
 		return
 	}
 	i, found := slices.BinarySearchFunc(c.few, e.path, compareEntry)
@@ -62,18 +68,18 @@ func (c *childSet) insert(e *entry) {
 		c.few = slices.Insert(c.few, i, e)
 		return
 	}
-	c.many = btree.NewG(btreeDegree, lessEntry)
+	c.many = &largeSet{btree.NewG(btreeDegree, lessEntry)}
 	for _, o := range c.few {
-		c.many.ReplaceOrInsert(o)
+		btreeOf(c.many).ReplaceOrInsert(o)
 	}
-	c.many.ReplaceOrInsert(e)
+	btreeOf(c.many).ReplaceOrInsert(e)
 	c.few = nil
 }
 
 func (c *childSet) remove(e *entry) {
 	if c.many != nil {
-		c.many.Delete(e)
-		if c.many.Len() == 0 {
+		btreeOf(c.many).Delete(e)
+		if btreeOf(c.many).Len() == 0 {
 			c.many = nil
 		}
 		return
@@ -89,7 +95,7 @@ func (c *childSet) each(f func(*entry) bool) {
 	case c == nil:
 		return
 	case c.many != nil:
-		c.many.Ascend(f)
+		btreeOf(c.many).Ascend(f)
 	default:
 		for _, e := range c.few {
 			if !f(e) {
@@ -115,7 +121,7 @@ func (c *childSet) appendAfter(dst []*entry, last *entry, n int) []*entry {
 	case last == nil:
 		c.each(take)
 	case c.many != nil:
-		c.many.AscendGreaterOrEqual(last, take)
+		btreeOf(c.many).AscendGreaterOrEqual(last, take)
 	default:
 		i, _ := slices.BinarySearchFunc(c.few, last.path, compareEntry)
 		for _, e := range c.few[i:] {
