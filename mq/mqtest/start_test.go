@@ -136,11 +136,25 @@ func TestShutdownKeepsThePortsForARestart(t *testing.T) {
 	require.NoError(t, client.Close())
 }
 
-func TestCloseLeavesNoGoroutine(t *testing.T) {
+// leakCheck returns a function that fails the test if a goroutine that starts from now on does not end, as goleak does.
+func leakCheck(t *testing.T) func() {
 	before := map[uint64]bool{}
 	for _, g := range stacks.All() {
 		before[g.ID] = true
 	}
+
+	return func() {
+		var left []stacks.Goroutine
+		testwait.Holds(30*time.Second, func() bool { // a goroutine returns a moment after it has signalled its end
+			left = slices.DeleteFunc(stacks.All(), func(g stacks.Goroutine) bool { return before[g.ID] })
+			return len(left) == 0
+		})
+		require.Empty(t, left)
+	}
+}
+
+func TestCloseLeavesNoGoroutine(t *testing.T) {
+	defer leakCheck(t)()
 
 	c := mqtest.Start(t, single, mqtest.RealPorts())
 	c.Produce("orders", "tea")
@@ -154,11 +168,19 @@ func TestCloseLeavesNoGoroutine(t *testing.T) {
 	e.Put("/a", "b")
 	require.NoError(t, e.Connect().Close())
 	require.NoError(t, e.Close())
+}
 
-	var left []stacks.Goroutine
-	testwait.Holds(30*time.Second, func() bool { // a goroutine returns a moment after it has signalled its end
-		left = slices.DeleteFunc(stacks.All(), func(g stacks.Goroutine) bool { return before[g.ID] })
-		return len(left) == 0
-	})
-	require.Empty(t, left)
+func TestCleanupLeavesNoGoroutineOfClientsAndGateways(t *testing.T) {
+	t.Cleanup(leakCheck(t))
+
+	c := mqtest.Start(t, single, mqtest.RealPorts())
+	defer c.Close()
+	c.Connect()
+	c.MQTT()
+	c.AMQP()
+	c.STOMP()
+
+	e := zktest.Start(t, zktest.RealPorts())
+	defer e.Close()
+	e.Connect()
 }

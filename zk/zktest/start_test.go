@@ -49,6 +49,22 @@ func TestCloseIsAnOutageForTheTestsClients(t *testing.T) {
 	})
 }
 
+func TestSessionOutlivesCloseAndANewStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := zk.EnsembleConfig{Servers: 1, DataDir: t.TempDir(), Network: zk.NewMemoryNetwork()}
+		e := zktest.Start(t, cfg)
+		client := e.Connect()
+		_, err := client.Create(t.Context(), "/mine", nil, zk.Ephemeral)
+		require.NoError(t, err)
+		require.NoError(t, e.Close())
+
+		zktest.Start(t, cfg)
+		testwait.Sleep(time.Minute)
+		_, _, err = client.Get(t.Context(), "/mine")
+		require.NoError(t, err)
+	})
+}
+
 // Held requests stand for a server that gets no processor.
 func TestGraceExcusesSilenceUntilAFault(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
