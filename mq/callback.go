@@ -35,9 +35,19 @@ func (cb *callback) run(fn func()) {
 
 // currentCallback returns the callback that this goroutine runs, nil if it runs none.
 func currentCallback() *callback {
+	if !anyCallbackRuns() { // spares the stack trace that goid takes
+		return nil
+	}
 	cb, _ := callbacks.Load(goid.Current())
 	current, _ := cb.(*callback)
 	return current
+}
+
+func anyCallbackRuns() bool {
+	for range callbacks.Range {
+		return true
+	}
+	return false
 }
 
 // mayAwait reports whether a Close within cb may wait until others have returned. cb is nil outside of callbacks, where

@@ -131,7 +131,9 @@ type Client struct {
 	handshakeExpired bool          // a handshake has timed out
 	handshakeTimeout time.Duration // of the next handshake
 
-	requests sync.Pool // of *request; not global, because their channels belong to a synctest bubble
+	// requests holds *request values. It is not global, because their channels belong to a synctest bubble. It is a
+	// pointer, because the runtime keeps a pool alive for two collections, and would so keep a closed client too.
+	requests *sync.Pool
 
 	// The client learns which requests its servers support by a probe: a request at which older servers hang up.
 	features      atomic.Int32 // the servers' featureLevel

@@ -249,7 +249,7 @@ func (r *request) decode(chroot string) {
 
 // decodeMulti reads the results of a multi and, if one failed, which.
 func (r *request) decodeMulti(d *jute.Reader, chroot string) {
-	var p jute.MultiResponse
+	p := jute.MultiResponse{Results: make([]jute.OpResult, 0, len(r.ops))}
 	p.Decode(d)
 	if d.Err() == nil && len(p.Results) != len(r.ops) {
 		d.Fail(fmt.Sprintf("%d results for %d operations", len(p.Results), len(r.ops)))

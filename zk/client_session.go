@@ -13,6 +13,7 @@ import (
 	"net"
 	"os"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
@@ -82,7 +83,7 @@ func newClient(cfg ClientConfig) *Client {
 	}
 
 	c.delivery.init(c)
-	c.requests.New = func() any { return &request{ready: make(chan struct{}, 1)} }
+	c.requests = &sync.Pool{New: func() any { return &request{ready: make(chan struct{}, 1)} }}
 	c.timeout.Store(int64(cfg.SessionTimeout))
 	c.mu.auths = slices.Clone(cfg.Auth)
 	c.mu.connected = make(chan struct{})

@@ -124,7 +124,10 @@ func (c *Cluster) For(t testing.TB) *Cluster {
 // Close ends the cluster abruptly, with its clients, its ports and all of its goroutines. The gateways that MQTT, AMQP
 // and STOMP return belong to the test: they see an outage until the test closes them, or ends. The end of the test that
 // has called Start calls Close. It may be called again. Shutdown keeps the ports, for Restart.
-func (c Cluster) Close() error { return errors.Join(c.Cluster.Close(), c.owner.Close()) }
+func (c Cluster) Close() error {
+	c.owner.ClosePorts()
+	return errors.Join(c.Cluster.Close(), c.owner.Close())
+}
 
 // CheckClosed fails the test if it starts a cluster, node or broker itself and leaves it running. The error names the
 // line that started it, and it is then closed so that a synctest bubble can end. Call CheckClosed first; it covers the

@@ -139,7 +139,10 @@ func (e *Ensemble) awaitRecovery() error {
 // Close ends the ensemble abruptly, with its ports and all of its goroutines. The clients of Connect belong to the
 // test: they see an outage until the test closes them, or ends. The end of the test that has called Start calls Close.
 // It may be called again. Shutdown ends only the servers, which Restart can start again.
-func (e Ensemble) Close() error { return errors.Join(e.Ensemble.Close(), e.owner.Close()) }
+func (e Ensemble) Close() error {
+	e.owner.ClosePorts()
+	return errors.Join(e.Ensemble.Close(), e.owner.Close())
+}
 
 // Stop shuts a server down gracefully.
 func (e Ensemble) Stop(ctx context.Context, id int64) error {

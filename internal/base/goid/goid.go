@@ -7,7 +7,7 @@ import (
 	"runtime"
 )
 
-// Current returns the id of the calling goroutine. It takes about a microsecond.
+// Current returns the id of the calling goroutine. It takes about a microsecond for each frame of the stack.
 func Current() uint64 {
 	var header [32]byte
 	n := runtime.Stack(header[:], false)

@@ -3,15 +3,18 @@ package memnet
 import (
 	"cmp"
 	"context"
-	"errors"
 	"io"
 	"net"
 	"sync"
+	"time"
 )
 
 // Expose lets other processes reach the listeners of an in-memory network, through a TCP proxy on the loopback address.
 
-const loopback = "127.0.0.1"
+const (
+	loopback       = "127.0.0.1"
+	reserveTimeout = 5 * time.Second
+)
 
 // exposure is the state of Expose.
 type exposure struct {
@@ -53,52 +56,85 @@ func (n *Network) exposeLocked(l *listener, asked Addr) error {
 	if asked.Host == loopback || asked.Host == "localhost" {
 		port = cmp.Or(port, asked.Port)
 	}
-	tcp, err := net.Listen("tcp", Addr{loopback, port}.String())
+	// Keep-alive probes and Multipath TCP are of no use on the loopback address, and slow down every new connection.
+	plain := net.ListenConfig{KeepAlive: -1}
+	plain.SetMultipathTCP(false)
+	tcp, err := plain.Listen(e.ctx, "tcp", Addr{loopback, port}.String())
 	if err != nil {
 		return err
 	}
 
-	if port == 0 && asked.Port != 0 { // the system chose the port, and a restarted listener will need the same one
-		if err := e.reserve(tcp); err != nil {
-			return errors.Join(err, tcp.Close())
-		}
-	}
-	l.tcp = tcp
 	l.addr = Addr{loopback, tcp.Addr().(*net.TCPAddr).Port}
 	if asked.Port != 0 {
 		e.ports[asked] = l.addr.Port
 	}
-
+	l.tcp = &tcpPort{listener: tcp.(*net.TCPListener), closed: make(chan struct{})}
+	reserves := port == 0 && asked.Port != 0 // the system chose the port, and a restarted listener will need the same one
 	e.wg.Go(func() {
-		defer context.AfterFunc(e.ctx, func() { _ = tcp.Close() })()
+		defer close(l.tcp.closed)
+		defer tcp.Close()
+		defer context.AfterFunc(e.ctx, l.tcp.interrupt)()
 		for {
 			outer, err := tcp.Accept()
 			if err != nil {
-				return
+				break
 			}
 			e.wg.Go(func() { n.proxy(e.ctx, outer, l.addr) })
+		}
+		if reserves && e.ctx.Err() == nil {
+			e.reserve(l.tcp.listener)
 		}
 	})
 	return nil
 }
 
-// reserve keeps a connection to a new listener open until Expose ends. While the listener is closed, the system then
-// refuses connections to its port, but does not choose that port for another socket.
-func (e *exposure) reserve(tcp net.Listener) error {
-	near, err := net.Dial("tcp", tcp.Addr().String())
-	if err != nil {
-		return err
+// tcpPort is the TCP side of an exposed listener. The goroutine that accepts its connections also closes it.
+type tcpPort struct {
+	listener *net.TCPListener
+	closed   chan struct{}
+}
+
+// interrupt makes Accept fail, but leaves the port open for reserve.
+func (p *tcpPort) interrupt() { _ = p.listener.SetDeadline(time.Unix(1, 0)) } // it may be closed already
+
+// close returns when the port refuses connections.
+func (p *tcpPort) close() {
+	p.interrupt()
+	<-p.closed
+}
+
+// reserve connects to a listener that is about to close, and keeps that connection until Expose ends. The system then
+// refuses connections to the port, but does not choose it for another socket. After an error the port is merely free.
+func (e *exposure) reserve(tcp *net.TCPListener) {
+	dialer := net.Dialer{Deadline: time.Now().Add(reserveTimeout)}
+	if tcp.SetDeadline(dialer.Deadline) != nil {
+		return
 	}
-	far, err := tcp.Accept()
+	near, err := dialer.DialContext(e.ctx, "tcp", tcp.Addr().String())
 	if err != nil {
-		return errors.Join(err, near.Close())
+		return
 	}
+	e.hold(near)
+
+	for {
+		far, err := tcp.Accept()
+		if err != nil {
+			return
+		}
+		if far.RemoteAddr().String() == near.LocalAddr().String() {
+			e.hold(far)
+			return
+		}
+		_ = far.Close() // a client that came too late
+	}
+}
+
+// hold closes a connection when Expose ends.
+func (e *exposure) hold(c net.Conn) {
 	e.wg.Go(func() {
 		<-e.ctx.Done()
-		_ = near.Close()
-		_ = far.Close()
+		_ = c.Close()
 	})
-	return nil
 }
 
 // proxy copies between a TCP connection and a new one to addr, until the listener's end closes it or ctx ends.

@@ -179,8 +179,6 @@ func (n *Network) dial(ctx context.Context, from, network, address string) (net.
 		return nil, opError("dial", network, nil, err)
 	}
 
-	stop := context.AfterFunc(ctx, n.wake)
-	defer stop()
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
@@ -200,7 +198,9 @@ func (n *Network) dial(ctx context.Context, from, network, address string) (net.
 			return nil, opError("dial", network, addr, syscall.ENETDOWN)
 		}
 		if n.mu.links[direction{from, to}].blocked || n.mu.links[direction{to, from}].blocked {
+			stop := context.AfterFunc(ctx, n.wake)
 			n.mu.cond.Wait()
+			stop()
 			awaitsRetransmission = n.backOff.Load()
 			continue
 		}
@@ -271,7 +271,7 @@ type listener struct {
 	addr       Addr
 	memoryAddr Addr // the same as addr, unless the listener is exposed
 	host       string
-	tcp        net.Listener // nil unless it is exposed
+	tcp        *tcpPort // nil unless it is exposed
 
 	mu     sync.Mutex
 	cond   sync.Cond
@@ -323,7 +323,7 @@ func (l *listener) Close() error {
 	maps.DeleteFunc(l.net.mu.listeners, func(_ string, other *listener) bool { return other == l })
 	l.net.mu.Unlock()
 	if l.tcp != nil {
-		_ = l.tcp.Close() // the end of Expose may have closed it
+		l.tcp.close()
 	}
 	for _, c := range waiting {
 		c.reset()

@@ -20,7 +20,6 @@ import (
 
 const (
 	ringFirst = 512       // a ring's initial size; this buffer is embedded in the half
-	ringMin   = 4 << 10   // a ring's smallest size once it grows
 	ringMax   = 512 << 10 // bytes in flight in one direction before a write waits
 )
 
@@ -314,7 +313,7 @@ func (h *halfConn) putLocked(p []byte) {
 }
 
 func (h *halfConn) growLocked(need int) {
-	size := max(ringMin, len(h.ring))
+	size := max(ringFirst, len(h.ring))
 	for size < need {
 		size *= 2
 	}

@@ -40,8 +40,11 @@ func KindOf(fsys vfs.FS, dir string) Kind {
 // examine returns the kind of dir. For an Open directory it also returns ourUID, the owner that the volume shows for
 // this process's files. That may differ from the process's user id, since a file server may map users.
 func examine(fsys vfs.FS, dir string) (_ Kind, ourUID int) {
+	if dir == "" {
+		return Closed, 0
+	}
 	onOS := vfs.Abs(fsys, ".") != "." // only the operating system's disk has a working directory
-	if dir == "" || !onOS {
+	if !onOS {
 		return Closed, 0
 	}
 	info, err := os.Stat(dir)

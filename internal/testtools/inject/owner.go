@@ -53,6 +53,7 @@ type Owner struct {
 	network *memnet.Network
 	bound   atomic.Int64 // how many running tests have called Bind
 	closed  atomic.Bool
+	ports   cleanups // closes the real ports, if there are any
 	closers cleanups
 }
 
@@ -82,7 +83,7 @@ func (o *Owner) Prepare(n *memnet.Network, realPorts bool) error {
 		memnet.Pace(n).Wake() // servers that already use this network may be in idle mode
 		bubbles.watch(&bubble{id: o.bubble, test: o.Test.Name()})
 	case realPorts:
-		o.OnClose(n.Expose(peerPort)) // exposes all ports but peerPort
+		o.ports.add(n.Expose(peerPort)) // exposes all ports but peerPort
 	}
 	return nil
 }
@@ -125,11 +126,15 @@ func (o *Owner) Bind(t testing.TB, awaitRecovery func() error) (*Undo, error) {
 // OnClose adds a function that Close calls.
 func (o *Owner) OnClose(fn func()) { o.closers.add(fn) }
 
+// ClosePorts is called before the servers are closed for good, so that their ports are not reserved for a restart.
+func (o *Owner) ClosePorts() { o.ports.run() }
+
 // Close is called after the servers have stopped. It runs the functions of OnClose. If the owner is TestMain, it
 // returns the errors that were reported outside any test. It may be called again.
 func (o *Owner) Close() error {
 	o.closed.Store(true)
 	o.closers.run()
+	o.ClosePorts()
 	if o.main == nil {
 		return nil
 	}

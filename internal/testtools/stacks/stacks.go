@@ -5,7 +5,6 @@ package stacks
 import (
 	"fmt"
 	"runtime"
-	"runtime/debug"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/base/goid"
@@ -26,22 +25,26 @@ func (g Goroutine) String() string {
 }
 
 // Current returns the calling goroutine.
-func Current() Goroutine { return parse(string(debug.Stack())) }
+func Current() Goroutine { return parse(dump(4096, false)) }
 
 // All returns all goroutines. It stops the world meanwhile.
 func All() []Goroutine {
-	buffer := make([]byte, 4096*runtime.NumGoroutine())
-	n := runtime.Stack(buffer, true)
-	for n == len(buffer) {
-		buffer = make([]byte, 2*n)
-		n = runtime.Stack(buffer, true)
-	}
-
 	var all []Goroutine
-	for trace := range strings.SplitSeq(string(buffer[:n]), "\n\n") {
+	for trace := range strings.SplitSeq(dump(4096*runtime.NumGoroutine(), true), "\n\n") {
 		all = append(all, parse(trace))
 	}
 	return all
+}
+
+// dump returns the whole text of runtime.Stack. It walks the stacks again if expectedBytes is too little.
+func dump(expectedBytes int, all bool) string {
+	buffer := make([]byte, expectedBytes)
+	n := runtime.Stack(buffer, all)
+	for n == len(buffer) {
+		buffer = make([]byte, 2*n)
+		n = runtime.Stack(buffer, all)
+	}
+	return string(buffer[:n])
 }
 
 // parse reads a trace that begins like "goroutine 7 [select (durable), 2 minutes, synctest bubble 1]:".

@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/spawn"
 	"github.com/vivarium-go/vivarium/mq/internal/api/authz"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
@@ -249,6 +250,7 @@ func (cl *call) background(fn func()) {
 	held := cl.decodedBytes
 	cl.decodedBytes = 0
 	cl.conn.server.wg.Go(func() {
+		spawn.GrowStack()
 		defer cl.conn.server.decodeBudget.put(held)
 		fn()
 	})

@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/spawn"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
@@ -66,6 +67,7 @@ type longPoll interface {
 
 // read handles requests until the connection ends.
 func (r *reader) read() {
+	spawn.GrowStack()
 	err := r.handshake()
 	for err == nil {
 		err = r.readOne()

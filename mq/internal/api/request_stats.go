@@ -50,7 +50,7 @@ type latencies struct {
 
 	mu struct {
 		sync.Mutex
-		older, newer [latencyBuckets]int64
+		older, newer *[latencyBuckets]int64 // nil until stats is called
 		copied       time.Time
 	}
 }
@@ -90,9 +90,12 @@ func (l *latencies) stats() RequestStats {
 		counts[i] = l.buckets[i].Load()
 		s.Count += counts[i]
 	}
+	if l.mu.newer == nil {
+		l.mu.newer = new([latencyBuckets]int64)
+	}
 	if time.Since(l.mu.copied) >= latencyWindow {
 		l.mu.older = l.mu.newer
-		l.mu.newer = counts
+		l.mu.newer = new(counts)
 		l.mu.copied = time.Now()
 	}
 

@@ -120,9 +120,10 @@ func (a *api) serves(version int16) bool {
 
 // apiVersionsKeys lists what ApiVersions advertises in a cluster, sorted by key.
 func apiVersionsKeys(img *metadata.Image) []kmsg.ApiVersionsResponseApiKey {
-	keys := make([]kmsg.ApiVersionsResponseApiKey, 0, kmsg.MaxKey+1)
+	all := apis.Get()
+	keys := make([]kmsg.ApiVersionsResponseApiKey, 0, len(all))
 	for key := range kmsg.Key(kmsg.MaxKey + 1) {
-		a := apis.Get()[key]
+		a := all[key]
 		unlisted := a == nil || a.hidden
 		if unlisted || (a.needs != nil && !a.needs(img)) {
 			continue

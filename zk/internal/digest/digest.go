@@ -43,8 +43,8 @@ type Host struct {
 // Checker compares one server's digests with those of its peers. It is not safe for concurrent use.
 type Checker struct {
 	host            Host
-	applied         zab.Zxid // the zxid of the last Record
-	digests         [Kept]digestAt
+	applied         zab.Zxid   // the zxid of the last Record
+	digests         []digestAt // indexed by zxid modulo Kept; grows on demand
 	poll            poll
 	unanswered      map[zab.ServerID]digestAt // peers' polls about zxids that are not applied yet; may be nil
 	disputeLoggedAt time.Duration
@@ -56,7 +56,7 @@ func New(host Host) *Checker { return &Checker{host: host} }
 
 // Reset forgets the digests and the poll, after the server has replaced its tree.
 func (c *Checker) Reset() {
-	clear(c.digests[:])
+	clear(c.digests)
 	c.poll = poll{}
 }
 
@@ -71,7 +71,7 @@ func (c *Checker) Idle() bool { return !c.poll.open && len(c.waitingLearners) ==
 
 // All yields the remembered digests, in no particular order.
 func (c *Checker) All(yield func(zab.Zxid, uint64) bool) {
-	for _, d := range &c.digests {
+	for _, d := range c.digests {
 		if d.zxid != 0 && !yield(d.zxid, d.digest) {
 			return
 		}
@@ -108,21 +108,28 @@ const unelectedSnapshotWait = 200 * time.Millisecond
 
 // Record remembers the tree's digest after the entry z, which the server has just applied.
 func (c *Checker) Record(z zab.Zxid, digest uint64) {
-	c.digests[uint64(z)%Kept] = digestAt{z, digest}
+	i := int(uint64(z) % Kept)
+	for len(c.digests) <= i {
+		c.digests = append(c.digests, digestAt{})
+	}
+	c.digests[i] = digestAt{z, digest}
 	c.applied = z
 }
 
 // digestOf returns this server's digest at a zxid, or false if the zxid is too old or not applied yet.
 func (c *Checker) digestOf(z zab.Zxid) (digestAt, bool) {
-	d := c.digests[uint64(z)%Kept]
+	var d digestAt
+	if i := int(uint64(z) % Kept); i < len(c.digests) {
+		d = c.digests[i]
+	}
 	return d, d.zxid == z
 }
 
 // Compare opens a dispute if the leader's digest in an entry differs from this server's at the same zxid.
 func (c *Checker) Compare(env *logentry.Envelope) {
-	own := &c.digests[uint64(env.DigestZxid)%Kept]
-	if own.digest != env.Digest && own.zxid == env.DigestZxid && env.DigestZxid != 0 {
-		c.dispute(*own, env.Digest)
+	own, known := c.digestOf(env.DigestZxid)
+	if known && own.digest != env.Digest && env.DigestZxid != 0 {
+		c.dispute(own, env.Digest)
 	}
 }
 

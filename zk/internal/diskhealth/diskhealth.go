@@ -63,7 +63,7 @@ const watchdogTicks = 4
 // Watchdog ticks a stall.Detector for one goroutine's disk operations. It has no timer running while there are none.
 type Watchdog struct {
 	period time.Duration
-	stuck  func()
+	stuck  atomic.Value // a func()
 
 	detector stall.Detector
 	call     stall.Call
@@ -73,8 +73,13 @@ type Watchdog struct {
 // NewWatchdog returns a Watchdog that calls stuck, once and on a goroutine of its own, for each operation that takes
 // longer than limit.
 func NewWatchdog(limit time.Duration, stuck func()) *Watchdog {
-	return &Watchdog{period: limit / watchdogTicks, stuck: stuck}
+	w := &Watchdog{period: limit / watchdogTicks}
+	w.stuck.Store(stuck)
+	return w
 }
+
+// Stop drops the function stuck. Through it, the timer of the last tick would keep a closed server in memory.
+func (w *Watchdog) Stop() { w.stuck.Store(func() {}) }
 
 // Enter begins an operation. One goroutine at a time calls Enter and Leave, and operations do not nest.
 func (w *Watchdog) Enter() {
@@ -100,7 +105,7 @@ func (w *Watchdog) tick() {
 	age := w.detector.Tick() // of the operation in progress, in ticks
 	time.AfterFunc(w.period, w.tick)
 	if age == watchdogTicks {
-		w.stuck()
+		w.stuck.Load().(func())()
 	}
 }
 

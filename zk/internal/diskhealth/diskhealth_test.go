@@ -2,10 +2,12 @@ package diskhealth_test
 
 import (
 	"io/fs"
+	"runtime"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+	"weak"
 
 	"github.com/stretchr/testify/require"
 
@@ -57,4 +59,16 @@ func TestSpaceOfAHungDisk(t *testing.T) {
 		disk.SetCapacity(5)
 		require.EqualValues(t, 1000, space.Free(hung, "."))
 	})
+}
+
+func TestStoppedWatchdogDoesNotKeepItsServer(t *testing.T) {
+	server := new([1024]byte)
+	collected := weak.Make(server)
+	w := diskhealth.NewWatchdog(time.Hour, func() { server[0]++ })
+	w.Enter()
+	w.Leave()
+	w.Stop()
+
+	runtime.GC()
+	require.Nil(t, collected.Value())
 }

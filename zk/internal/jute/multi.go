@@ -223,9 +223,9 @@ func (o *OpResult) Append(dst []byte) []byte {
 }
 
 // Decode implements Record. A client learns from the first OpError that is neither 0 nor CodeRuntimeInconsistency why a
-// multi failed.
+// multi failed. Decode reuses the array of Results.
 func (m *MultiResponse) Decode(r *Reader) {
-	m.Results = nil
+	m.Results = m.Results[:0]
 	for {
 		typ, done, _ := multiHeader(r)
 		if done || r.err != nil {

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/internal/base/spawn"
 	"github.com/vivarium-go/vivarium/zk/internal/peer"
 	"github.com/vivarium-go/vivarium/zk/internal/snapshot"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
@@ -30,6 +31,8 @@ const (
 // run is the goroutine that owns the protocol's state, the tree's writer side and the table of requests. Everything
 // else talks to it through the mailbox.
 func (s *loop) run() {
+	spawn.GrowStack()
+	defer s.disk.watchdog.Stop()
 	s.ticker = s.pace.New(s.tick)
 	defer s.ticker.Stop()
 	var events []event

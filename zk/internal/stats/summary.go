@@ -23,8 +23,18 @@ const (
 // Summary is a histogram. It is safe for concurrent use, and cheapest if only one goroutine observes.
 type Summary struct {
 	count, sum, max atomic.Int64
-	least           atomic.Int64 // minimum plus one; 0: nothing yet
-	buckets         [summaryBuckets]atomic.Uint32
+	least           atomic.Int64                 // minimum plus one; 0: nothing yet
+	buckets         atomic.Pointer[bucketCounts] // nil until the first value; many summaries never get one
+}
+
+type bucketCounts [summaryBuckets]atomic.Uint32
+
+// counts returns the buckets, or none before the first value.
+func (s *Summary) counts() []atomic.Uint32 {
+	if buckets := s.buckets.Load(); buckets != nil {
+		return buckets[:]
+	}
+	return nil
 }
 
 func bucketOf(v uint64) int {
@@ -52,7 +62,10 @@ func (s *Summary) ObserveN(v, n int64) {
 	v = max(v, 0)
 	s.count.Add(n)
 	s.sum.Add(v * n)
-	s.buckets[bucketOf(uint64(v))].Add(uint32(n))
+	if s.buckets.Load() == nil {
+		s.buckets.CompareAndSwap(nil, new(bucketCounts))
+	}
+	s.buckets.Load()[bucketOf(uint64(v))].Add(uint32(n))
 
 	for old := s.max.Load(); v > old; old = s.max.Load() {
 		if s.max.CompareAndSwap(old, v) {
@@ -72,8 +85,9 @@ func (s *Summary) reset() {
 	s.sum.Store(0)
 	s.max.Store(0)
 	s.least.Store(0)
-	for i := range s.buckets {
-		s.buckets[i].Store(0)
+	buckets := s.counts()
+	for i := range buckets {
+		buckets[i].Store(0)
 	}
 }
 
@@ -89,8 +103,9 @@ func Merge(all ...*Summary) Distribution {
 		if l := s.least.Load(); l != 0 && (least == 0 || l < least) {
 			least = l
 		}
-		for i := range s.buckets {
-			n := int64(s.buckets[i].Load())
+		buckets := s.counts()
+		for i := range buckets {
+			n := int64(buckets[i].Load())
 			counts[i] += n
 			inBuckets += n
 		}

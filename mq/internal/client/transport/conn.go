@@ -300,9 +300,16 @@ func (c *Conn) writeFrames(frames []*Frame, buf []byte) ([]byte, error) {
 	return buf, err
 }
 
+// readers has the buffers of connections that have ended. The rest of a larger response bypasses the buffer.
+var readers = sync.Pool{New: func() any { return bufio.NewReaderSize(nil, 16<<10) }}
+
 // read passes each response to the callback of its request, until the connection fails.
 func (c *Conn) read() {
-	r := bufio.NewReaderSize(socketReader{c}, 16<<10) // the rest of a larger response bypasses this buffer
+	r := readers.Get().(*bufio.Reader)
+	r.Reset(socketReader{c})
+	defer readers.Put(r)
+	defer r.Reset(nil)
+
 	var head [frameHeaderBytes]byte
 	limit := c.pool.cfg.ResponseBytesMax
 	trusted := responseChunk // how much may be allocated on the word of a length prefix

@@ -19,23 +19,28 @@ import (
 // forever replaces the huge numbers with which files say "never". Adding it to a time does not overflow.
 const forever = 100 * 365 * 24 * time.Hour
 
-// fieldIndexes caches the index of a Key's Field by fieldID.
+// fieldIndexes maps the reflect.Type of a struct to a map[string]int with the index of each field by name.
 var fieldIndexes sync.Map
-
-type fieldID struct {
-	name  string
-	owner reflect.Type
-}
 
 func (k *Key) field(config any) reflect.Value {
 	v := reflect.ValueOf(config).Elem()
-	id := fieldID{k.Field, v.Type()}
-	index, ok := fieldIndexes.Load(id)
-	if !ok {
-		f, _ := v.Type().FieldByName(k.Field)
-		index, _ = fieldIndexes.LoadOrStore(id, f.Index[0])
+	index, declared := indexesOf(v.Type())[k.Field]
+	if !declared {
+		return reflect.Value{}
 	}
-	return v.Field(index.(int))
+	return v.Field(index)
+}
+
+func indexesOf(config reflect.Type) map[string]int {
+	if indexes, ok := fieldIndexes.Load(config); ok {
+		return indexes.(map[string]int)
+	}
+	indexes := map[string]int{}
+	for i := range config.NumField() {
+		indexes[config.Field(i).Name] = i
+	}
+	fieldIndexes.Store(config, indexes)
+	return indexes
 }
 
 // unit returns the unit of a duration key, which is the last part of its name.

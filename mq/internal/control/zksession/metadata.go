@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/spawn"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
@@ -152,6 +153,7 @@ func (r *metadataReader) wakeUp() {
 
 // run reads the dirty paths and publishes images, until ctx ends.
 func (r *metadataReader) run(ctx context.Context) {
+	spawn.GrowStack()
 	(&metadataLoop{metadataReader: r, builder: metadata.NewBuilder()}).run(ctx)
 }
 

@@ -151,6 +151,7 @@ func (h *Host) wakeUp() {
 
 // run applies each new image to the replicas, until the host ends.
 func (h *Host) run() {
+	spawn.GrowStack()
 	var removals removalRetry
 	defer removals.stop()
 	for wake.Wait(h.ctx, h.wake) {
