@@ -119,30 +119,35 @@ func (t *Tracker) Observe(o Observation) {
 	// Nothing was corrected if this clock has not jumped and, in a tie, is as far ahead of the slower half as before.
 	sameLead := slices.ContainsFunc(r.Open, func(p Period) bool { return p.Running && p.Lag == o.Lead })
 	uncorrected := sameLead && o.Step == 0
-	if suspect && uncorrected {
+	dateBeforeStep := o.Now - o.Step
+	switch {
+	case suspect && uncorrected:
 		return // the running period continues
-	}
-
-	// Step 4: the clock has merely run past behindUntil, or the other side of the tie has fallen silent.
-	lapses := uncorrected && (wasBehind || o.Alone)
-	endedAt := o.Now
-	if lapses && wasBehind {
-		endedAt = behindUntil
-	}
-	// A period holds dates of the clock as it was before the jump, so the jump is subtracted from its end.
-	t.endPeriod(endedAt-o.Step, o.Step)
-	if lapses {
-		t.lapsed = newest(append(t.lapsed, r.Open...))
-	}
-
-	if suspect {
+	case suspect: // steps 1 and 2
+		t.endPeriod(dateBeforeStep, o.Step)
 		t.beginPeriod(o)
-	} else {
-		t.addClosed(r.Open)
-		r.Open = nil
-		r.CorrectedAt = endedAt
+	case uncorrected && wasBehind: // step 4: the clock has merely run past behindUntil
+		t.lapse(behindUntil)
+	case uncorrected && o.Alone: // step 4: the other side of the tie has fallen silent
+		t.lapse(o.Now)
+	default: // step 3
+		t.endPeriod(dateBeforeStep, o.Step)
+		t.endSuspicion(o.Now)
 	}
 	t.publish()
+}
+
+// lapse ends the suspicion of a clock that has not jumped, and keeps its periods for a later jump.
+func (t *Tracker) lapse(date int64) {
+	t.endPeriod(date, 0)
+	t.lapsed = newest(append(t.lapsed, t.record.Open...))
+	t.endSuspicion(date)
+}
+
+func (t *Tracker) endSuspicion(date int64) {
+	t.addClosed(t.record.Open)
+	t.record.Open = nil
+	t.record.CorrectedAt = date
 }
 
 // correctLapsed adds the clock's jump, if any, to the lags of the lapsed periods. Once the newest lag has reached
