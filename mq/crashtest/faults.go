@@ -43,7 +43,7 @@ func (f *fault) run() {
 		}
 		f.victim = f.request.sender
 	case kind.atCall:
-		f.call = f.service.callTrap.await(f.skipCount, f.timing.recovery)
+		f.call = f.service.failTrap.await(f.skipCount, f.timing.recovery)
 		if f.call == nil {
 			f.crashInstead("Call")
 			return

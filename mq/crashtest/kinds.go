@@ -45,7 +45,7 @@ var faultKinds = []faultKind{
 func kindsFor(s *service) (kinds []faultKind) {
 	for _, kind := range faultKinds {
 		hasRequest := kind.atRequest == nil || s.sends[kind.atRequest].Load()
-		hasCall := !kind.atCall || s.callTrap.used.Load()
+		hasCall := !kind.atCall || s.failTrap.used.Load()
 		if hasRequest && hasCall && len(s.cluster.IDs()) >= kind.brokersMin {
 			kinds = append(kinds, kind)
 		}

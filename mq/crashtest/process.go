@@ -23,7 +23,7 @@ type Process struct {
 	host      string // no other process ever has it
 	realTime  bool
 	crashTrap *callTrap // picks the call of Alive or Call in which a process of the service crashes
-	callTrap  *callTrap // picks the call of Call that fails or stalls
+	failTrap  *callTrap // picks the call of Call that fails or stalls
 	task      *task
 	cancel    context.CancelFunc // ends the context of the service's function
 	dialed    atomic.Bool
@@ -84,9 +84,9 @@ func (p *Process) Alive() bool { return p.survives("Alive") }
 // Others stall it, and cut the process off, until another process has had time to take its work over; then it returns
 // nil. So call it before the fake takes its lock.
 func (p *Process) Call(name string) error {
-	if !p.killed.Load() && p.callTrap.catches() {
+	if !p.killed.Load() && p.failTrap.catches() {
 		call := &caughtCall{caller: p, name: name, result: make(chan error, 1)}
-		p.callTrap.caught <- call
+		p.failTrap.caught <- call
 		if err := <-call.result; err != nil {
 			return err
 		}

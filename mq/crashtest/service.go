@@ -31,7 +31,7 @@ type service struct {
 	supervisors sync.WaitGroup
 
 	// All processes of the service share the traps, with which faults catch calls of Process.Alive and Process.Call.
-	crashTrap, callTrap *callTrap
+	crashTrap, failTrap *callTrap
 	// sends says, by class, whether the service has sent a request since a fault last began to wait for one.
 	sends map[*requestClass]*atomic.Bool
 
@@ -45,7 +45,7 @@ func (s *service) start(instances int) {
 	ctx, stop := context.WithCancel(context.Background())
 	s.stop = stop
 	s.crashTrap = newCallTrap()
-	s.callTrap = newCallTrap()
+	s.failTrap = newCallTrap()
 	s.observeRequests()
 
 	// A test in real time should not wait for sessions to time out, so the evictor removes dead processes from their
@@ -80,7 +80,7 @@ func (s *service) startProcess(ctx context.Context, instance string, generation 
 		host:      fmt.Sprintf("%s.%d", url.QueryEscape(instance), generation),
 		realTime:  s.timing.real,
 		crashTrap: s.crashTrap,
-		callTrap:  s.callTrap,
+		failTrap:  s.failTrap,
 		cancel:    cancel,
 		dead:      make(chan struct{}),
 	}
