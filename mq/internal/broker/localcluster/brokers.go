@@ -26,7 +26,7 @@ type clusterBroker struct {
 	running       *broker.Broker // nil: not running; guarded by the cluster's mutex
 }
 
-// lockBroker locks a broker against other starts and stops. The caller unlocks it by receiving from startStopLock.
+// lockBroker locks a broker against other starts and stops, until the caller calls unlock.
 func (c *Cluster) lockBroker(id int32) (*clusterBroker, error) {
 	c.mu.Lock()
 	m := c.mu.brokers[id]
@@ -37,6 +37,8 @@ func (c *Cluster) lockBroker(id int32) (*clusterBroker, error) {
 	m.startStopLock <- struct{}{}
 	return m, nil
 }
+
+func (m *clusterBroker) unlock() { <-m.startStopLock }
 
 // detach takes the running broker out of m; nil if it does not run.
 func (c *Cluster) detach(m *clusterBroker) *broker.Broker {
@@ -54,7 +56,7 @@ func (c *Cluster) Kill(id int32) error {
 	if err != nil {
 		return err
 	}
-	defer func() { <-m.startStopLock }()
+	defer m.unlock()
 	b := c.detach(m)
 	if b == nil {
 		return nil
@@ -76,7 +78,7 @@ func (c *Cluster) Stop(ctx context.Context, id int32) error {
 	if err != nil {
 		return err
 	}
-	defer func() { <-m.startStopLock }()
+	defer m.unlock()
 	if b := c.detach(m); b != nil {
 		c.resumeDisk(id)
 		return b.Shutdown(ctx)
@@ -94,7 +96,7 @@ func (c *Cluster) restart(ctx context.Context, id int32, registered func()) erro
 	if err != nil {
 		return err
 	}
-	defer func() { <-m.startStopLock }()
+	defer m.unlock()
 	if c.Broker(id) != nil {
 		return nil
 	}
@@ -140,7 +142,7 @@ func (c *Cluster) forget(id int32) error {
 	if err != nil {
 		return err
 	}
-	defer func() { <-m.startStopLock }()
+	defer m.unlock()
 	if b := c.detach(m); b != nil {
 		c.resumeDisk(id)
 		err = b.Close()

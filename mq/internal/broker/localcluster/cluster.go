@@ -234,22 +234,26 @@ func (c *Cluster) Settle(ctx context.Context) error {
 // Partition returns the newest state of a partition in the metadata of the running brokers, with its image. A topic
 // that is created anew restarts its versions, so the topic's creation zxid counts before the partition's version.
 func (c *Cluster) Partition(topic string, partition int32) (*metadata.Partition, *metadata.Image) {
-	var best *metadata.Partition
-	var img *metadata.Image
-	newer := func(i *metadata.Image, p *metadata.Partition) bool {
-		return cmp.Or(cmp.Compare(i.Topics.Get(topic).Czxid, img.Topics.Get(topic).Czxid), cmp.Compare(p.Version, best.Version)) > 0
-	}
+	var newest *metadata.Partition
+	var newestImage *metadata.Image
+	var newestCzxid int64
 	for _, id := range c.IDs() {
 		b := c.Broker(id)
 		if b == nil {
 			continue
 		}
-		i := b.View().Image()
-		if p := i.Partition(topic, partition); p != nil && (best == nil || newer(i, p)) {
-			best, img = p, i
+		img := b.View().Image()
+		p := img.Partition(topic, partition)
+		if p == nil {
+			continue
+		}
+		czxid := img.Topics.Get(topic).Czxid
+		if newest == nil || cmp.Or(cmp.Compare(czxid, newestCzxid), cmp.Compare(p.Version, newest.Version)) > 0 {
+			newest, newestImage = p, img
+			newestCzxid = czxid
 		}
 	}
-	return best, img
+	return newest, newestImage
 }
 
 // Leader is the broker that leads a partition, as the newest metadata of a running broker has it; -1 if none does.
@@ -333,7 +337,7 @@ func (c *Cluster) Close() error {
 		if b := c.detach(m); b != nil {
 			errs = append(errs, b.Close())
 		}
-		<-m.startStopLock // releases what lockBroker took
+		m.unlock()
 	}
 	if c.ownsEnsemble {
 		errs = append(errs, c.ensemble.Close())
