@@ -71,13 +71,13 @@ func (t Table) Size() int {
 }
 
 // String returns the table as an object of JSON, for people. It loses the kinds.
-func (t Table) String() string { return string(t.appendText(nil)) }
+func (t Table) String() string { return string(t.appendJSON(nil)) }
 
-func (t Table) appendText(b []byte) []byte {
+func (t Table) appendJSON(b []byte) []byte {
 	b = append(b, '{')
 	for i, e := range t {
 		b = append(appendQuoted(appendComma(b, i), e.Name), ':')
-		b = e.Value.appendText(b, true)
+		b = e.Value.appendJSON(b)
 	}
 	return append(b, '}')
 }

@@ -194,17 +194,22 @@ func (v Value) String() string {
 	if s, ok := v.Text(); ok || v.kind == 0 {
 		return s
 	}
-	return string(v.appendText(nil, false))
+	if f, ok := v.Float(); ok {
+		return formatFloat(f, v.kind)
+	}
+	return string(v.appendJSON(nil))
 }
 
-// appendText appends the value as JSON. Only a nested value has the quotes that JSON needs around NaN and infinities.
-func (v Value) appendText(b []byte, nested bool) []byte {
+func formatFloat(f float64, k Kind) string { return strconv.FormatFloat(f, 'g', -1, 8*width(k)) }
+
+// appendJSON appends the value as JSON, which needs quotes around NaN and infinities.
+func (v Value) appendJSON(b []byte) []byte {
 	if n, ok := v.Int(); ok {
 		return strconv.AppendInt(b, n, 10)
 	}
 	if f, ok := v.Float(); ok {
-		text := strconv.FormatFloat(f, 'g', -1, 8*width(v.kind))
-		if nested && (math.IsNaN(f) || math.IsInf(f, 0)) {
+		text := formatFloat(f, v.kind)
+		if math.IsNaN(f) || math.IsInf(f, 0) {
 			return appendQuoted(b, text)
 		}
 		return append(b, text...)
@@ -223,12 +228,12 @@ func (v Value) appendText(b []byte, nested bool) []byte {
 		values, _ := v.Array()
 		b = append(b, '[')
 		for i, element := range values {
-			b = element.appendText(appendComma(b, i), true)
+			b = element.appendJSON(appendComma(b, i))
 		}
 		return append(b, ']')
 	case KindTable:
 		t, _ := v.Table()
-		return t.appendText(b)
+		return t.appendJSON(b)
 	}
 	return append(b, "null"...)
 }
