@@ -63,7 +63,7 @@ func (p *partition) nowLocked() int64 {
 	if now.Level != p.mu.clockLevel {
 		p.mu.core.Step(now.Level - p.mu.clockLevel)
 		p.mu.clockLevel = now.Level
-		p.mu.forgetAt = 0 // the sweeper may drop old message ids at once
+		p.mu.forgetNotBefore = 0 // the sweeper may drop old message ids at once
 		p.work.Wake()
 	}
 	if paused != p.mu.paused {
@@ -114,12 +114,12 @@ func (s *Service) newExpiry(r *share.Record, date int64) expiry {
 	return expiry{offset: r.Offset, date: date, ttl: r.TTL(), steadyEnd: now.Now - now.Level + min(r.TTL(), share.Never/4), quiet: r.Quiet()}
 }
 
-// deadline returns the last value of Now at which the message may be delivered. It is the earlier of these two:
-//   - e.date, postponed by the lag of Expiry, and by the correction if a slow clock has stamped the message;
-//   - e.steadyEnd, converted to a date. It depends on no other broker's clock, so the lag cancels out.
+// deadline returns the last value of Now at which the message may be delivered.
 func (e *expiry) deadline(now clock.Reading) int64 {
-	lag := now.Now - now.Expiry // while the brokers' clocks disagree, messages expire by an earlier date
-	appended := e.date - e.ttl
-	date := min(e.date, share.Never/2) + now.Correct(appended) - appended
-	return min(date, e.steadyEnd+now.Level-lag) + lag
+	timestamp := e.date - e.ttl
+	correction := now.Correct(timestamp) - timestamp // not 0 if a slow clock may have stamped the message
+	expiryLag := now.Now - now.Expiry
+	byTimestamp := min(e.date, share.Never/2) + correction + expiryLag
+	bySteadyClock := e.steadyEnd + now.Level
+	return min(byTimestamp, bySteadyClock)
 }

@@ -38,18 +38,21 @@ func (d *declarations) advance(img *metadata.Image, topicsOf func(img *metadata.
 	}
 
 	changedGroups := img.ChangedGroups(last.img)
-	added := map[string][]string{} // for each affected topic, the changed groups that now declare it
+	affected := map[string]bool{}       // the topics that a changed group declares in either image
+	declaredBy := map[string][]string{} // by topic, the changed groups that declare it in img
 	for _, group := range changedGroups {
 		for topic := range topicsOf(last.img, group) {
-			added[topic] = slices.Clip(added[topic]) // creates the key, so that the topic's list is rebuilt
+			affected[topic] = true
 		}
 		for topic := range topicsOf(img, group) {
-			added[topic] = append(added[topic], group)
+			affected[topic] = true
+			declaredBy[topic] = append(declaredBy[topic], group)
 		}
 	}
 
 	queues := last.queues
-	for topic, list := range added {
+	for topic := range affected {
+		list := declaredBy[topic]
 		for _, group := range hashtrie.Get(last.queues, topic) {
 			if _, changed := slices.BinarySearch(changedGroups, group); !changed {
 				list = append(list, group)

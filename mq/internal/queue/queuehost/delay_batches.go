@@ -17,8 +17,7 @@ import (
 // log" below is that partition. This file is the mover's sending half. A message goes one of two ways:
 //
 //   - If it is due, it is appended to its target partition.
-//   - If it must wait on, it is appended to this log again, so that the log's start can be deleted. A pending batch
-//     with an empty Topic goes this way.
+//   - If it must wait on, it is appended to this log again, so that the log's start can be deleted.
 //
 // No message may arrive twice, even if the leader fails halfway:
 //
@@ -28,6 +27,9 @@ import (
 //     the batches of the plan under the same ids, by which a target drops those that it has already.
 //  4. outbox.Report ends the batches that have arrived, and keeps those of unknown outcome for a later attempt.
 //     Messages that certainly did not arrive get a new batch for this log, which is why flush loops.
+
+// thisLog is the Topic of a pending batch whose messages must wait on.
+const thisLog = ""
 
 // send appends due messages to their target partitions, or back to this log.
 func (m *mover) send(out []delay.Leaving) error {
@@ -45,7 +47,8 @@ func (m *mover) send(out []delay.Leaving) error {
 	return m.flush(inMemory)
 }
 
-// flush sends the outbox's pending batches, except those of unknown outcome. inMemory has records by their offsets.
+// flush sends the outbox's pending batches, except those of unknown outcome. inMemory has the records that need
+// not be reread, by their offsets.
 func (m *mover) flush(inMemory map[int64]*share.Record) error {
 	for {
 		if err := m.savePlan(); err != nil {
@@ -62,15 +65,16 @@ func (m *mover) flush(inMemory map[int64]*share.Record) error {
 			wg.Go(func() {
 				queue.Send(func(pending *delay.PendingBatch) delay.Outcome {
 					err := m.appendBatch(pending, inMemory)
-					switch outcome := outcomeOf(err); {
+					outcome := outcomeOf(err)
+					switch {
 					case outcome == delay.Arrived || outcome == delay.Fenced: // fenced: the target has seen a later batch
 						m.failing.succeeded(pending.Target)
-					case pending.Topic == "":
+					case pending.Topic == thisLog:
 						ownLogErr = err
 					case m.s.ctx.Err() == nil:
 						m.failing.logIfPersistent(m.s.cfg.Logger, pending.Target, err)
 					}
-					return outcomeOf(err)
+					return outcome
 				})
 			})
 		}
@@ -120,7 +124,7 @@ func (m *mover) appendOwn(records []byte) error {
 // appendBatch builds a pending batch from its records, and makes one attempt to append it.
 func (m *mover) appendBatch(pending *delay.PendingBatch, inMemory map[int64]*share.Record) (err error) {
 	t := m.s.cfg.Cluster.Image().Topics.Get(pending.Topic)
-	if pending.Topic != "" && (t == nil || len(t.Partitions) == 0) {
+	if pending.Topic != thisLog && (t == nil || len(t.Partitions) == 0) {
 		m.s.cfg.Logger.Info("delayed messages of a deleted topic are dropped", "topic", pending.Topic, "messages", len(pending.Offsets))
 		return nil
 	}
@@ -149,7 +153,7 @@ func (m *mover) appendBatch(pending *delay.PendingBatch, inMemory map[int64]*sha
 	switch {
 	case b.Count() == 0:
 		return nil
-	case pending.Topic == "":
+	case pending.Topic == thisLog:
 		return m.appendOwn(records)
 	default:
 		return m.s.produce(t.Name, pending.Partition%int32(len(t.Partitions)), records)
@@ -158,7 +162,7 @@ func (m *mover) appendBatch(pending *delay.PendingBatch, inMemory map[int64]*sha
 
 // outgoing returns a record as it is written in a pending batch. A delivered message loses the headers of its delay.
 func (m *mover) outgoing(r *share.Record, pending *delay.PendingBatch, now clock.Reading) (next message) {
-	delivers := pending.Topic != ""
+	delivers := pending.Topic != thisLog
 	if delivers {
 		next = messageOf(r, delay.HeaderPrefix)
 	} else {

@@ -43,17 +43,26 @@ func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backe
 	}
 
 	r := batch.NewReader(h, batch.Section(records))
-	changed := false
-	// rest is the unread bytes from record i on, from which the record's size follows.
-	for i, rest := int32(0), r.Rest(); r.Next(); i, rest = i+1, r.Rest() {
+	edited := false
+	unreadBytes := len(r.Rest())
+	for i := int32(0); r.Next(); i++ {
 		rec := r.Record()
-		changed = delay.SetWait(s.now(), &rec) || changed
-		target, ok := delay.AddressOf(&rec)
-		if ok && h.IsTransactional() {
-			ok = delay.Stage(&rec)
-			changed = true
+		sizeAlone := batch.HeaderLen + unreadBytes - len(r.Rest()) // of a batch with only this record
+		unreadBytes = len(r.Rest())
+
+		waitSet := delay.SetWait(s.now(), &rec)
+		edited = edited || waitSet
+		target, hasAddress := delay.AddressOf(&rec)
+		if hasAddress && h.IsTransactional() {
+			hasAddress = delay.Stage(&rec)
+			edited = true
 		}
-		if ok && string(target.Topic) != topic {
+		if !hasAddress {
+			res = backend.AppendResult{Code: kerr.InvalidRecord, Records: []int32{i}, Message: lacksAddress}
+			break
+		}
+
+		if string(target.Topic) != topic {
 			topic = string(target.Topic)
 			if code := rights.NeedWrite(topic); code != kerr.None || img.Topics.Get(topic) == nil {
 				return backend.AppendResult{Code: cmp.Or(code, kerr.UnknownTopicOrPartition), Message: fmt.Sprintf("a delayed message is for topic %.250q", topic)}
@@ -61,20 +70,13 @@ func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backe
 			rules = s.cfg.Cluster.Rules(img, img.Topics.Get(topic))
 			rules.BatchBytesMax = min(rules.BatchBytesMax, bytesMax)
 		}
-
-		res.Message = lacksAddress
-		if ok {
-			size := batch.HeaderLen + len(rest) - len(r.Rest()) // in a batch of its own
-			res.Message = whyUndeliverable(&rec, size, topic, rules)
-		}
-		if res.Message != "" {
-			res.Code = kerr.InvalidRecord
-			res.Records = []int32{i}
+		if why := whyUndeliverable(&rec, sizeAlone, topic, rules); why != "" {
+			res = backend.AppendResult{Code: kerr.InvalidRecord, Records: []int32{i}, Message: why}
 			break
 		}
 	}
 
-	if changed {
+	if edited {
 		batch.SetProducer(records, h.ProducerID, h.ProducerEpoch, h.BaseSequence) // the same values: this only recomputes the checksum
 	}
 	return res

@@ -31,12 +31,10 @@ type moverStatus struct {
 
 	mu sync.Mutex
 	delay.SendTimes
-	// SendTimes covers the log below the offset indexed, and so all messages that were appended before the time
-	// indexedAt. That time is 0 until the first publishStatus.
-	indexed, indexedAt int64
-	// All messages that were due before the time delivered have been delivered. publishStatus next drops their send
-	// times at pruneAt.
-	delivered, pruneAt int64
+	indexedTo       int64 // SendTimes covers the log below this offset
+	completeUntil   int64 // SendTimes has all messages appended before this time; 0 until the first publishStatus
+	deliveredBefore int64 // all messages that were due before this time have been delivered
+	pruneAt         int64 // when publishStatus next drops the send times of those messages
 }
 
 // register makes the mover visible to QueryNeeds, until unregister is called.
@@ -62,13 +60,13 @@ func (m *mover) register(work *backend.Waiter) (unregister func()) {
 // index takes a page of records that the mover has just read. The mover's Schedule notes when they are due, its staging
 // which of them belong to transactions, and its status when they were sent.
 func (m *mover) index(page *share.Page) {
-	m.Index(page)
+	m.Schedule.Index(page)
 	m.staging.Index(page)
 	m.status.mu.Lock()
 	defer m.status.mu.Unlock()
-	m.status.Index(page)
-	// A new message may be due before delivered, so no send time may be dropped until publishStatus has run again.
-	m.status.delivered = 0
+	m.status.SendTimes.Index(page)
+	// A new message may be due already, so no send time may be dropped until publishStatus has run again.
+	m.status.deliveredBefore = 0
 }
 
 // publishStatus records the mover's progress. The mover has read all that its log had at the time at.
@@ -76,18 +74,18 @@ func (m *mover) publishStatus(at int64) {
 	status := m.status
 	status.mu.Lock()
 	defer status.mu.Unlock()
-	status.indexed = m.Indexed()
-	status.indexedAt = at
-	status.delivered = delay.DeliveredBefore(m.Schedule, m.outbox)
+	status.indexedTo = m.Schedule.Indexed()
+	status.completeUntil = at
+	status.deliveredBefore = delay.DeliveredBefore(m.Schedule, m.outbox)
 	// A message that was sent in a transaction is "staged": it enters SendTimes only after the commit, when the mover
 	// appends it again. So the status covers the log only up to the first staged message.
 	if staged, ok := m.staging.NextReadOffset(); ok {
-		status.indexed = min(status.indexed, staged)
-		status.indexedAt = min(at, m.staging.Since())
+		status.indexedTo = min(status.indexedTo, staged)
+		status.completeUntil = min(at, m.staging.Since())
 	}
 	// Pruning visits all send times, which is too costly for every pass of a busy mover.
 	if at >= status.pruneAt {
-		status.Delivered(status.delivered)
+		status.SendTimes.Delivered(status.deliveredBefore)
 		status.pruneAt = at + trimPeriod
 	}
 }
@@ -108,16 +106,16 @@ func (s *Service) addDelayNeeds(index int32, topics []string, n *share.Needs) {
 	end := logEnd(log, status.epoch)
 	status.mu.Lock()
 	defer status.mu.Unlock()
-	if end.Code != kerr.None || status.indexedAt == 0 {
+	if end.Code != kerr.None || status.completeUntil == 0 {
 		return
 	}
-	if status.indexed < end.Offset {
-		unknownFrom = status.indexedAt
+	if status.indexedTo < end.Offset {
+		unknownFrom = status.completeUntil
 	}
 
-	status.Delivered(status.delivered)
+	status.SendTimes.Delivered(status.deliveredBefore)
 	for _, topic := range topics {
-		n.NoteWaiting(topic, status.Of(topic, unknownFrom))
+		n.NoteWaiting(topic, status.SendTimes.Of(topic, unknownFrom))
 	}
 	n.Covered[delay.Topic] = append(n.Covered[delay.Topic], index)
 }

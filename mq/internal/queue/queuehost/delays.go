@@ -45,13 +45,13 @@ type mover struct {
 	appender coordinator.Log // the same log, for appending
 	epoch    int32
 	*delay.Schedule
-	outbox          *delay.Outbox
-	failing         failingTargets
-	staging         delay.Staging
-	status          *moverStatus
-	clockLevels     delay.Levels // the sum of the clock's steps at the time of each append
-	trimmed, trimAt int64        // the offset of the last trim, and the earliest time of the next
-	trimBudget      writeBudget
+	outbox            *delay.Outbox
+	failing           failingTargets
+	staging           delay.Staging
+	status            *moverStatus
+	clockLevels       delay.Levels // the sum of the clock's steps at the time of each append
+	trimmedTo, trimAt int64        // the offset of the last trim, and the earliest time of the next
+	trimBudget        writeBudget
 }
 
 // LeadDelays starts a mover for a partition of delay.Topic, which runs until the epoch ends. It does not block.
@@ -63,19 +63,25 @@ func (s *Service) LeadDelays(log backend.Partition, own coordinator.Log, epoch i
 	}
 
 	s.mu.movers[leadership{log, epoch}] = true
-	s.wg.Go(func() {
-		grown := backend.NewWaiter()
-		log.Watch(grown, false)
-		defer log.Unwatch(grown)
-		for failures := 1; ; failures++ {
-			// After an error the mover's memory is ahead of the log, so a new mover starts over from the log.
-			err := (&mover{s: s, log: log, appender: own, epoch: epoch, trimBudget: newWriteBudget(epoch)}).run(grown)
-			if retry.Sleep(s.ctx, writeBackoff.Delay(failures)) != nil || s.leadershipEnded(leadership{log, epoch}) {
-				return
-			}
-			s.cfg.Logger.Warn("delayed messages are held up", "err", err, "cure", cureUnavailable(delay.Topic))
+	s.wg.Go(func() { s.runMovers(log, own, epoch) })
+}
+
+// runMovers runs one mover after another. After an error a mover's memory is ahead of the log, so it cannot go on.
+func (s *Service) runMovers(log backend.Partition, appender coordinator.Log, epoch int32) {
+	work := backend.NewWaiter()
+	log.Watch(work, asConsumer)
+	defer log.Unwatch(work)
+	for failures := 1; ; failures++ {
+		m := &mover{s: s, log: log, appender: appender, epoch: epoch, trimBudget: newWriteBudget(epoch)}
+		err := m.run(work)
+		if retry.Sleep(s.ctx, writeBackoff.Delay(failures)) != nil {
+			return
 		}
-	})
+		if ended := s.forgetIfEnded(leadership{log, epoch}); ended {
+			return
+		}
+		s.cfg.Logger.Warn("delayed messages are held up", "err", err, "cure", cureUnavailable(delay.Topic))
+	}
 }
 
 // leadership is a log in a leader epoch.
@@ -84,8 +90,8 @@ type leadership struct {
 	epoch int32
 }
 
-// leadershipEnded reports whether a leadership is over, and forgets it if so.
-func (s *Service) leadershipEnded(l leadership) bool {
+// forgetIfEnded reports whether a leadership is over, and forgets it if so.
+func (s *Service) forgetIfEnded(l leadership) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if logEnd(l.log, l.epoch).Code != kerr.None {
@@ -94,21 +100,21 @@ func (s *Service) leadershipEnded(l leadership) bool {
 	return !s.mu.movers[l]
 }
 
-// run delivers messages until an error, which includes the end of the epoch. New records in the log wake grown.
-func (m *mover) run(grown *backend.Waiter) error {
+// run delivers messages until an error, which includes the end of the epoch. New records in the log wake work.
+func (m *mover) run(work *backend.Waiter) error {
 	if err := m.awaitReplicated(); err != nil {
 		return err
 	}
 	if err := m.load(); err != nil {
 		return err
 	}
-	unregister := m.register(grown)
+	unregister := m.register(work)
 	defer unregister()
 
 	alarm := time.NewTimer(time.Hour)
 	defer alarm.Stop()
 	for {
-		if err := m.step(grown, alarm); err != nil {
+		if err := m.step(work, alarm); err != nil {
 			return err
 		}
 	}
@@ -156,12 +162,12 @@ func (m *mover) load() error {
 }
 
 // step runs steps 2 to 4 of the list above once.
-func (m *mover) step(grown *backend.Waiter, alarm *time.Timer) error {
-	if err := m.flush(nil); err != nil {
+func (m *mover) step(work *backend.Waiter, alarm *time.Timer) error {
+	if err := m.flush(nil); err != nil { // no record is in memory
 		return err
 	}
 	began := m.s.now()
-	indexed := m.Indexed()
+	indexed := m.Schedule.Indexed()
 	if err := m.scan(indexed, m.index); err != nil {
 		return err
 	}
@@ -170,18 +176,18 @@ func (m *mover) step(grown *backend.Waiter, alarm *time.Timer) error {
 		return err
 	}
 	m.publishStatus(began)
-	if err := m.unstageCommitted(grown); err != nil {
+	if err := m.unstageCommitted(work); err != nil {
 		return err
 	}
 
 	now := m.followClock(indexed)
 	trimAt := m.trim()
-	wakeAt := min(trimAt, m.WakeAt(now), m.outbox.WakeAt(now))
-	if m.BeginRound(now) {
+	wakeAt := min(trimAt, m.Schedule.WakeAt(now), m.outbox.WakeAt(now))
+	if m.Schedule.BeginRound(now) {
 		return m.deliverDue()
 	}
 	select {
-	case <-grown.Woken():
+	case <-work.Woken():
 	case <-timer.Reset(alarm, m.s.until(wakeAt)):
 	case <-m.s.ctx.Done(): // the next scan returns the error
 	}
@@ -192,13 +198,13 @@ func (m *mover) step(grown *backend.Waiter, alarm *time.Timer) error {
 // date for the next round. indexed is how far the log was indexed at the last call.
 func (m *mover) followClock(indexed int64) int64 {
 	now := m.s.cfg.Clock.Read()
-	// Observe reports whether the clock has stepped back. The times of the next trim and prune would then be too late.
-	if m.clockLevels.Observe(now.Level, indexed, m.outbox.Plan(m.Progress).Start()) {
-		m.Redate()
+	steppedBack := m.clockLevels.Observe(now.Level, indexed, m.outbox.Plan(m.Progress).Start())
+	if steppedBack { // the next trim and prune would come too late
+		m.Schedule.Redate()
 		m.trimAt = 0
 		m.status.pruneAt = 0
 	}
-	m.CheckDates(dateOf(now))
+	m.Schedule.CheckDates(dateOf(now))
 	return now.Now
 }
 
@@ -218,12 +224,12 @@ func (m *mover) scan(from int64, take func(*share.Page)) error {
 
 // unstageCommitted appends the staged messages of committed transactions again, as ordinary ones. After
 // bufferedBytesMax it stops, and wakes the waiter so that the next call continues.
-func (m *mover) unstageCommitted(again *backend.Waiter) error {
+func (m *mover) unstageCommitted(work *backend.Waiter) error {
 	var out []delay.Leaving
 	buffered := 0
 	for from, ok := m.staging.NextReadOffset(); ok; from, ok = m.staging.NextReadOffset() {
 		if buffered >= bufferedBytesMax {
-			again.Wake()
+			work.Wake()
 			break
 		}
 		pg, code := readPage(m.log, m.epoch, from, pageBytes, readCommitted)
@@ -250,7 +256,7 @@ func (m *mover) trim() int64 {
 	if staged, ok := m.staging.NextReadOffset(); ok {
 		floor = min(floor, staged)
 	}
-	if floor <= m.trimmed {
+	if floor <= m.trimmedTo {
 		return share.Never
 	}
 	now := m.s.now()
@@ -274,7 +280,7 @@ func (m *mover) trim() int64 {
 		m.trimBudget.spend(cost, allowance)
 	}
 
-	m.trimmed = floor
+	m.trimmedTo = floor
 	m.Cancellations.Trim(floor)
 	return share.Never
 }
@@ -284,7 +290,7 @@ func (m *mover) deliverDue() error {
 	var out []delay.Leaving
 	var pg *page
 	buffered := 0
-	for from, ok := m.NextReadOffset(); ok; from, ok = m.NextReadOffset() {
+	for from, ok := m.Schedule.NextReadOffset(); ok; from, ok = m.Schedule.NextReadOffset() {
 		if !pg.includes(from) {
 			if buffered >= bufferedBytesMax {
 				if err := m.send(out); err != nil {
@@ -299,7 +305,7 @@ func (m *mover) deliverDue() error {
 			}
 			buffered += pg.bytes
 		}
-		out = m.Read(out, &pg.Page)
+		out = m.Schedule.Read(out, &pg.Page)
 	}
 	return m.send(out)
 }

@@ -89,16 +89,20 @@ func (d *dispatcher) read(now, from int64, committed bool) (*page, kerr.Code) {
 		return last, kerr.None
 	}
 	pg, code := readPage(d.log, d.epoch, from, pageBytes, committed)
-	if pg != nil && !pg.belowLogStart {
+	if pg == nil {
+		return nil, code
+	}
+	if !pg.belowLogStart {
 		pg.readAt = now
 	}
-	if pg != nil && len(pg.Records) >= sharedPageRecordsMin && d.users.Load() >= dispatchGroupsMin {
-		d.sharedPage.Store(pg)
-		// If this page continues a small one, share neither, so that the next group reads both as one page. page.bytes
-		// includes the decoded records, which is why the bound exceeds pageBytes.
-		if last != nil && last.To == from && last.bytes < 4*pageBytes {
-			d.sharedPage.Store(nil)
-		}
+	if len(pg.Records) < sharedPageRecordsMin || d.users.Load() < dispatchGroupsMin {
+		return pg, code
+	}
+
+	d.sharedPage.Store(pg)
+	continuesSmallPage := last != nil && last.To == from && last.bytes < 4*pageBytes // bytes includes decoded records
+	if continuesSmallPage {
+		d.sharedPage.Store(nil) // so that the next group reads both as one page
 	}
 	return pg, code
 }
@@ -133,42 +137,45 @@ func (d *dispatcher) sleep(p *partition, f *share.Fetch, from int64) {
 		d.work.Wake() // for what has come since the fetch
 	}
 
-	sl := &sleeper{in, p, from}
-	d.mu.sleepers[p.group] = sl
-	for _, subject := range in.Subjects {
-		if d.mu.bySubject[subject] == nil {
-			d.mu.bySubject[subject] = map[*sleeper]struct{}{}
-		}
-		d.mu.bySubject[subject][sl] = struct{}{}
-	}
-
-	if len(in.Filters) > 0 {
-		d.mu.byFilter[sl] = struct{}{}
-	}
-	if pattern := string(in.KeyPattern); pattern != "" {
-		others, _ := d.mu.byKey.Get(pattern)
-		d.mu.byKey.Set(pattern, append(others, sl))
-	}
-
-	p.asleep.Store(true)
-	d.log.Unwatch(&p.waitQueue)
+	d.addSleeperLocked(&sleeper{in, p, from})
 	if !d.mu.running {
 		d.mu.running = true
 		d.s.wg.Go(d.run) // cannot race with wg.Wait, since wg still counts the partition's goroutine
 	}
 }
 
-// wake ends a partition's sleep, if it sleeps.
-func (d *dispatcher) wake(p *partition) {
+func (d *dispatcher) addSleeperLocked(sl *sleeper) {
+	d.mu.sleepers[sl.p.group] = sl
+	for _, subject := range sl.Subjects {
+		if d.mu.bySubject[subject] == nil {
+			d.mu.bySubject[subject] = map[*sleeper]struct{}{}
+		}
+		d.mu.bySubject[subject][sl] = struct{}{}
+	}
+
+	if len(sl.Filters) > 0 {
+		d.mu.byFilter[sl] = struct{}{}
+	}
+	if pattern := string(sl.KeyPattern); pattern != "" {
+		others, _ := d.mu.byKey.Get(pattern)
+		d.mu.byKey.Set(pattern, append(others, sl))
+	}
+
+	sl.p.asleep.Store(true)
+	d.log.Unwatch(&sl.p.waitQueue)
+}
+
+// removeSleeper lets a partition watch the log itself again, if it sleeps.
+func (d *dispatcher) removeSleeper(p *partition) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if sl := d.mu.sleepers[p.group]; sl != nil && sl.p == p {
-		d.wakeLocked(sl, d.mu.next)
+		d.removeSleeperLocked(sl, d.mu.next)
 	}
 }
 
-// wakeLocked ends a sleep. The group wants no record from sl.from to before offset.
-func (d *dispatcher) wakeLocked(sl *sleeper, offset int64) {
+// removeSleeperLocked ends a sleep. The group wants no record from sl.from to before offset.
+func (d *dispatcher) removeSleeperLocked(sl *sleeper, offset int64) {
 	delete(d.mu.sleepers, sl.p.group)
 	delete(d.mu.byFilter, sl)
 	for _, subject := range sl.Subjects {
@@ -191,15 +198,15 @@ func (d *dispatcher) wakeLocked(sl *sleeper, offset int64) {
 		sl.p.skipped.Store(&skippedRange{sl.from, offset})
 	}
 	sl.p.asleep.Store(false)
-	d.log.Watch(&sl.p.waitQueue, false)
+	d.log.Watch(&sl.p.waitQueue, asConsumer)
 	if len(d.mu.sleepers) == 0 {
 		d.work.Wake() // lets run return
 	}
 }
 
-// wakeFetchesLocked is wakeLocked that also wakes the partition's waiting fetches.
-func (d *dispatcher) wakeFetchesLocked(sl *sleeper, offset int64) {
-	d.wakeLocked(sl, offset)
+// wakeLocked ends a sleep at an offset, and wakes the partition's waiting fetches.
+func (d *dispatcher) wakeLocked(sl *sleeper, offset int64) {
+	d.removeSleeperLocked(sl, offset)
 	sl.p.waitQueue.wakeAll()
 }
 
@@ -215,7 +222,7 @@ func (d *dispatcher) skippedSoFar(p *partition) skippedRange {
 
 // run dispatches until nobody sleeps.
 func (d *dispatcher) run() {
-	d.log.Watch(d.work, false)
+	d.log.Watch(d.work, asConsumer)
 	for {
 		d.mu.Lock()
 		from := d.mu.next
@@ -249,14 +256,14 @@ func (d *dispatcher) dispatch(pg *page) {
 	// A change of the brokers' features or configs may change any group's settings, so that wakes all too.
 	if pg == nil || pg.belowLogStart || img.BrokersRevision() != d.mu.img.BrokersRevision() {
 		for _, sl := range d.mu.sleepers {
-			d.wakeFetchesLocked(sl, d.mu.next)
+			d.wakeLocked(sl, d.mu.next)
 		}
 		return
 	}
 
 	for _, group := range img.ChangedGroups(d.mu.img) {
 		if sl := d.mu.sleepers[group]; sl != nil {
-			d.wakeFetchesLocked(sl, d.mu.next)
+			d.wakeLocked(sl, d.mu.next)
 		}
 	}
 
@@ -274,7 +281,7 @@ func (d *dispatcher) dispatch(pg *page) {
 func (d *dispatcher) dispatchLocked(r *share.Record) {
 	offer := func(sl *sleeper) {
 		if sl != nil && r.Offset >= sl.from {
-			d.wakeFetchesLocked(sl, r.Offset)
+			d.wakeLocked(sl, r.Offset)
 		}
 	}
 
@@ -327,20 +334,19 @@ func (p *partition) sleepsThrough(f *share.Fetch) bool {
 
 	set := p.lock()
 	defer p.mu.Unlock()
-	core := p.mu.core
-	serving := core != nil && core.IsSaved(p.mu.awaitedChange) && !p.ended.Load() // it may hand out records
+	serving := p.stateConfirmedLocked() && !p.ended.Load()
 	if set.KeyPattern == "" || !serving || skipped.to-skipped.from > unsavedMax {
 		return false
 	}
-	offset, wants := core.NextReadOffset(f)
-	asleep := skipped != (skippedRange{})
-	return asleep && wants && offset >= skipped.from
+	offset, wants := p.mu.core.NextReadOffset(f)
+	stillAsleep := skipped != (skippedRange{})
+	return stillAsleep && wants && offset >= skipped.from
 }
 
 // endSleep ends the partition's sleep, and moves the group past the records that the dispatcher has skipped for it.
 func (p *partition) endSleep() {
 	if p.asleep.Load() {
-		p.dispatcher.wake(p)
+		p.dispatcher.removeSleeper(p)
 	}
 	if p.skipped.Load() != nil {
 		p.skip(p.skipped.Swap(nil))

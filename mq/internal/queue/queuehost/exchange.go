@@ -91,11 +91,23 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 		x.queuedIn = append(x.queuedIn, make([]*partition, len(x.parts))...)
 	}
 
-	slices.SortStableFunc(r.Parts, func(a, b backend.ShareAcks) int { return a.Compare(b.Part) })
-	for i, named := range r.Parts {
-		if i+1 < len(r.Parts) && r.Parts[i+1].Part == named.Part { // named twice
-			r.Parts[i+1].Acks = append(named.Acks, r.Parts[i+1].Acks...)
-			r.Parts[i].Acks = nil
+	x.acknowledgeAll()
+	if len(r.Reclaims) > 0 {
+		x.reclaim()
+	}
+	if r.Epoch == backend.ShareClose {
+		x.unsaved = append(x.unsaved, sess.end(closedByMember)...)
+	}
+	return x, kerr.None
+}
+
+// acknowledgeAll applies the acknowledgements, and adds one result for each partition that the request names.
+func (x *exchange) acknowledgeAll() {
+	slices.SortStableFunc(x.Parts, func(a, b backend.ShareAcks) int { return a.Compare(b.Part) })
+	for i, named := range x.Parts {
+		if i+1 < len(x.Parts) && x.Parts[i+1].Part == named.Part { // named twice: the later entry takes over
+			x.Parts[i+1].Acks = append(named.Acks, x.Parts[i+1].Acks...)
+			x.Parts[i].Acks = nil
 			continue
 		}
 		result := backend.ShareResult{Part: named.Part}
@@ -105,15 +117,7 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 		}
 		x.results = append(x.results, result)
 	}
-
 	x.namedCount = len(x.results)
-	if len(r.Reclaims) > 0 {
-		x.reclaim()
-	}
-	if r.Epoch == backend.ShareClose {
-		x.unsaved = append(x.unsaved, sess.end(true)...)
-	}
-	return x, kerr.None
 }
 
 func (x *exchange) partitionFor(part share.Part) (*partition, kerr.Code) {
@@ -178,12 +182,12 @@ func (g *fetchProgress) hasBudget() bool { return g.recordsLeft > 0 && g.bytesLe
 func (x *exchange) fetchFrom(i int, prefers share.Preference, progress *fetchProgress) {
 	p, code := x.partitionFor(x.parts[i])
 	if code != kerr.None {
-		at := x.result(x.parts[i])
+		at := x.resultIndex(x.parts[i])
 		x.results[at].Code = code
 		progress.hasResults = true
 		return
 	}
-	x.enqueue(i, p)
+	x.joinWaitQueue(i, p)
 	x.Notice.NoLetterTopic = x.Notice.NoLetterTopic || p.noLetterTopic.Load()
 
 	out := packer{rangeRecords: x.Batch}
@@ -210,7 +214,7 @@ func (x *exchange) fetchFrom(i int, prefers share.Preference, progress *fetchPro
 		x.Notice.AcceptDelay = f.AcceptDelay
 	}
 	progress.hasResults = true
-	at := x.result(x.parts[i])
+	at := x.resultIndex(x.parts[i])
 	r := &x.results[at]
 	r.Code = code
 	r.Records = out.records
@@ -224,8 +228,8 @@ func (x *exchange) fetchFrom(i int, prefers share.Preference, progress *fetchPro
 	}
 }
 
-// result returns the index of a partition in results, and adds it if needed.
-func (x *exchange) result(part share.Part) int {
+// resultIndex returns the index of a partition in results, and adds it if needed.
+func (x *exchange) resultIndex(part share.Part) int {
 	if i, ok := slices.BinarySearchFunc(x.results[:x.namedCount], part, backend.ShareResult.Compare); ok {
 		return i
 	}
@@ -238,27 +242,29 @@ func (x *exchange) result(part share.Part) int {
 	return len(x.results) - 1
 }
 
-// enqueue moves the request to the wait queue of p for its ith partition. A nil p only removes it.
-func (x *exchange) enqueue(i int, p *partition) {
-	if x.queuedIn[i] == p {
-		return
-	}
-	if x.queuedIn[i] != nil {
-		x.queuedIn[i].waitQueue.leave(x.Waiter)
-	}
-	x.queuedIn[i] = p
-	if p != nil {
+// joinWaitQueue moves the request to the wait queue of p for its ith partition.
+func (x *exchange) joinWaitQueue(i int, p *partition) {
+	if x.queuedIn[i] != p {
+		x.leaveWaitQueue(i)
+		x.queuedIn[i] = p
 		p.waitQueue.join(x.Waiter)
+	}
+}
+
+func (x *exchange) leaveWaitQueue(i int) {
+	if p := x.queuedIn[i]; p != nil {
+		p.waitQueue.leave(x.Waiter)
+		x.queuedIn[i] = nil
 	}
 }
 
 // Settled implements backend.ShareExchange. It stops fetching, and copies the outcomes of the saves into the results.
 func (x *exchange) Settled() bool {
 	for i := range x.queuedIn {
-		x.enqueue(i, nil)
+		x.leaveWaitQueue(i)
 	}
 	x.unsaved = slices.DeleteFunc(x.unsaved, func(u pendingChange) bool {
-		code, known := u.p.saveOutcome(u.change, x.Waiter)
+		code, known := u.p.saveOutcome(u.change, x.Waiter) // code is RequestTimedOut until known
 		switch {
 		case u.saves == savesReclaim && code == kerr.None:
 			x.Outcomes[u.result] = u.p.epoch // a leader epoch as the outcome means that the lock is granted

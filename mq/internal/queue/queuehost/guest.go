@@ -27,7 +27,7 @@ func (s *Service) newGuest(group string) *session {
 
 // awaitState waits until the store has given or confirmed the partition's state, and reports whether it has.
 func (p *partition) awaitState(ctx context.Context) bool {
-	return p.await(ctx, func(core *share.Partition) bool { return core.IsSaved(p.mu.awaitedChange) })
+	return p.await(ctx, func(*share.Partition) bool { return p.stateConfirmedLocked() })
 }
 
 // awaitSaved waits until a change is saved, and reports whether it is.
@@ -44,9 +44,11 @@ func (p *partition) await(ctx context.Context, ready func(*share.Partition) bool
 		p.mu.Lock()
 		ok := p.mu.core != nil && ready(p.mu.core)
 		p.mu.Unlock()
-		over := ok || p.ended.Load()
-		if over || !time.Now().Before(deadline) || retry.Sleep(ctx, backoff.Delay(attempt)) != nil {
-			return ok
+		if ok {
+			return true
+		}
+		if p.ended.Load() || !time.Now().Before(deadline) || retry.Sleep(ctx, backoff.Delay(attempt)) != nil {
+			return false
 		}
 	}
 }

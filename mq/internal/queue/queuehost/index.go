@@ -80,12 +80,14 @@ type ledPartition struct {
 
 // scan reads from an offset towards the end. It stops at a deadline, but not before it has read a page.
 func (l *ledPartition) scan(from int64, deadline time.Time, take func(*share.Page) (more bool)) kerr.Code {
-	for more := true; more && from < l.end; more = more && time.Now().Before(deadline) {
+	for from < l.end {
 		pg, code := readPage(l.log, l.epoch, from, pageBytes, l.committed)
 		if pg == nil {
 			return code
 		}
-		more = take(&pg.Page)
+		if more := take(&pg.Page); !more || !time.Now().Before(deadline) {
+			break
+		}
 		from = pg.To
 	}
 	return kerr.None
@@ -185,20 +187,41 @@ type delayEntry struct {
 	wanted bool   // by the queue's filter
 }
 
+// delayReader is a queue as the reader of one of its topics.
+type delayReader struct {
+	queue      *managedQueue
+	list       *delayList
+	topicIndex int // in queue.Topics
+}
+
+// add passes a message to the lists of its topic's readers, and any other record to the ledger. Each of them skips the
+// offsets that it has seen.
+func (x *delayIndex) add(r *share.Record, readers map[string][]delayReader) {
+	e, address, isMessage := delay.EntryOf(&r.Record)
+	if !isMessage {
+		if r.Offset >= x.next {
+			x.ledger.Note(&r.Record)
+		}
+		return
+	}
+	for _, reader := range readers[string(address.Topic)] {
+		q, i := reader.queue, reader.topicIndex
+		if r.Offset >= reader.list.next && !share.Skips(r, q.name, q.Topics[i]) {
+			wanted := q.settings[i].Takes(q.name, q.Topics[i], r)
+			reader.list.entries = append(reader.list.entries, delayEntry{e, uint16(i), wanted})
+		}
+	}
+}
+
 // update brings the lists of some queues up to date, in one pass over the log.
 func (x *delayIndex) update(l *ledPartition, queues []*managedQueue, deadline time.Time) kerr.Code {
 	if x.queues == nil || x.epoch != l.epoch {
 		*x = delayIndex{epoch: l.epoch, queues: map[string]*delayList{}}
 	}
-	type reader struct {
-		*managedQueue
-		list  *delayList
-		topic int
-	}
 
 	now := time.Now()
 	from := x.next
-	readers := map[string][]reader{} // by the topic for which a message is destined
+	readers := map[string][]delayReader{} // by the topic for which a message is destined
 	maps.DeleteFunc(x.queues, func(_ string, list *delayList) bool { return now.Sub(list.usedAt).Milliseconds() > indexIdleMillis })
 	for _, q := range queues {
 		if list, selection := x.queues[q.name], q.selection(); list == nil || list.selection != selection {
@@ -208,23 +231,14 @@ func (x *delayIndex) update(l *ledPartition, queues []*managedQueue, deadline ti
 		list.usedAt = now
 		from = min(from, list.next)
 		for i, topic := range q.Topics {
-			readers[topic] = append(readers[topic], reader{q, list, i})
+			readers[topic] = append(readers[topic], delayReader{q, list, i})
 		}
 	}
 
 	reached := max(from, l.start)
 	code := l.scan(reached, deadline, func(pg *share.Page) bool {
 		for i := range pg.Records {
-			r := &pg.Records[i]
-			e, address, isMessage := delay.EntryOf(&r.Record)
-			if !isMessage && r.Offset >= x.next {
-				x.ledger.Note(&r.Record)
-			}
-			for _, q := range readers[string(address.Topic)] {
-				if topic := q.Topics[q.topic]; isMessage && r.Offset >= q.list.next && !share.Skips(r, q.name, topic) {
-					q.list.entries = append(q.list.entries, delayEntry{e, uint16(q.topic), q.settings[q.topic].Takes(q.name, topic, r)})
-				}
-			}
+			x.add(&pg.Records[i], readers)
 		}
 		reached = pg.To
 		return true

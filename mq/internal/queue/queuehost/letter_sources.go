@@ -131,17 +131,17 @@ func (s *Service) AdmitSource(ctx context.Context, group string, topic zklayout.
 	return denyLetterSource(rights, set)
 }
 
-// authorizeLetterSource records that a member has admitted the partition as a source for this dead-letter topic.
-func (p *partition) authorizeLetterSource(set *share.Settings) {
-	if last := p.authorizedUnder.Load(); last == nil || last.DeadLetters != set.DeadLetters {
-		p.authorizedUnder.Store(set)
+// noteAdmittedByMember records that a member has admitted the partition as a source for this dead-letter topic.
+func (p *partition) noteAdmittedByMember(set *share.Settings) {
+	if last := p.admittedUnder.Load(); last == nil || last.DeadLetters != set.DeadLetters {
+		p.admittedUnder.Store(set)
 	}
 }
 
-// letterSourceAuthorized reports whether the first or the second rule has admitted the partition under the group's
+// isAdmittedLetterSource reports whether the first or the second rule has admitted the partition under the group's
 // present settings.
-func (p *partition) letterSourceAuthorized(set *share.Settings) bool {
-	last := p.authorizedUnder.Load()
+func (p *partition) isAdmittedLetterSource(set *share.Settings) bool {
+	last := p.admittedUnder.Load()
 	byMember := last != nil && last.DeadLetters == set.DeadLetters
 	return set.DeadLetters == "" || byMember || p.s.isListedLetterSource(set, p.Topic)
 }

@@ -1,7 +1,6 @@
 package queuehost
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -54,10 +53,12 @@ func (p *partition) writeLetters() {
 			return
 		}
 
-		n, err := p.writeLetterBatch(set, letters, batchID)
+		n, err := p.countOrWriteLetters(set, letters, batchID)
 		p.noteLetterOutcome(n, batchID, err)
-		if err != nil && !p.pauseAfterLetterFailure(set, err) {
-			return
+		if err != nil {
+			if running := p.pauseAfterLetterFailure(set, err); !running {
+				return
+			}
 		}
 	}
 }
@@ -65,21 +66,21 @@ func (p *partition) writeLetters() {
 // noBatchID is the batch id of letters that are still in step 1.
 const noBatchID share.BatchID = 0
 
-// noteLetterOutcome passes the result of writeLetterBatch to the core. A batch that may have arrived keeps its id.
+// noteLetterOutcome passes the result of countOrWriteLetters to the core. A batch that may have arrived keeps its id.
 func (p *partition) noteLetterOutcome(letters int, batchID share.BatchID, err error) {
 	p.lock()
 	defer p.unlock()
 	core := p.mu.core
 	switch outcome := outcomeOf(err); {
-	case err == nil && batchID == noBatchID:
-		core.AssignBatchID(letters, p.batchID)
-		p.batchID++
-	case err == nil:
+	case err == nil && batchID == noBatchID: // counted
+		core.AssignBatchID(letters, p.nextBatchID)
+		p.nextBatchID++
+	case err == nil: // written
 		core.LettersWritten()
 		p.letterFailures = 0
-	case batchID == noBatchID || outcome == delay.Refused || outcome == delay.Fenced:
+	case batchID == noBatchID || outcome == delay.Refused || outcome == delay.Fenced: // not sent, or rejected
 		core.PostponeLetters()
-		p.batchID = p.batchID.Skip() // a new producer id, in case the topic has fenced this one
+		p.nextBatchID = p.nextBatchID.Skip() // a new producer id, in case the topic has fenced this one
 	}
 	core.ForceChange() // also after a failure: the group may have been deleted
 }
@@ -95,25 +96,28 @@ func (p *partition) pauseAfterLetterFailure(set *share.Settings, err error) bool
 	return retry.Sleep(p.s.ctx, wait) == nil
 }
 
-// writeLetterBatch writes letters as one batch. Without a batch id it only returns how many fit into one.
-func (p *partition) writeLetterBatch(set *share.Settings, letters []share.Letter, batchID share.BatchID) (int, error) {
+// countOrWriteLetters returns how many letters fit into a batch (step 1). With a batch id it writes them (step 3).
+func (p *partition) countOrWriteLetters(set *share.Settings, letters []share.Letter, batchID share.BatchID) (int, error) {
 	if set.DeadLetters == "" { // the group no longer has a dead-letter topic
 		return len(letters), nil
 	}
 	// LettersFrom lists the topics whose records may go to the dead-letter topic.
-	if set.LettersFrom != "" && !p.letterSourceAuthorized(set) { // the records were locked before the list was set
+	if set.LettersFrom != "" && !p.isAdmittedLetterSource(set) { // the records were locked before the list was set
 		return 0, fmt.Errorf("the topic of the records is not in %s", share.KeyLettersFrom)
 	}
 
 	to, err := p.s.letterTopic(set)
-	wasMissing := p.noLetterTopic.Swap(err != nil)
-	if err != nil && !wasMissing { // ends the waiting fetches, whose responses ask the members to declare the topic
-		p.waitQueue.wakeAll()
+	if err != nil {
+		if wasMissing := p.noLetterTopic.Swap(true); !wasMissing {
+			p.waitQueue.wakeAll() // the responses to the waiting fetches ask the members to declare the topic
+		}
+		return 0, err
 	}
+	p.noLetterTopic.Store(false)
 	img := p.s.cfg.Cluster.Image()
 	from := img.TopicByID(p.Topic)
-	if err != nil || from == nil {
-		return 0, cmp.Or(err, errors.New("the topic of the records is deleted"))
+	if from == nil {
+		return 0, errors.New("the topic of the records is deleted")
 	}
 
 	// A copy reveals the record, and a handler's error often quotes it. So the letters must first be closed to clients

@@ -179,9 +179,9 @@ func (p *partition) reportLimits() {
 	}
 }
 
-// atLimitLocked reports whether a fetch that takes no more should call reportLimits. The age of the locks is costly to
-// find, so the limit of locks counts only now and then.
-func (p *partition) atLimitLocked() bool {
+// limitReportDueLocked reports whether a fetch that takes no more should call reportLimits. The age of the locks is
+// costly to find, so at the limit of locks it returns true only once in limitCheckMillis.
+func (p *partition) limitReportDueLocked() bool {
 	c := p.mu.core
 	if !c.AtLockLimit() {
 		return c.AtLimit()

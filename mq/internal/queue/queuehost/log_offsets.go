@@ -9,21 +9,23 @@ import (
 // and aborted records are left out.
 const readCommitted, readUncommitted = true, false
 
+// The roles in which a log is watched or asked for offsets. Only a follower sees beyond the high watermark.
+const asFollower, asConsumer = true, false
+
 // anyEpoch as a leader epoch only requires that the broker leads.
 const anyEpoch = -1
 
 // logEnd returns the log end offset and the leader epoch. It fails unless the broker leads in epoch.
 func logEnd(log backend.Partition, epoch int32) backend.ListedOffset {
-	const asFollower = true // only a follower sees beyond the high watermark
 	return log.ListOffset(epoch, int64(share.Latest), asFollower, readUncommitted)
 }
 
 // logStart is like logEnd, for the log start offset.
 func logStart(log backend.Partition, epoch int32) backend.ListedOffset {
-	return log.ListOffset(epoch, int64(share.Earliest), false, readUncommitted)
+	return log.ListOffset(epoch, int64(share.Earliest), asConsumer, readUncommitted)
 }
 
 // readableEnd is like logEnd, for the high watermark, or with committed for the last stable offset.
 func readableEnd(log backend.Partition, epoch int32, committed bool) backend.ListedOffset {
-	return log.ListOffset(epoch, int64(share.Latest), false, committed)
+	return log.ListOffset(epoch, int64(share.Latest), asConsumer, committed)
 }

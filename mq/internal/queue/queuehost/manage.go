@@ -25,10 +25,10 @@ import (
 // as far as its field next. While next is below the end of the log, counts are estimates.
 
 const (
-	// countTime is how long a request for counts reads logs. Beyond it counts are estimates, until later requests have
-	// caught up.
+	// countTime is how long a request to count, list or find reads logs. Beyond it counts are estimates, until later
+	// requests have caught up.
 	countTime = 200 * time.Millisecond
-	// changeTime is how long any other request works, before it has the client ask again.
+	// changeTime is how long a change, or a list of delayed messages, works before it has the client ask again.
 	changeTime = time.Second
 )
 
@@ -84,28 +84,30 @@ func (s *Service) Manage(ctx context.Context, r *queueadmin.Request, rights back
 		queues[i] = s.newManagedQueue(img, &r.Queues[i], &results[i])
 	}
 
-	deadline := time.Now().Add(changeTime)
+	now := time.Now()
+	countDeadline, changeDeadline := now.Add(countTime), now.Add(changeTime)
+	var responseBytes atomic.Int64
 	switch r.Op {
 	case queueadmin.CountDelayed:
-		s.countDelayed(img, queues, time.Now().Add(countTime))
-	case queueadmin.CountMessages, queueadmin.CountDead:
-		s.eachPart(img, r.Op, queues, time.Now().Add(countTime), func(t *task) { t.count(ctx, r.Op) })
+		s.countDelayed(img, queues, countDeadline)
+	case queueadmin.CountMessages:
+		s.eachPart(img, r.Op, queues, countDeadline, func(t *task) { t.count(ctx) })
+	case queueadmin.CountDead:
+		s.eachPart(img, r.Op, queues, countDeadline, (*task).countDead)
 	case queueadmin.Purge:
-		s.eachPart(img, r.Op, queues, deadline, func(t *task) { t.purge(ctx, rights) })
+		s.eachPart(img, r.Op, queues, changeDeadline, func(t *task) { t.purge(ctx, rights) })
 	case queueadmin.ListRunning, queueadmin.ListRetrying:
-		var size atomic.Int64
-		s.eachPart(img, r.Op, queues, time.Now().Add(countTime), func(t *task) { t.listAttempts(ctx, r.Op, &size) })
+		s.eachPart(img, r.Op, queues, countDeadline, func(t *task) { t.listAttempts(ctx, r.Op, &responseBytes) })
 	case queueadmin.Find:
-		var size atomic.Int64
-		s.eachPart(img, r.Op, queues, time.Now().Add(countTime), func(t *task) { t.find(ctx, rights, &size) })
+		s.eachPart(img, r.Op, queues, countDeadline, func(t *task) { t.find(ctx, rights, &responseBytes) })
 	case queueadmin.Cancel:
-		s.eachPart(img, r.Op, queues, deadline, func(t *task) { t.cancel(ctx, rights) })
+		s.eachPart(img, r.Op, queues, changeDeadline, func(t *task) { t.cancel(ctx, rights) })
 	case queueadmin.RetryNow:
-		s.eachPart(img, r.Op, queues, deadline, func(t *task) { t.retryNow(ctx, rights) })
+		s.eachPart(img, r.Op, queues, changeDeadline, func(t *task) { t.retryNow(ctx, rights) })
 	case queueadmin.Users:
 		s.findUsers(img, queues[0])
 	default:
-		s.changeDelayed(ctx, img, r.Op, queues[0], deadline)
+		s.manageDelayed(ctx, img, r.Op, queues[0], changeDeadline)
 	}
 	return results
 }
@@ -124,14 +126,14 @@ func (s *Service) ledPartitions(img *metadata.Image, topic string, committed boo
 		if code != kerr.None {
 			continue
 		}
-		epoch := logEnd(log, anyEpoch)
+		leader := logEnd(log, anyEpoch)
 		// high is read before end, so a record between end and high is in an open transaction, or behind one.
-		start := logStart(log, epoch.LeaderEpoch)
-		high := readableEnd(log, epoch.LeaderEpoch, readUncommitted)
-		end := readableEnd(log, epoch.LeaderEpoch, committed)
-		if cmp.Or(epoch.Code, start.Code, high.Code, end.Code) == kerr.None {
+		start := logStart(log, leader.LeaderEpoch)
+		high := readableEnd(log, leader.LeaderEpoch, readUncommitted)
+		end := readableEnd(log, leader.LeaderEpoch, committed)
+		if cmp.Or(leader.Code, start.Code, high.Code, end.Code) == kerr.None {
 			out = append(out, &ledPartition{
-				Part: share.Part{Topic: t.ID, Index: int32(i)}, topic: topic, log: log, epoch: epoch.LeaderEpoch,
+				Part: share.Part{Topic: t.ID, Index: int32(i)}, topic: topic, log: log, epoch: leader.LeaderEpoch,
 				start: start.Offset, end: end.Offset, highWatermark: high.Offset, committed: committed,
 			})
 		}
@@ -200,25 +202,21 @@ func (t *task) withIndex(selection string, from int64, selects func(*share.Recor
 
 func (t *task) takes(r *share.Record) bool { return t.settings.Takes(t.q.name, t.topic, r) }
 
-func (t *task) count(ctx context.Context, op queueadmin.Op) {
-	if op == queueadmin.CountDead {
-		t.countDead()
-		return
-	}
+func (t *task) count(ctx context.Context) {
 	var tally share.Tally
 	if !t.readState(ctx, func(core *share.Partition, now int64) { tally = core.Tally(now, t.start) }) {
 		return
 	}
 
 	t.withIndex(t.settings.Selection(), tally.Next, t.takes, func(x *recordIndex) {
-		unread, first := x.count(tally.Next, t.end)
+		unread, oldest := x.count(tally.Next, t.end)
 		if tally.First >= 0 {
-			first = tally.First
+			oldest = tally.First
 		}
 		t.part.Unfinished = false
 		t.part.Counts = queueadmin.Counts{
 			Ready: tally.Ready + unread, Locked: tally.Locked, Retrying: tally.Retrying, Blocked: tally.Blocked + t.countUnstable(), Dying: tally.Dying,
-			OldestMillis: t.ageOf(first), Estimated: x.next < t.end,
+			OldestMillis: t.ageOf(oldest), Estimated: x.next < t.end,
 			Dropped: tally.Dropped, Handled: tally.Handled, Failed: tally.Failed, LockMillis: tally.LockMillis, AtLimit: tally.AtLimit,
 			LeaderLimits: t.s.LimitsOf(t.q.name),
 		}
@@ -322,7 +320,7 @@ func (t *task) purge(ctx context.Context, rights backend.Rights) {
 // state.
 func (t *task) asGuest(ctx context.Context, rights backend.Rights, change func(*partition)) {
 	guest := t.s.newGuest(t.q.name)
-	defer guest.end(true)
+	defer guest.end(closedByMember)
 	p, code := t.s.partitionFor(guest, t.Part, rights)
 	if code == kerr.None && p.epoch == t.epoch && p.awaitState(ctx) {
 		change(p)
@@ -336,18 +334,18 @@ func (t *task) purgeIn(ctx context.Context, p *partition) {
 	p.mu.Lock()
 	next := p.mu.core.Tally(p.nowLocked(), t.start).Next
 	p.mu.Unlock()
-	purged := false
 	// The index comes first, since the purge may let the topic delete the records.
 	t.withIndex(t.settings.Selection(), next, t.takes, func(x *recordIndex) {
 		// Purge only once all records are counted, or the index can hold no more. Otherwise the client asks again.
-		purged = x.next >= t.end || x.full()
-		if purged {
-			p.lock()
-			read, from := p.mu.core.Purge(t.end)
-			p.unlock()
-			unread, _ := x.count(from, t.end)
-			t.part.Changed = read + unread
+		if x.next < t.end && !x.full() {
+			return
 		}
+		p.lock()
+		read, firstUnread := p.mu.core.Purge(t.end)
+		p.unlock()
+		unread, _ := x.count(firstUnread, t.end)
+		t.part.Changed = read + unread
+		t.part.Unfinished = false
 	})
 
 	// A record whose release was being saved is purged only after that change, so a second change must follow.
@@ -355,7 +353,8 @@ func (t *task) purgeIn(ctx context.Context, p *partition) {
 		p.lock()
 		change := p.mu.core.ForceChange()
 		p.unlock()
-		purged = purged && p.awaitSaved(ctx, change)
+		if !t.part.Unfinished {
+			t.part.Unfinished = !p.awaitSaved(ctx, change)
+		}
 	}
-	t.part.Unfinished = !purged
 }

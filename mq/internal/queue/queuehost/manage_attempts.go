@@ -30,10 +30,10 @@ const (
 	attemptBytes = 400
 )
 
-// listAttempts lists a page of the running or the retrying messages. size counts the bytes of the whole response.
-func (t *task) listAttempts(ctx context.Context, op queueadmin.Op, size *atomic.Int64) {
+// listAttempts lists a page of the running or the retrying messages. All tasks share responseBytes.
+func (t *task) listAttempts(ctx context.Context, op queueadmin.Op, responseBytes *atomic.Int64) {
 	t.part.Cursor = t.q.From[t.topic][t.Index]
-	if t.part.Cursor < 0 || size.Load() >= attemptsBytesMax { // the list has ended, or the response is full
+	if t.part.Cursor < 0 || responseBytes.Load() >= attemptsBytesMax { // the list has ended, or the response is full
 		t.part.Unfinished = false
 		return
 	}
@@ -44,12 +44,15 @@ func (t *task) listAttempts(ctx context.Context, op queueadmin.Op, size *atomic.
 	}
 	var attempts []share.Attempt
 	known := t.readState(ctx, func(core *share.Partition, _ int64) { attempts = list(core, t.part.Cursor, attemptsMax) })
-	t.part.Unfinished = !known || !t.readAttempts(attempts, size)
+	if known {
+		readable := t.readAttempts(attempts, responseBytes)
+		t.part.Unfinished = !readable
+	}
 }
 
 // readAttempts adds as many messages to the result as fit, and moves its cursor. It reports whether the log was
 // readable.
-func (t *task) readAttempts(attempts []share.Attempt, size *atomic.Int64) bool {
+func (t *task) readAttempts(attempts []share.Attempt, responseBytes *atomic.Int64) bool {
 	var pg *page
 	for _, a := range attempts {
 		if !pg.includes(a.Offset) {
@@ -60,11 +63,11 @@ func (t *task) readAttempts(attempts []share.Attempt, size *atomic.Int64) bool {
 		}
 		if r := pg.At(a.Offset); r != nil { // retention or compaction may have removed it
 			t.part.Messages = append(t.part.Messages, listedAttempt(t.part.Place, a, r))
-			size.Add(int64(len(r.Raw) + attemptBytes))
+			responseBytes.Add(int64(len(r.Raw) + attemptBytes))
 		}
 
 		t.part.Cursor = a.Offset + 1
-		if size.Load() >= attemptsBytesMax || time.Now().After(t.deadline) {
+		if responseBytes.Load() >= attemptsBytesMax || time.Now().After(t.deadline) {
 			return true
 		}
 	}

@@ -32,8 +32,11 @@ func (t *task) cancel(ctx context.Context, rights backend.Rights) {
 	t.awaitTransactions(ctx, offsets)
 
 	targets, readable := t.readTargets(offsets)
-	if !readable || len(offsets) == 0 {
-		t.part.Unfinished = !readable
+	if !readable {
+		return
+	}
+	if len(offsets) == 0 {
+		t.part.Unfinished = false
 		return
 	}
 	// A guest joins the partition as a member that takes no records, which loads the queue's state.

@@ -62,33 +62,46 @@ func (s *Service) countDelayed(img *metadata.Image, queues []*managedQueue, dead
 	})
 }
 
-// changeDelayed lists, cancels or purges a queue's delayed messages.
-func (s *Service) changeDelayed(ctx context.Context, img *metadata.Image, op queueadmin.Op, q *managedQueue, deadline time.Time) {
+// manageDelayed lists, cancels or purges a queue's delayed messages.
+func (s *Service) manageDelayed(ctx context.Context, img *metadata.Image, op queueadmin.Op, q *managedQueue, deadline time.Time) {
 	q.cacheable = true // a long log takes several requests, and each goes on with the list of the last
 	s.eachDelayIndex(img, []*managedQueue{q}, func(l *ledPartition, x *delayIndex) {
 		part := queueadmin.Part{Place: queueadmin.Place{Topic: delay.Topic, Index: l.Index}, Epoch: l.epoch, Cursor: endOfList}
-		lists := op == queueadmin.ListDelayed || op == queueadmin.FindDelayed
-		cancelsChosen := op == queueadmin.CancelDelayed || op == queueadmin.PurgeChosenDelayed
-		switch {
-		case lists && q.Cursor[l.Index] >= 0: // a negative cursor says that this partition is fully listed
-			part.Unfinished = !x.catchUp(l, q, deadline) || !listDelayed(l, x.queues[q.name].entries, q, &part, deadline)
-		case op == queueadmin.PurgeDelayed || (cancelsChosen && len(q.Cancel[l.Index]) > 0):
-			part.Changed, part.Unfinished = s.cancelAll(ctx, l, x, q, chooser(op, q, l), deadline)
+		switch op {
+		case queueadmin.ListDelayed, queueadmin.FindDelayed:
+			if q.Cursor[l.Index] >= 0 { // a negative cursor says that this partition is fully listed
+				listed := x.listPage(l, q, &part, deadline)
+				part.Unfinished = !listed
+			}
+		case queueadmin.PurgeDelayed:
+			part.Changed, part.Unfinished = s.cancelSelected(ctx, op, l, x, q, selectSentBefore(l.end, q), deadline)
+		case queueadmin.CancelDelayed, queueadmin.PurgeChosenDelayed:
+			if named := q.Cancel[l.Index]; len(named) > 0 {
+				part.Changed, part.Unfinished = s.cancelSelected(ctx, op, l, x, q, selectNamed(named), deadline)
+			}
 		}
 		q.result.Parts = append(q.result.Parts, part)
 	})
 }
 
-// catchUp reports whether a queue's list has reached the present end of the log.
+// catchUp moves l.end to the present end of the log, updates a queue's list, and reports whether it got that far.
 func (x *delayIndex) catchUp(l *ledPartition, q *managedQueue, deadline time.Time) bool {
 	end := readableEnd(l.log, l.epoch, readUncommitted)
 	l.end = end.Offset
-	return end.Code == kerr.None && x.update(l, []*managedQueue{q}, deadline) == kerr.None && x.queues[q.name].next >= l.end
+	if end.Code != kerr.None {
+		return false
+	}
+	code := x.update(l, []*managedQueue{q}, deadline)
+	return code == kerr.None && x.queues[q.name].next >= l.end
 }
 
-// listDelayed adds a page of messages to part: of those with the request's id, if it has one. It returns false if the
-// log cannot be read.
-func listDelayed(l *ledPartition, entries []delayEntry, q *managedQueue, part *queueadmin.Part, deadline time.Time) bool {
+// listPage adds a page of messages to part: of those with the request's id, if it has one. It returns false if the
+// client has to ask again.
+func (x *delayIndex) listPage(l *ledPartition, q *managedQueue, part *queueadmin.Part, deadline time.Time) bool {
+	if !x.catchUp(l, q, deadline) {
+		return false
+	}
+	entries := x.queues[q.name].entries
 	var pg *page
 	size := 0
 	first := sort.Search(len(entries), func(i int) bool { return entries[i].Offset >= q.Cursor[l.Index] })
@@ -130,54 +143,63 @@ func listDelayed(l *ledPartition, entries []delayEntry, q *managedQueue, part *q
 	return true
 }
 
-// chooser returns a function that reports whether an operation affects a message, and whether it cancels the message
-// for all readers or only for this queue. A purge skips the messages that are sent after it has begun.
-func chooser(op queueadmin.Op, q *managedQueue, l *ledPartition) func(*delayEntry) (affected, forAll bool) {
-	end := l.end
-	named := slices.Sorted(slices.Values(q.Cancel[l.Index]))
-	return func(e *delayEntry) (bool, bool) {
-		// q.Unused lists the topics that no other group reads.
-		forAll := op == queueadmin.CancelDelayed || slices.Contains(q.Unused, q.Topics[e.topic])
-		if op == queueadmin.PurgeDelayed {
-			return e.First < end && (e.wanted || q.Deleting), forAll
-		}
-		_, found := slices.BinarySearch(named, e.First)
-		return found && e.wanted, forAll
+// selectSentBefore selects the messages that were first appended below the offset end. The deletion of a queue
+// disregards its filter.
+func selectSentBefore(end int64, q *managedQueue) func(delayEntry) bool {
+	return func(e delayEntry) bool { return e.First < end && (e.wanted || q.Deleting) }
+}
+
+func selectNamed(firstOffsets []int64) func(delayEntry) bool {
+	sorted := slices.Sorted(slices.Values(firstOffsets))
+	return func(e delayEntry) bool {
+		_, found := slices.BinarySearch(sorted, e.First)
+		return found && e.wanted
 	}
 }
 
-// cancelAll asks the mover to cancel the chosen messages, until the log shows none. A message that is being sent or
-// moved cannot be cancelled: a later pass finds it gone, or at its new offset.
-func (s *Service) cancelAll(ctx context.Context, l *ledPartition, x *delayIndex, q *managedQueue, choose func(*delayEntry) (affected, forAll bool), deadline time.Time) (cancelled int64, unfinished bool) {
+// cancelScope returns for whom an operation cancels a message: for allReaders, or for the queue alone.
+func (q *managedQueue) cancelScope(op queueadmin.Op, e delayEntry) string {
+	if op == queueadmin.CancelDelayed || slices.Contains(q.Unused, q.Topics[e.topic]) { // Unused: by any other group
+		return allReaders
+	}
+	return q.name
+}
+
+// cancelSelected asks the mover to cancel the selected messages, until the log shows none. A message that is being sent
+// or moved cannot be cancelled: a later pass finds it gone, or at its new offset.
+func (s *Service) cancelSelected(ctx context.Context, op queueadmin.Op, l *ledPartition, x *delayIndex, q *managedQueue, selects func(delayEntry) bool, deadline time.Time) (cancelled int64, unfinished bool) {
 	for x.catchUp(l, q, deadline) {
-		chosen := map[string][]delay.Entry{}
+		byScope := map[string][]delay.Entry{}
 		for _, e := range x.queues[q.name].entries {
-			if affected, forAll := choose(&e); affected && forAll {
-				chosen[allReaders] = append(chosen[allReaders], e.Entry)
-			} else if affected {
-				chosen[q.name] = append(chosen[q.name], e.Entry)
+			if selects(e) {
+				scope := q.cancelScope(op, e)
+				byScope[scope] = append(byScope[scope], e.Entry)
 			}
 		}
-		if len(chosen) == 0 {
+		if len(byScope) == 0 {
 			return cancelled, false
 		}
+
 		before := cancelled
-		for queue, messages := range chosen {
-			cancelled += s.askMover(ctx, l, &cancelCall{queue, messages, make(chan int, 1)})
+		for scope, messages := range byScope {
+			cancelled += s.askMover(ctx, l, &cancelCall{scope, messages, make(chan int, 1)})
 		}
-		if cancelled == before && (!time.Now().Before(deadline) || retry.Sleep(ctx, retryPause) != nil) {
+		if cancelled > before {
+			continue
+		}
+		if !time.Now().Before(deadline) || retry.Sleep(ctx, retryPause) != nil {
 			break
 		}
 	}
 	return cancelled, true
 }
 
-// allReaders as the queue of a cancelCall drops the messages, instead of hiding them from one queue.
+// allReaders as the scope of a cancelCall drops the messages, instead of hiding them from one queue.
 const allReaders = ""
 
 // cancelCall asks a mover to cancel messages. The mover replies how many it has cancelled.
 type cancelCall struct {
-	queue    string
+	scope    string // a queue's name, or allReaders
 	messages []delay.Entry
 	reply    chan int
 }
@@ -215,9 +237,9 @@ func (m *mover) serveCancel() error {
 	default:
 		return nil
 	}
-	defer close(call.reply)
+	defer close(call.reply) // an early return replies 0
 
-	cancellation := m.PrepareCancellation(&m.staging, call.queue, call.messages)
+	cancellation := m.PrepareCancellation(&m.staging, call.scope, call.messages)
 	if len(cancellation.Offsets) == 0 {
 		return nil
 	}

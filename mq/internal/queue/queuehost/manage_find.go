@@ -31,10 +31,10 @@ type match struct {
 	message queueadmin.Message
 }
 
-// find lists a page of the unfinished messages with the request's id. size counts the bytes of the whole response.
-func (t *task) find(ctx context.Context, rights backend.Rights, size *atomic.Int64) {
+// find lists a page of the unfinished messages with the request's id. All tasks share responseBytes.
+func (t *task) find(ctx context.Context, rights backend.Rights, responseBytes *atomic.Int64) {
 	t.part.Cursor = t.q.From[t.topic][t.Index]
-	if t.part.Cursor < 0 || size.Load() >= attemptsBytesMax { // nothing is left, or the response is full
+	if t.part.Cursor < 0 || responseBytes.Load() >= attemptsBytesMax { // nothing is left, or the response is full
 		t.part.Unfinished = false
 		return
 	}
@@ -43,17 +43,21 @@ func (t *task) find(ctx context.Context, rights backend.Rights, size *atomic.Int
 	if !t.readState(ctx, func(core *share.Partition, _ int64) { candidates = core.Candidates() }) {
 		return
 	}
-	matches, readable := t.search(&candidates, size)
-	if !readable || len(matches) == 0 {
-		t.part.Unfinished = !readable
+	matches, readable := t.search(&candidates, responseBytes)
+	if !readable {
+		return
+	}
+	if len(matches) == 0 {
+		t.part.Unfinished = false
 		return
 	}
 
-	t.part.Unfinished = !t.readState(ctx, func(core *share.Partition, now int64) {
+	t.readState(ctx, func(core *share.Partition, now int64) {
 		for _, m := range matches {
 			status, attempt := core.StatusOf(now, m.target)
 			t.addMatch(m.message, status, attempt)
 		}
+		t.part.Unfinished = false
 	})
 
 	// A running message without a lock time is reserved for the receiver that held it under an earlier leader. That
@@ -67,7 +71,7 @@ func (t *task) find(ctx context.Context, rights backend.Rights, size *atomic.Int
 
 // search reads candidates from the cursor on, and moves the cursor. It stops at the high watermark, when the response
 // is full, or at the deadline, but reads at least once. readable is false if the log has returned an error.
-func (t *task) search(candidates *share.State, size *atomic.Int64) (matches []match, readable bool) {
+func (t *task) search(candidates *share.State, responseBytes *atomic.Int64) (matches []match, readable bool) {
 	for more := true; more; more = time.Now().Before(t.deadline) {
 		from := candidates.NextUnfinished(max(t.part.Cursor, t.start))
 		if from >= t.highWatermark {
@@ -93,7 +97,7 @@ func (t *task) search(candidates *share.State, size *atomic.Int64) (matches []ma
 			}
 			message := listedAttempt(t.part.Place, share.Attempt{Offset: r.Offset}, r)
 			matches = append(matches, match{t.settings.TargetOf(t.q.name, t.topic, r), message})
-			if size.Add(int64(len(r.Raw)+attemptBytes)) >= attemptsBytesMax {
+			if responseBytes.Add(int64(len(r.Raw)+attemptBytes)) >= attemptsBytesMax {
 				t.part.Cursor = r.Offset + 1
 				return matches, true
 			}

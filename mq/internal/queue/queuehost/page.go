@@ -114,14 +114,14 @@ func (g *page) presize(buf []byte) {
 
 // add appends the next batch. aborted lists the aborted transactions whose markers are still to come.
 func (g *page) add(h batch.Header, b []byte, aborted *[]batch.AbortedTxn) (err error) {
-	begun := func(t batch.AbortedTxn) bool { return t.Producer == h.ProducerID && t.First <= h.LastOffset() }
-	if h.IsControl() {
-		*aborted = slices.DeleteFunc(*aborted, begun)
+	ownsBatch := func(t batch.AbortedTxn) bool { return t.Producer == h.ProducerID && t.First <= h.LastOffset() }
+	if h.IsControl() { // the marker ends its transaction
+		*aborted = slices.DeleteFunc(*aborted, ownsBatch)
 	}
 	listed := g.listedIn(&h)
 	unwanted := g.Only != nil && len(listed) == 0
 	noRecords := h.IsControl() || h.Count == 0 || unwanted
-	if noRecords || (h.IsTransactional() && slices.ContainsFunc(*aborted, begun)) {
+	if noRecords || (h.IsTransactional() && slices.ContainsFunc(*aborted, ownsBatch)) {
 		g.To = h.NextOffset()
 		return nil
 	}
@@ -137,11 +137,15 @@ func (g *page) add(h batch.Header, b []byte, aborted *[]batch.AbortedTxn) (err e
 	if g.Only != nil {
 		return g.addListed(pageBatch{h, b}, section, listed)
 	}
+	return g.addAll(pageBatch{h, b}, section)
+}
 
-	records := slices.Grow(g.Records, min(int(h.Count), pageRecordsMax))
-	to := h.NextOffset()
-	r := batch.NewReader(h, section)
-	for ; r.Next(); section = r.Rest() {
+// addAll appends the next batch's records from g.From on, as many as fit. section has them, decompressed.
+func (g *page) addAll(b pageBatch, section []byte) error {
+	records := slices.Grow(g.Records, min(int(b.Count), pageRecordsMax))
+	to := b.NextOffset()
+	r := batch.NewReader(b.Header, section)
+	for raw := section; r.Next(); raw = r.Rest() {
 		rec := r.Record()
 		if len(records) == pageRecordsMax {
 			g.endsMidBatch = true
@@ -149,7 +153,7 @@ func (g *page) add(h batch.Header, b []byte, aborted *[]batch.AbortedTxn) (err e
 			break
 		}
 		if rec.Offset >= g.From {
-			records = append(records, share.Record{Record: rec, Raw: section[:len(section)-len(r.Rest())], Batch: len(g.batches)})
+			records = append(records, share.Record{Record: rec, Raw: raw[:len(raw)-len(r.Rest())], Batch: len(g.batches)})
 		}
 	}
 
@@ -158,7 +162,7 @@ func (g *page) add(h batch.Header, b []byte, aborted *[]batch.AbortedTxn) (err e
 	}
 	g.Records = records
 	g.To = to
-	g.batches = append(g.batches, pageBatch{h, b})
+	g.batches = append(g.batches, b)
 	return nil
 }
 
@@ -209,19 +213,22 @@ func (p *partition) readForFetch(from int64, committed bool, retries []int64) (*
 	return p.dispatcher.read(p.s.cfg.Clock.Steady(), from, committed)
 }
 
-// pageLocked returns a page that includes an offset, or nil. read is the page that the caller has just read, or nil. If
-// that page fits, pageLocked caches and returns it. Otherwise it looks in the cache.
-func (p *partition) pageLocked(offset int64, committed bool, read *page) *page {
-	if read.includes(offset) && read.committed == committed {
-		if read.Only != nil { // of no use to the next fetch
-			return read
+// cachePageLocked keeps a page for later fetches. If the service's budget is exceeded, it empties this cache instead.
+func (p *partition) cachePageLocked(pg *page) {
+	p.mu.pages = append(p.mu.pages, pg)
+	if total := p.s.cachedPageBytes.Add(int64(pg.bytes)); total > p.s.cfg.CacheBytesMax {
+		p.keepPagesLocked(0)
+	}
+	p.keepPagesLocked(pagesMax)
+}
+
+// pageLocked returns a page that includes an offset: justRead, which may be nil, or else a cached page, or else nil.
+func (p *partition) pageLocked(offset int64, committed bool, justRead *page) *page {
+	if justRead.includes(offset) && justRead.committed == committed {
+		if justRead.Only == nil { // a page of retries is of no use to the next fetch
+			p.cachePageLocked(justRead)
 		}
-		p.mu.pages = append(p.mu.pages, read)
-		if p.s.cachedPageBytes.Add(int64(read.bytes)) > p.s.cfg.CacheBytesMax {
-			p.keepPagesLocked(0)
-		}
-		p.keepPagesLocked(pagesMax)
-		return read
+		return justRead
 	}
 
 	fresh := p.s.cfg.Clock.Steady() - pageAgeMax

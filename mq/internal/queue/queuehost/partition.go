@@ -30,8 +30,7 @@ import (
 // Many groups with filters may read one log, and each wants few of its records. So such a group "sleeps" at the log's
 // end. The log's dispatcher reads new records once for all sleepers, and notes the range that each can skip.
 //
-// A share.Holder identifies a member's session. Letters are dead letters, a page is a piece of the log in memory, and
-// the sweeper is the goroutine that expires messages and deletes finished ones.
+// A share.Holder identifies a member's session. Letters are dead letters, and a page is a piece of the log in memory.
 
 type partitionKey struct {
 	group string
@@ -54,9 +53,9 @@ type partition struct {
 	dispatcher *dispatcher
 	asleep     atomic.Bool
 	skipped    atomic.Pointer[skippedRange]
-	// authorizedUnder holds the settings under which a member last authorized the topic as a source of dead letters.
+	// admittedUnder holds the settings under which a member last admitted the topic as a source of dead letters.
 	// letterSourceDenied is set if the partition ended because nobody did. See letter_sources.go.
-	authorizedUnder    atomic.Pointer[share.Settings]
+	admittedUnder      atomic.Pointer[share.Settings]
 	letterSourceDenied atomic.Bool
 	// noLetterTopic is set while dead letters wait for their topic. Responses report it, so that members declare the
 	// topic.
@@ -64,7 +63,7 @@ type partition struct {
 	// hasCancelledLocks follows the core's method of that name, so that a response need not lock every partition.
 	hasCancelledLocks atomic.Bool
 	// writeLetters owns these: the next batch id, the consecutive failures, and what protectLetters has confirmed.
-	batchID          share.BatchID
+	nextBatchID      share.BatchID
 	letterFailures   int
 	confirmedSources sourceList
 
@@ -72,21 +71,21 @@ type partition struct {
 		sync.Mutex
 		core     *share.Partition // nil until the state is claimed
 		sessions map[share.Holder]bool
-		// awaitedChange is the change that has to be saved before records are handed out.
-		awaitedChange  int64
-		change         share.Call        // the latest change
-		changeSentAt   time.Time         // when change was made
-		saveTook       time.Duration     // of the last change that was saved
-		onlyConfirms   bool              // change has nothing to store
-		mustResend     bool              // change must be sent again
-		saveWaiters    []*backend.Waiter // requests that wait for the change in flight, or the next
-		wakeAt         int64             // when run wakes by itself
-		forgetAt       int64             // when the sweeper may next drop old message ids
-		clockLevel     int64             // the sum of the clock's steps that the core knows of
-		paused         int64             // the sum of the process's pauses that the core knows of
-		checkLocksAt   int64             // by the steady clock; see atLimitLocked
-		writingLetters bool
-		pages          []*page // least recently used first
+		// confirmingChange is the change that has to be saved before records are handed out.
+		confirmingChange int64
+		change           share.Call        // the latest change
+		changeSentAt     time.Time         // when change was made
+		saveTook         time.Duration     // of the last change that was saved
+		nothingToStore   bool              // in change
+		mustResend       bool              // change must be sent again
+		saveWaiters      []*backend.Waiter // requests that wait for the change in flight, or the next
+		wakeAt           int64             // when run wakes by itself
+		forgetNotBefore  int64             // when the sweeper may next drop old message ids
+		clockLevel       int64             // the sum of the clock's steps that the core knows of
+		paused           int64             // the sum of the process's pauses that the core knows of
+		checkLocksAt     int64             // by the steady clock; see limitReportDueLocked
+		writingLetters   bool
+		pages            []*page // least recently used first
 	}
 }
 
@@ -94,7 +93,7 @@ type partition struct {
 const pagesPerFetch = 64
 
 func newPartition(s *Service, key partitionKey, log backend.Partition, epoch int32) *partition {
-	p := &partition{partitionKey: key, s: s, log: log, epoch: epoch, work: backend.NewWaiter(), batchID: share.FirstBatchID(random())}
+	p := &partition{partitionKey: key, s: s, log: log, epoch: epoch, work: backend.NewWaiter(), nextBatchID: share.FirstBatchID(random())}
 	p.settings.topic = key.Topic
 	p.mu.sessions = map[share.Holder]bool{}
 	return p
@@ -152,8 +151,13 @@ func (p *partition) reconfirmState() {
 	p.mu.Lock()
 	defer p.unlock()
 	if p.mu.core != nil {
-		p.mu.awaitedChange = p.mu.core.ForceChange()
+		p.mu.confirmingChange = p.mu.core.ForceChange()
 	}
+}
+
+// stateConfirmedLocked reports whether the store has given or confirmed the state, so that fetches may get records.
+func (p *partition) stateConfirmedLocked() bool {
+	return p.mu.core != nil && p.mu.core.IsSaved(p.mu.confirmingChange)
 }
 
 // leave removes a session, which its member has closed, or else has lost. It returns the number of a change to wait
@@ -236,12 +240,11 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 		return true, kerr.None
 	}
 
-	var read *page // what the previous turn has read from the log
+	var justRead *page // by the previous turn
 	p.endSleep()
 	for range pagesPerFetch {
 		set := p.lock()
-		confirmed := p.mu.core != nil && p.mu.core.IsSaved(p.mu.awaitedChange)
-		if !confirmed || !p.mu.sessions[f.Holder] || p.ended.Load() {
+		if !p.stateConfirmedLocked() || !p.mu.sessions[f.Holder] || p.ended.Load() {
 			p.mu.Unlock()
 			if p.ended.Load() {
 				w.Wake()
@@ -256,18 +259,16 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 
 		// If the core wants only scattered records that are due for a retry, only those need to be decoded.
 		retries := p.mu.core.RetriesToRead(f, offset)
-		pg := p.pageLocked(offset, set.Committed, read)
+		pg := p.pageLocked(offset, set.Committed, justRead)
+		justRead = nil
 		if pg != nil {
 			p.mu.core.Acquire(p.nowLocked(), f, &pg.Page)
 			// The slower the saves, the longer the member may hold back its accepts, so that they share one save.
 			f.AcceptDelay = p.mu.core.AcceptDelay(p.mu.saveTook.Microseconds())
 			// If the members' filters differ, a record must wake all waiting fetches, since the first may not take it.
 			p.waitQueue.setSelective(p.mu.core.Selective())
-		}
-		p.unlock()
+			p.unlock()
 
-		read = nil
-		if pg != nil {
 			p.notifySweeper()
 			out.add(pg, f.Got)
 			if pg.endsMidBatch && len(f.Got) > 0 { // a response must not contain a batch twice
@@ -275,6 +276,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 			}
 			continue
 		}
+		p.unlock()
 
 		// No page in memory has the offset. Either the group is at the log's end, or the page must be read.
 		if end := logEnd(p.log, p.epoch); end.Code == kerr.None && end.Offset == offset {
@@ -283,15 +285,15 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 			}
 			return true, kerr.None
 		}
-		read, code = p.readForFetch(offset, set.Committed, retries)
-		if read == nil {
+		justRead, code = p.readForFetch(offset, set.Committed, retries)
+		if justRead == nil {
 			if len(out.acquired) > 0 { // the next fetch reports the error
 				code = kerr.None
 			}
 			return true, code
 		}
-		if read.belowLogStart {
-			p.finishRemoved(read.To)
+		if justRead.belowLogStart {
+			p.finishRemoved(justRead.To)
 		}
 	}
 	w.Wake()
@@ -305,10 +307,10 @@ func (p *partition) endFetchAndUnlock(w *backend.Waiter) (sure bool) {
 	if requeuing && !slices.Contains(p.mu.saveWaiters, w) {
 		p.mu.saveWaiters = append(p.mu.saveWaiters, w)
 	}
-	atLimit := p.atLimitLocked()
+	reportDue := p.limitReportDueLocked()
 	p.mu.Unlock()
 
-	if atLimit {
+	if reportDue {
 		p.reportLimits()
 	}
 	return !requeuing

@@ -18,29 +18,33 @@ import (
 // fences the previous owner. Then it runs the timers of the core, a share.Partition, and saves the core's changes one
 // at a time. Requests change the core meanwhile (partition.go), and wait until their change is saved.
 //
-// The type partition is one group's state in one log, for one leader epoch. Unless a leader "retires" the state, by
-// saving that it hands out no more records, the next leader takes the records in flight for suspects of a crash.
+// Unless a leader "retires" the state, by saving that it hands out no more records, the next leader takes the records
+// in flight for suspects of a crash.
 
 // run is the partition's goroutine.
 func (p *partition) run() {
-	if p.serve() {
+	if ownsState := p.serve(); ownsState {
 		p.handOver() // retires the state if the leadership has moved
 	}
 }
 
 // serve claims the state, and then saves changes and runs the timers until the partition ends. It reports whether the
 // store may still take its changes.
-func (p *partition) serve() (owns bool) {
-	p.log.Watch(&p.waitQueue, false)
+func (p *partition) serve() (ownsState bool) {
+	p.log.Watch(&p.waitQueue, asConsumer)
 	defer p.end()
-	ok := p.claim()
+	if !p.claim() {
+		return false
+	}
 	alarm := time.NewTimer(time.Hour)
 	defer alarm.Stop()
 
-	for ok && p.alive() {
+	for p.alive() {
 		c, wakeAt := p.step()
 		if c != nil {
-			ok = p.confirm(c) || p.save(c)
+			if !p.save(c) {
+				return false
+			}
 			continue
 		}
 		select {
@@ -50,7 +54,7 @@ func (p *partition) serve() (owns bool) {
 			return false
 		}
 	}
-	return ok
+	return true
 }
 
 // claim retries until the store has given the partition its state. It returns false if the partition is to end.
@@ -68,7 +72,7 @@ func (p *partition) claim() bool {
 		code := kerr.None
 		// Consuming a topic may copy its records to the dead-letter topic. That needs a permission, unless the group
 		// has no list of allowed topics and already has a state in this one.
-		if !p.letterSourceAuthorized(set) {
+		if !p.isAdmittedLetterSource(set) {
 			code = p.s.admitIfGroupHasState(p.s.ctx, set, p.group, p.Topic)
 		}
 		if code == kerr.TopicAuthorizationFailed {
@@ -133,7 +137,7 @@ func (s *Service) startOf(log backend.Partition, epoch int32, set *share.Setting
 	if at >= 0 { // an age in milliseconds; negative values stand for the earliest or the latest offset
 		at = max(s.now()-at, 0)
 	}
-	if found := log.ListOffset(epoch, at, false, set.Committed); found.Code != kerr.None || found.Offset >= 0 {
+	if found := log.ListOffset(epoch, at, asConsumer, set.Committed); found.Code != kerr.None || found.Offset >= 0 {
 		return found.Offset
 	}
 	return latest // no record is that recent
@@ -171,7 +175,7 @@ func (p *partition) step() (*share.Call, int64) {
 // changeLocked returns the next change. The caller owns it until it calls storeResponded.
 func (p *partition) changeLocked() *share.Call {
 	c := &p.mu.change
-	p.mu.onlyConfirms = p.mu.core.OnlyConfirms()
+	p.mu.nothingToStore = p.mu.core.OnlyConfirms()
 	c.State, _ = p.mu.core.Change()
 	c.Number++
 	p.mu.changeSentAt = time.Now()
@@ -181,13 +185,13 @@ func (p *partition) changeLocked() *share.Call {
 // confirmTimeout bounds how long a renewal, and the verdicts behind it, wait for Config.StillLeads.
 const confirmTimeout = 200 * time.Millisecond
 
-// confirm completes a change that only renews durable locks, without a write. It reports whether it has. Such a change
+// completeWithoutWrite completes a change that only renews durable locks, and reports whether it has. Such a change
 // only needs the proof that no later leader exists, which Config.StillLeads gives.
-func (p *partition) confirm(c *share.Call) bool {
+func (p *partition) completeWithoutWrite(c *share.Call) bool {
 	p.mu.Lock()
-	onlyConfirms := p.mu.onlyConfirms
+	nothingToStore := p.mu.nothingToStore
 	p.mu.Unlock()
-	if !onlyConfirms || p.s.cfg.StillLeads == nil {
+	if !nothingToStore || p.s.cfg.StillLeads == nil {
 		return false
 	}
 
@@ -197,17 +201,20 @@ func (p *partition) confirm(c *share.Call) bool {
 		return false
 	}
 	c.Number-- // the store never sees this change
-	p.storeResponded(share.Response{})
+	p.storeResponded(share.Response{Code: kerr.None})
 	return true
 }
 
-// save sends a change until the store accepts it. It returns false if the partition is to end.
+// save sends a change that needs a write until the store accepts it. It returns false if the partition is to end.
 func (p *partition) save(c *share.Call) bool {
+	if p.completeWithoutWrite(c) {
+		return true
+	}
 	var failures retry.Lasting
 	for {
 		code := p.s.callStoreOnce(p.s.ctx, c).Code
 		if code == kerr.None {
-			p.storeResponded(share.Response{})
+			p.storeResponded(share.Response{Code: kerr.None})
 			return true
 		}
 		p.storeFailed(&failures, code)
@@ -224,9 +231,14 @@ func (p *partition) storeResponded(resp share.Response) {
 	p.mu.mustResend = resp.Code != kerr.None
 	if resp.Code == kerr.None {
 		p.mu.saveTook = time.Since(p.mu.changeSentAt)
-		heldBack := !p.mu.core.IsSaved(p.mu.awaitedChange) // no fetch gets records until awaitedChange is saved
+		wasConfirmed := p.stateConfirmedLocked()
 		givenUp = p.mu.core.Saved(p.nowLocked())
-		p.wakeLocked(heldBack && p.mu.core.IsSaved(p.mu.awaitedChange))
+		p.wakeSaveWaitersLocked()
+		if !wasConfirmed && p.stateConfirmedLocked() { // all fetches were held back until now
+			p.waitQueue.wakeAll()
+		} else {
+			p.waitQueue.Wake()
+		}
 	}
 	p.unlock()
 	p.notifySweeper()
@@ -247,24 +259,18 @@ func (p *partition) storeFailed(failures *retry.Lasting, code kerr.Code) {
 	}
 }
 
-// wakeLocked wakes the requests that wait for a change, and the first or all of those that wait for records.
-func (p *partition) wakeLocked(all bool) {
+func (p *partition) wakeSaveWaitersLocked() {
 	for _, w := range p.mu.saveWaiters {
 		w.Wake()
 	}
 	p.mu.saveWaiters = p.mu.saveWaiters[:0]
-	if all {
-		p.waitQueue.wakeAll()
-	} else {
-		p.waitQueue.Wake()
-	}
 }
 
 // end removes the partition from the service, and wakes all requests that wait for it.
 func (p *partition) end() {
 	p.ended.Store(true)
 	p.s.limits.forget(p)
-	p.dispatcher.wake(p)
+	p.dispatcher.removeSleeper(p)
 	p.log.Unwatch(&p.waitQueue)
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()
@@ -278,7 +284,8 @@ func (p *partition) end() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.keepPagesLocked(0) // drops all cached records
-	p.wakeLocked(true)
+	p.wakeSaveWaitersLocked()
+	p.waitQueue.wakeAll()
 }
 
 // inheritedEnd returns the first offset that was appended under this leader, or end if that is unknown.

@@ -19,31 +19,37 @@ func (x *exchange) reclaim() {
 	readsLeft := pagesPerFetch
 	x.Outcomes = make([]int32, len(x.Reclaims))
 	for i, r := range x.Reclaims {
-		x.Outcomes[i] = share.ReclaimLater
-		p, code := x.partitionFor(r.Part)
-		if code == kerr.TopicAuthorizationFailed {
-			x.Outcomes[i] = share.ReclaimRefused
-		}
-		if code != kerr.None {
-			continue
-		}
-
-		same, known := p.hasRecordOf(r)
-		if !known || !p.readForReclaim(r.Offset, &readsLeft) {
-			continue
-		}
-		if !same {
-			x.Outcomes[i] = share.ReclaimRefused
-			continue
-		}
-
-		change, granted := p.reclaim(x.session.holder, claimant, r)
-		if !granted {
-			x.Outcomes[i] = share.ReclaimRefused
-			continue
-		}
-		x.unsaved = append(x.unsaved, pendingChange{p: p, change: change, result: i, saves: savesReclaim})
+		x.Outcomes[i] = x.reclaimOne(i, r, claimant, &readsLeft)
 	}
+}
+
+// reclaimOne returns the outcome so far of r, the request's ith reclaim.
+func (x *exchange) reclaimOne(i int, r share.Reclaim, claimant share.Claimant, readsLeft *int) int32 {
+	p, code := x.partitionFor(r.Part)
+	if code == kerr.TopicAuthorizationFailed {
+		return share.ReclaimRefused
+	}
+	if code != kerr.None {
+		return share.ReclaimLater
+	}
+
+	same, known := p.hasRecordOf(r)
+	if !known {
+		return share.ReclaimLater
+	}
+	if done := p.readForReclaim(r.Offset, readsLeft); !done {
+		return share.ReclaimLater
+	}
+	if !same {
+		return share.ReclaimRefused
+	}
+
+	change, granted := p.reclaim(x.session.holder, claimant, r)
+	if !granted {
+		return share.ReclaimRefused
+	}
+	x.unsaved = append(x.unsaved, pendingChange{p: p, change: change, result: i, saves: savesReclaim})
+	return share.ReclaimLater
 }
 
 // hasRecordOf reports whether the log still has the record that a member got. After an unclean election its offset may
@@ -72,8 +78,11 @@ func (p *partition) readForReclaim(offset int64, readsLeft *int) bool {
 		}
 		from, needed := core.ReclaimReadOffset(offset)
 		p.unlock()
-		if !needed || *readsLeft == 0 {
-			return !needed
+		if !needed {
+			return true
+		}
+		if *readsLeft == 0 {
+			return false
 		}
 
 		*readsLeft--

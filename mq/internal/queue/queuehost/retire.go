@@ -159,10 +159,13 @@ func (p *partition) retire() (change int64) {
 // broker may learn of the election later than this one, and the claim would fence its last write. The stored Window is
 // how many more records it may hand out; at 0 there is nothing to wait for.
 func (p *partition) awaitHandOver() {
+	if p.epoch == 0 { // there is no previous leader
+		return
+	}
 	read := &share.Call{Op: share.Read, Group: p.group, Part: p.Part}
 	for _, pause := range [...]time.Duration{retryPause, 4 * retryPause} {
-		// In leader epoch 0 there is no previous leader.
-		if p.epoch == 0 || p.s.callStoreOnce(p.s.ctx, read).State.Window == 0 || retry.Sleep(p.s.ctx, pause) != nil {
+		stored := p.s.callStoreOnce(p.s.ctx, read).State
+		if stored.Window == 0 || retry.Sleep(p.s.ctx, pause) != nil {
 			return
 		}
 	}
@@ -184,7 +187,7 @@ func (p *partition) handOver() {
 		if p.s.callStoreOnce(ctx, c).Code != kerr.None {
 			return
 		}
-		p.storeResponded(share.Response{})
+		p.storeResponded(share.Response{Code: kerr.None})
 	}
 }
 

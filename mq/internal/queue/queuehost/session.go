@@ -181,7 +181,7 @@ func (s *Service) partitionFor(sess *session, part share.Part, rights backend.Ri
 		}
 	}
 	if authorized {
-		p.authorizeLetterSource(set)
+		p.noteAdmittedByMember(set)
 	}
 	return p, kerr.None
 }
@@ -222,7 +222,11 @@ func (s *Service) joinPartition(sess *session, part share.Part) (*partition, ker
 
 	key := partitionKey{sess.group, part}
 	p := s.mu.partitions[key]
-	if p == nil || p.epoch < end.LeaderEpoch || !p.join(sess.holder) { // join fails if the partition has ended
+	joined := false
+	if p != nil && p.epoch >= end.LeaderEpoch {
+		joined = p.join(sess.holder) // fails if the partition has ended
+	}
+	if !joined {
 		p = newPartition(s, key, log, end.LeaderEpoch)
 		p.join(sess.holder)
 		p.dispatcher = s.dispatcherLocked(p)
@@ -234,8 +238,11 @@ func (s *Service) joinPartition(sess *session, part share.Part) (*partition, ker
 	return p, kerr.None
 }
 
-// end leaves the session's partitions, which releases its records. closed reports that the member closed the session
-// itself. end returns the state changes which record that the member fetches no more (share.Partition.CloseWindow).
+// The values of end's parameter closed.
+const closedByMember, endedByBroker = true, false
+
+// end leaves the session's partitions, which releases its records. It returns the state changes which record that the
+// member fetches no more (share.Partition.CloseWindow).
 func (m *session) end(closed bool) (changes []pendingChange) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -265,7 +272,7 @@ func (s *Service) Disconnected(conn any, brokerFailed bool) {
 		if brokerFailed {
 			sess.detachLocks() // the locks that the member can reclaim outlast the session
 		}
-		sess.end(false)
+		sess.end(endedByBroker)
 	}
 }
 
@@ -279,6 +286,6 @@ func (s *Service) Drop(conn any, group, member string) {
 	}
 	s.mu.Unlock()
 	if own {
-		sess.end(false)
+		sess.end(endedByBroker)
 	}
 }

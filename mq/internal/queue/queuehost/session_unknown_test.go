@@ -27,6 +27,6 @@ func TestUnknownPartitionsAreBoundedInSum(t *testing.T) {
 	require.Len(t, parts, unknownPartsOwn)
 	require.Less(t, cap(parts), 2*unknownPartsOwn)
 
-	first.end(false)
+	first.end(endedByBroker)
 	require.Len(t, second.updateParts(request, img), unknownPartsMax)
 }

@@ -80,13 +80,14 @@ func (s *Service) sweep() {
 	}
 	defer func() {
 		for part := range k.logs {
-			k.setLog(part, nil)
+			k.dropLog(part)
 		}
 	}()
 
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
-	for wakeAt := int64(share.Never); ; wakeAt = k.sweepOnce(s.cfg.Cluster.Image()) {
+	wakeAt := int64(share.Never)
+	for {
 		// The sleep of sweepPeriod below always follows, so this wait ends that much earlier.
 		if pause := s.until(wakeAt) - sweepPeriod; pause > 0 {
 			timer.Reset(pause)
@@ -103,6 +104,7 @@ func (s *Service) sweep() {
 		if retry.Sleep(s.ctx, sweepPeriod) != nil {
 			return
 		}
+		wakeAt = k.sweepOnce(s.cfg.Cluster.Image())
 	}
 }
 
@@ -176,13 +178,17 @@ func (k *sweeper) sweepOnce(img *metadata.Image) (wakeAt int64) {
 func (k *sweeper) check(logs []*sweptLog, now int64) {
 	var due []*watch
 	for _, l := range logs {
-		if l.changed.Swap(false) && !l.readBounds() { // the leader epoch is over
-			k.unready[l.topic.Name] = true
-			continue
+		if changed := l.changed.Swap(false); changed {
+			if leads := l.readBounds(); !leads {
+				k.unready[l.topic.Name] = true
+				continue
+			}
 		}
 		for _, w := range l.watches {
-			// A watch has no work if its queue's filter wants none of the new records.
-			if now >= w.workAt() && !w.skipUnwanted(now) {
+			if now < w.workAt() {
+				continue
+			}
+			if needsCheck := w.skipUnwanted(now); needsCheck {
 				due = append(due, w)
 			}
 		}

@@ -35,7 +35,7 @@ func (k *sweeper) forgetOldIDs(img *metadata.Image, due []*sweptLog) (wakeAt int
 	topics := map[*partition]string{}
 	wakeAt = share.Never
 	for p := range k.withIDs {
-		at := p.oldIDsAt()
+		at := p.nextForgetAt()
 		wakeAt = min(wakeAt, at)
 		if at == share.Never {
 			delete(k.withIDs, p)
@@ -73,23 +73,23 @@ const idNeedsPeriod = 20_000
 
 // publishIDNeeds lists the records that the queue still needs for their ids, in Service.idNeeds. The broker may then
 // remove other finished records from the middle of the log. Without that list, the one id from 9:00 would keep a whole
-// day's records on disk, since forgetIDs goes from the oldest id on. sent has the send times of the messages that are
-// not in the log yet.
+// day's records on disk, since forgetIDs goes from the oldest id on. sendTimes is for the messages that are not
+// in the log yet.
 //
 // A share.Horizon says that all records from the offset End on were sent at the times in Sent. The queue can use it
 // only after reading up to End. A busy queue may never reach the latest end, so w.horizon keeps an earlier horizon to
 // fall back on.
-func (w *watch) publishIDNeeds(p *partition, sent intervals.Set) {
+func (w *watch) publishIDNeeds(p *partition, sendTimes intervals.Set) {
 	steady := w.s.cfg.Clock.Steady()
 	end := logEnd(w.log, w.epoch)
 	// Only the ids between two intervals of send times can be freed here. forgetIDs frees those before the first.
-	if len(sent) < 2 || steady < w.idNeedsAt || end.Code != kerr.None {
+	if len(sendTimes) < 2 || steady < w.idNeedsAt || end.Code != kerr.None {
 		return
 	}
 	w.idNeedsAt = steady + idNeedsPeriod
 
 	latest := share.Horizon{End: end.Offset}
-	for _, in := range sent {
+	for _, in := range sendTimes {
 		latest.Sent = latest.Sent.Append(in.From-transitMillis, min(in.End, share.Never-transitMillis)+transitMillis)
 	}
 	if w.horizon.End == 0 {
@@ -123,9 +123,9 @@ func (k *sweeper) noteVisited(logs []*sweptLog) {
 	}
 }
 
-// oldIDsAt returns when the sweeper should next try to make the group forget ids whose window has ended. It returns
+// nextForgetAt returns when the sweeper should next try to make the group forget ids whose window has ended, or
 // share.Never if the group remembers none.
-func (p *partition) oldIDsAt() int64 {
+func (p *partition) nextForgetAt() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c := p.mu.core
@@ -134,16 +134,16 @@ func (p *partition) oldIDsAt() int64 {
 	if stopped || c.ForgetIDsAt() == 0 || c.ForgetIDsAt() >= share.Never-transitMillis {
 		return share.Never
 	}
-	return max(p.mu.forgetAt, c.ForgetIDsAt()+transitMillis)
+	return max(p.mu.forgetNotBefore, c.ForgetIDsAt()+transitMillis)
 }
 
-// forgetIDs lets the group forget the ids that no message sent at or after the time sent can repeat.
-func (p *partition) forgetIDs(now, sent int64) {
+// forgetIDs lets the group forget the ids that no message sent from earliestSent on can repeat.
+func (p *partition) forgetIDs(now, earliestSent int64) {
 	end := logEnd(p.log, p.epoch)
 	p.lock()
 	defer p.unlock()
-	p.mu.forgetAt = now + retryMillis
+	p.mu.forgetNotBefore = now + retryMillis
 	if end.Code == kerr.None {
-		p.mu.core.ForgetIDs(end.Offset, sent)
+		p.mu.core.ForgetIDs(end.Offset, earliestSent)
 	}
 }

@@ -12,10 +12,9 @@ import (
 )
 
 // This file keeps the sweeper's list of logs in step with the metadata image. The list has each partition that this
-// broker leads and that declared queues read. Each log has a watch for each of those queues (watch.go).
+// broker leads and that declared queues read. Each log has a watch for each queue, with that queue's progress.
 //
-// The sweeper is the goroutine that expires messages, and deletes those that all queues have finished. A watch is what
-// it knows of one queue in one log. A queue declares a "base" topic, and has a further topic for each higher priority.
+// A queue declares a "base" topic, and has a further topic for each higher priority.
 
 // sweptLog is a partition of a topic with declared queues, for one leader epoch.
 type sweptLog struct {
@@ -92,33 +91,36 @@ func (k *sweeper) findLogs(img *metadata.Image, all bool) {
 func (k *sweeper) findLogsOf(before, t *metadata.Topic, groups []string, reconfigured bool) {
 	for i := 0; before != nil && i < len(before.Partitions); i++ {
 		if t == nil || t.ID != before.ID || i >= len(t.Partitions) {
-			k.setLog(share.Part{Topic: before.ID, Index: int32(i)}, nil)
+			k.dropLog(share.Part{Topic: before.ID, Index: int32(i)})
 		}
 	}
 	for i := 0; t != nil && i < len(t.Partitions); i++ {
-		var l *sweptLog
 		part := share.Part{Topic: t.ID, Index: int32(i)}
 		// Sweeping waits until all brokers run a release that combines the receivers' configurations.
-		if len(groups) > 0 && k.img.Leader(&t.Partitions[i]) == k.s.cfg.Self && k.img.ReceiverConfigs() {
-			l = k.logOf(part)
-			if l == nil {
-				k.unready[t.Name] = true // the image names this broker, but the replica does not lead yet
-			} else {
-				l.setQueues(k.s, t, groups, reconfigured)
-			}
+		swept := len(groups) > 0 && k.img.Leader(&t.Partitions[i]) == k.s.cfg.Self && k.img.ReceiverConfigs()
+		if !swept {
+			k.dropLog(part)
+			continue
 		}
-		k.setLog(part, l)
+		l := k.logOf(part)
+		if l == nil {
+			k.unready[t.Name] = true // the image names this broker, but the replica does not lead yet
+			k.dropLog(part)
+			continue
+		}
+		l.setQueues(k.s, t, groups, reconfigured)
+		if k.logs[part] != l {
+			k.dropLog(part)
+			k.logs[part] = l
+		}
 	}
 }
 
-// setLog sets the log of a partition, or removes it if l is nil, and stops watching the one that it replaces.
-func (k *sweeper) setLog(part share.Part, l *sweptLog) {
-	if old := k.logs[part]; old != nil && old != l {
-		old.log.Unwatch(old)
+// dropLog stops watching the log of a partition, if the list has one.
+func (k *sweeper) dropLog(part share.Part) {
+	if l := k.logs[part]; l != nil {
+		l.log.Unwatch(l)
 		k.s.idNeeds.drop(part)
-	}
-	k.logs[part] = l
-	if l == nil {
 		delete(k.logs, part)
 	}
 }
@@ -137,8 +139,7 @@ func (k *sweeper) logOf(part share.Part) *sweptLog {
 	if l == nil || l.log != log || l.epoch != end.LeaderEpoch {
 		l = &sweptLog{Part: part, log: log, epoch: end.LeaderEpoch, watches: map[string]*watch{}, work: k.s.sweepWork}
 		l.budget = newWriteBudget(l.epoch)
-		const asFollower = false
-		log.Watch(l, asFollower)
+		log.Watch(l, asConsumer)
 	}
 	l.changed.Store(true)
 	return l

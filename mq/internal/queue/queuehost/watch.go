@@ -23,13 +23,6 @@ import (
 //  3. Only if there is work, visit joins the partition as a guest: a member that takes no records. That starts the
 //     partition, in which expireAndReport then updates the state.
 //
-// There are four reasons for a visit:
-//
-//	newlyExpired  a message's time to live has passed
-//	lost          the log start has passed unfinished messages, which must be reported
-//	rereadsIDs    it may be time to forget old message ids
-//	inheritsLock  a former leader has left a renewed lock, whose time runs only once the partition has started
-//
 // A queue that drops duplicates remembers the message ids from the state's Recall up to its Next, the first unread
 // offset. The ids are stored only in the records themselves, so the log is kept from Recall on. To raise Recall, the
 // partition must run and read those ids again.
@@ -125,26 +118,27 @@ func (w *watch) checkAndBackOff() {
 	w.backoffUntil = w.s.now() + pause.Milliseconds()
 }
 
-// skipUnwanted spares the sweeper from reading records that a group's filter rejects. It returns true if that leaves
-// nothing to check, and false if the watch still needs its check.
+// skipUnwanted spares the sweeper from reading records that a group's filter rejects.
 //
 // It applies to a sleeping partition. Such a partition does not read new records itself: the log's dispatcher reads
-// them once for all sleepers (dispatch.go), and knows the range that this group does not want. If the group's progress
-// matters now, the group itself moves past that range. Otherwise only the scan does, provided that it has reached the
-// range.
-func (w *watch) skipUnwanted(now int64) bool {
+// them once for all sleepers (dispatch.go), and knows the range that this group does not want.
+func (w *watch) skipUnwanted(now int64) (needsCheck bool) {
 	p := w.runningPartition()
 	if p == nil || !p.asleep.Load() {
-		return false
+		return true
 	}
 	unwanted := p.dispatcher.skippedSoFar(p)
-	if w.deletesFinished || w.start > w.checkedStart { // deletions and reports of losses go by the group's progress
-		p.skip(&unwanted)
-	} else if w.hasState && max(w.scannedTo, w.state.NextUnfinished(w.scannedTo)) >= unwanted.from {
-		w.scannedTo = max(w.scannedTo, unwanted.to)
-		return w.nextExpiryAt > now && !w.remembersIDs()
+	if w.deletesFinished || w.start > w.checkedStart {
+		p.skip(&unwanted) // the group itself moves on, since deletions and reports of losses go by its progress
+		return true
 	}
-	return false
+
+	scanReachedRange := w.hasState && max(w.scannedTo, w.state.NextUnfinished(w.scannedTo)) >= unwanted.from
+	if !scanReachedRange {
+		return true
+	}
+	w.scannedTo = max(w.scannedTo, unwanted.to)
+	return w.nextExpiryAt <= now || w.remembersIDs()
 }
 
 // runningPartition returns the group's partition, or nil.
@@ -183,10 +177,18 @@ func (w *watch) check() {
 	if before.Next == 0 || w.state.Next-before.Next < busyOffsets {
 		w.scan(set)
 	}
+	if w.state.Recall != before.Recall || w.state.Next != before.Next {
+		w.rereadIDsPause = 0
+	}
+	w.visitIfNeeded(isRunning)
+}
+
+// visitIfNeeded is step 3. isRunning says whether the group's partition runs already.
+func (w *watch) visitIfNeeded(isRunning bool) {
 	reading := w.s.cfg.Clock.Read()
 	now := reading.Now
 	due, newlyExpired := w.expired(reading)
-	lost := w.start > w.checkedStart && w.state.Start() < w.start
+	lost := w.start > w.checkedStart && w.state.Start() < w.start // the log start has passed unfinished messages
 	rereadsIDs := !isRunning && w.remembersIDs() && now >= w.rereadIDsAt
 	// The wait for a former leader's renewed lock counts from the partition's start, which must not need a receiver.
 	inheritsLock := !isRunning && slices.ContainsFunc(w.state.Runs, func(r share.Run) bool { return r.Renewal != 0 })
@@ -194,9 +196,6 @@ func (w *watch) check() {
 		w.rereadIDsAt = now + retryMillis
 	}
 
-	if w.state.Recall != before.Recall || w.state.Next != before.Next {
-		w.rereadIDsPause = 0
-	}
 	needsVisit := newlyExpired || lost || rereadsIDs || inheritsLock
 	if !needsVisit {
 		w.checkedStart = w.start
@@ -286,14 +285,14 @@ func (w *watch) scan(set *share.Settings) {
 // last call.
 func (w *watch) expired(now clock.Reading) (offsets []int64, newlyExpired bool) {
 	w.expiring = slices.DeleteFunc(w.expiring, func(e expiry) bool { return w.state.NextUnfinished(e.offset) != e.offset })
-	since := w.nextExpiryAt
+	handledUntil := w.nextExpiryAt
 	w.nextExpiryAt = share.Never
 	for _, e := range w.expiring {
 		if at := e.deadline(now); now.Now <= at {
 			w.nextExpiryAt = min(w.nextExpiryAt, at)
 		} else {
 			offsets = append(offsets, e.offset)
-			newlyExpired = newlyExpired || at >= since
+			newlyExpired = newlyExpired || at >= handledUntil
 		}
 	}
 	return offsets, newlyExpired
@@ -303,7 +302,8 @@ func (w *watch) expired(now clock.Reading) (offsets []int64, newlyExpired bool) 
 // because a receiver that starts later may have a wider filter.
 func (w *watch) expireAndReport(p *partition, due []int64) {
 	p.finishRemoved(w.start)
-	end, before := int64(0), w.state.Next
+	nextBefore := w.state.Next
+	end := int64(0)
 	if len(due) > 0 {
 		end = due[len(due)-1] + 1
 	}
@@ -324,7 +324,7 @@ func (w *watch) expireAndReport(p *partition, due []int64) {
 	w.checkedStart = w.start
 	if w.state.Next < end { // the group tracks no more records until some are finished
 		w.nextExpiryAt = 0 // the next check takes all expired messages for newly expired
-		if w.state.Next == before {
+		if w.state.Next == nextBefore {
 			w.retryAt = now + retryMillis
 		}
 	}
@@ -362,7 +362,6 @@ func (w *watch) visit(fn func(*partition)) (ok bool) {
 // endVisit makes the guest leave the group's partition, which then stops unless members use it.
 func (w *watch) endVisit() {
 	if w.guest != nil {
-		const closedByMember = true
 		w.guest.end(closedByMember)
 		w.guest = nil
 	}
