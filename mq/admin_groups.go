@@ -121,11 +121,11 @@ func (c *Client) DeleteGroups(ctx context.Context, groups ...string) error {
 func (k *groupClient) delete(ctx context.Context) error {
 	req := kmsg.NewPtrDeleteGroupsRequest()
 	req.Groups = []string{k.group}
-	var lost error // the error of the last attempt that may have deleted the group
+	var inDoubtErr error // the error of the last attempt that may have deleted the group
 	err := k.c.retry(ctx, func() error {
-		if lost != nil {
+		if inDoubtErr != nil {
 			if offsets, err := k.fetchCommitted(ctx, nil); err != nil || len(offsets) > 0 {
-				return final(errors.Join(lost, err)) // final ends the retries
+				return final(errors.Join(inDoubtErr, err)) // final ends the retries
 			}
 		}
 		err := k.once(ctx, 0, req, func(resp kmsg.Response) error {
@@ -136,17 +136,17 @@ func (k *groupClient) delete(ctx context.Context) error {
 			}
 			return nil
 		})
-		if lost != nil && errors.Is(err, ErrGroupIDNotFound) {
+		if inDoubtErr != nil && errors.Is(err, ErrGroupIDNotFound) {
 			return nil // deleted by the attempt whose response was lost
 		}
 		_, responded := errors.AsType[Error](err)
 		inDoubt := !responded || errors.Is(err, ErrUnknownOutcome)
 		if err != nil && transport.WasSent(err) && inDoubt {
-			lost = err
+			inDoubtErr = err
 		}
 		return err
 	})
-	if lost != nil {
+	if inDoubtErr != nil {
 		err = unknownOutcome(err)
 	}
 	return err

@@ -33,10 +33,10 @@ type groupClient struct {
 	retention atomic.Int64
 	mu        struct {
 		sync.Mutex
-		known  bool // broker and addr are believed to be current; otherwise they are the former coordinator's
-		broker int32
-		addr   string
-		view   *transport.View // the metadata at the last call of find; nil before the first call
+		known    bool // broker and addr are believed to be current; otherwise they are the former coordinator's
+		broker   int32
+		addr     string
+		lastView *transport.View // the metadata at the last call of find; nil before the first call
 	}
 }
 
@@ -51,13 +51,14 @@ var errCoordinatorMoved = errors.New("mq: the coordinator has moved while it hel
 func (k *groupClient) find(ctx context.Context) (string, error) {
 	view := k.c.cluster.View()
 	k.mu.Lock()
+	firstCall := k.mu.lastView == nil
 	_, listed := view.Brokers[k.mu.broker]
-	known := k.mu.known && (listed || view == k.mu.view) // only newer metadata can show that the broker has left
+	brokerLeft := !listed && view != k.mu.lastView // only newer metadata can show that
+	cached := k.mu.known && !brokerLeft
 	addr := k.mu.addr
-	firstCall := k.mu.view == nil
-	k.mu.view = view
+	k.mu.lastView = view
 	k.mu.Unlock()
-	if known {
+	if cached {
 		return addr, nil
 	}
 

@@ -139,7 +139,7 @@ func (f *FileConfig) BrokerConfig() (Config, error) {
 	c.setAccess(&parsed)
 	c.setListeners(&parsed, configkeys.Hostname)
 	parsed.CheckPorts()
-	c.setZookeeper(&parsed)
+	c.setRemoteZookeeper(&parsed)
 	if err := c.validateFile(&parsed); err != nil {
 		return Config{}, err
 	}
@@ -153,7 +153,7 @@ func (f *FileConfig) BrokerConfig() (Config, error) {
 // demand, as in Kafka. With zookeeper.set.acl, Zookeeper.SASL is the login of the JAAS section Client. The errors are
 // those of BrokerConfig.
 func (f *FileConfig) SharedConfig() (Config, error) {
-	c, err := f.shared("any listener")
+	c, err := f.sharedWithAddresses("any listener")
 	for i := range c.Listeners {
 		c.Listeners[i].Address = ""
 		c.Listeners[i].Advertised = ""
@@ -176,7 +176,7 @@ func (f *FileConfig) NodeConfig() (NodeConfig, error) {
 	if f.KRaft() {
 		return f.kraftNode()
 	}
-	c, err := f.shared("the first listener")
+	c, err := f.sharedWithAddresses("the first listener")
 	if err != nil {
 		return NodeConfig{}, err
 	}
@@ -240,11 +240,11 @@ func (f *FileConfig) kraftNode() (NodeConfig, error) {
 	c.setListeners(&parsed, configkeys.Hostname)
 	parsed.CheckPorts()
 	if c.ZookeeperSetACL {
-		c.setZookeeperLogin(&parsed)
+		c.setLocalZookeeperLogin(&parsed)
 	}
 
 	node.setUsers(&parsed)
-	if err := c.validatePart(&parsed); err != nil {
+	if err := c.validateIncomplete(&parsed); err != nil {
 		return NodeConfig{}, err
 	}
 	started := c.internal() // with the directory that StartNode derives, so that log.dirs is shown as it was written
@@ -268,9 +268,9 @@ func (c *NodeConfig) setDirs(f *configkeys.File) {
 	}
 }
 
-// shared is like SharedConfig but keeps the listeners' addresses, whose hosts may be empty. replacedListeners is text
-// for a warning: it names the listeners whose addresses the caller will replace.
-func (f *FileConfig) shared(replacedListeners string) (Config, error) {
+// sharedWithAddresses is like SharedConfig but keeps the listeners' addresses, whose hosts may be empty.
+// replacedListeners is text for a warning: it names the listeners whose addresses the caller will replace.
+func (f *FileConfig) sharedWithAddresses(replacedListeners string) (Config, error) {
 	parsed := f.parsedCopy()
 	defer func() { f.Warnings = parsed.Warnings }()
 	c := Config{Logger: f.Logger, AutoCreateTopicsEnable: true}
@@ -279,19 +279,20 @@ func (f *FileConfig) shared(replacedListeners string) (Config, error) {
 	parsed.WarnOfUnshared()
 	parsed.WarnOfAddresses(replacedListeners)
 	c.setAccess(&parsed)
-	c.setListeners(&parsed, func() string { return "" })
+	noHostname := func() string { return "" }
+	c.setListeners(&parsed, noHostname)
 	if c.ZookeeperSetACL {
-		c.setZookeeperLogin(&parsed)
+		c.setLocalZookeeperLogin(&parsed)
 	}
-	if err := c.validatePart(&parsed); err != nil {
+	if err := c.validateIncomplete(&parsed); err != nil {
 		return Config{}, err
 	}
 	c.file = brokercfg.NewFile(parsed.Written(), c.internal(), withConfigDefaults)
 	return c, nil
 }
 
-// validatePart is validateFile for a Config that a cluster or a node will complete.
-func (c Config) validatePart(f *configkeys.File) error {
+// validateIncomplete is validateFile for a Config that a cluster or a node will complete.
+func (c Config) validateIncomplete(f *configkeys.File) error {
 	c.AllowInsecureNonLoopback = true           // checked later, when the listeners get their hosts
 	c.Zookeeper.Servers = []string{"localhost"} // a placeholder that passes validation; c is a copy
 	c.DataDir = ""
@@ -331,15 +332,15 @@ func (c *Config) setListeners(f *configkeys.File, hostname func() string) {
 	}
 }
 
-// setZookeeperLogin sets the broker's login for a ZooKeeper server in the same process. Unlike setZookeeper it follows
-// no change of the password, because that server keeps the old one until the process ends.
-func (c *Config) setZookeeperLogin(f *configkeys.File) {
+// setLocalZookeeperLogin sets the broker's login for a ZooKeeper server in the same process. Unlike setRemoteZookeeper
+// it follows no change of the password, because that server keeps the old one until the process ends.
+func (c *Config) setLocalZookeeperLogin(f *configkeys.File) {
 	if user, password, _ := f.ZookeeperLogin(); user != "" {
 		c.Zookeeper.SASL = &zk.SASLLogin{User: user, Password: password}
 	}
 }
 
-func (c *Config) setZookeeper(f *configkeys.File) {
+func (c *Config) setRemoteZookeeper(f *configkeys.File) {
 	c.Zookeeper.TLS = f.ZookeeperTLS()
 	if user, password, newPassword := f.ZookeeperLogin(); user != "" {
 		c.Zookeeper.SASL = &zk.SASLLogin{User: user, Password: password}

@@ -116,8 +116,9 @@ func (cfg ConsumerConfig) withDefaults() (ConsumerConfig, error) {
 	}
 
 	for tp, offset := range cfg.Partitions {
-		noLogPosition := offset < 0 && offset != OffsetEarliest && offset != OffsetLatest
-		if noLogPosition && (offset != OffsetCommitted || cfg.Group == "") {
+		inLog := offset >= 0 || offset == OffsetEarliest || offset == OffsetLatest
+		fromGroup := offset == OffsetCommitted && cfg.Group != ""
+		if !inLog && !fromGroup {
 			return cfg, fmt.Errorf("mq: ConsumerConfig.Partitions: %s cannot start at offset %d", tp, offset)
 		}
 	}
@@ -159,7 +160,7 @@ type Consumer struct {
 	// untilClose ends when Close begins, before the last commit, so that a background renewal of offsets does not delay
 	// that commit.
 	untilClose context.Context
-	stop       context.CancelFunc
+	beginClose context.CancelFunc
 
 	// handleCalls counts the calls of Handle for a Group that still owe their last commit. While it is positive, the
 	// consumer commits before it gives up partitions, as with AutoCommitInterval.
@@ -215,7 +216,7 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 	}
 
 	consumer.ctx, consumer.cancel = context.WithCancel(context.Background())
-	consumer.untilClose, consumer.stop = context.WithCancel(consumer.ctx)
+	consumer.untilClose, consumer.beginClose = context.WithCancel(consumer.ctx)
 	consumer.mu.partitions = make(map[TopicPartition]*consumerPartition)
 	consumer.mu.revokedWithReset = make(map[TopicPartition]*consumerPartition)
 	consumer.mu.firstSeenTopics = make(map[string]firstSeenTopic)
@@ -236,7 +237,8 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 	}
 
 	topics := cfg.allTopics()
-	c.cluster.Track(consumer.ctx, false, consumer.metadataChanged, topics...)
+	const createMissing = false
+	c.cluster.Track(consumer.ctx, createMissing, consumer.metadataChanged, topics...)
 	if view := c.cluster.View(); slices.ContainsFunc(topics, func(name string) bool { return view.Topics.Get(name) == nil }) {
 		c.cluster.RefreshSoon(topics...)
 	}
@@ -278,7 +280,7 @@ func (c *Consumer) Seek(tp TopicPartition, offset int64) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.seekToLocked(tp, offset)
+	return c.seekLocked(tp, offset)
 }
 
 // Rewind seeks back to a record that could not be processed, so that it does not count as consumed and is yielded
@@ -326,7 +328,7 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 	wake.Up(c.readyToYield)
 
 	c.commitReminder.remind()
-	c.stop()
+	c.beginClose()
 	c.awaitHandler(ctx)
 	err := c.commitLast(ctx)
 	c.cancel()

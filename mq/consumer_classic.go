@@ -28,10 +28,10 @@ import (
 // leader without having made the assignment. Timeouts use client.running(), a clock that leaves out pauses of a process
 // which also runs a broker.
 
-// Both errors ask for another join: errRejoin with the member id if that is still valid, errMemberID with a new one.
+// Both errors ask for another join.
 var (
-	errRejoin   = errors.New("mq: the group rebalances")
-	errMemberID = errors.New("mq: the group wants the member id it has given out")
+	errRejoin          = errors.New("mq: the group rebalances")
+	errRejoinWithNewID = errors.New("mq: the group wants the member id it has given out")
 )
 
 // runClassic takes part in the group by the classic protocol until ctx ends.
@@ -103,7 +103,7 @@ func (g *consumerGroup) startHeartbeats(ctx context.Context) (stop func()) {
 // join joins and synchronizes, and returns this member's partitions.
 func (g *consumerGroup) join(ctx context.Context) ([]TopicPartition, error) {
 	partitions, err := g.joinOnce(ctx)
-	if errors.Is(err, errMemberID) {
+	if errors.Is(err, errRejoinWithNewID) {
 		return g.joinOnce(ctx)
 	}
 	return partitions, err
@@ -122,8 +122,8 @@ func (g *consumerGroup) joinRequest() *kmsg.JoinGroupRequest {
 		req.InstanceID = &cfg.InstanceID
 	}
 
-	if g.reason != "" {
-		req.Reason = &g.reason
+	if g.joinReason != "" {
+		req.Reason = &g.joinReason
 	}
 	for _, a := range cfg.assignors() {
 		p := kmsg.NewJoinGroupRequestProtocol()
@@ -144,13 +144,13 @@ func (g *consumerGroup) joinOnce(ctx context.Context) ([]TopicPartition, error) 
 		joined = resp.(*kmsg.JoinGroupResponse)
 		if Error(joined.ErrorCode) == ErrMemberIDRequired { // KIP-394
 			g.setMembership(noGeneration, joined.MemberID)
-			return errMemberID
+			return errRejoinWithNewID
 		}
 		return codeError(joined.ErrorCode)
 	})
 	stopWarning()
 	if err != nil {
-		return nil, g.rejoinOn(err)
+		return nil, g.handleJoinError(err)
 	}
 	g.setMembership(joined.Generation, joined.MemberID)
 
@@ -197,11 +197,11 @@ func (g *consumerGroup) syncGroup(ctx context.Context, joined *kmsg.JoinGroupRes
 		}
 		return nil
 	})
-	return partitions, g.rejoinOn(err)
+	return partitions, g.handleJoinError(err)
 }
 
-// rejoinOn maps errors that only call for another join to errRejoin, and drops the member id if it is invalid.
-func (g *consumerGroup) rejoinOn(err error) error {
+// handleJoinError maps errors that only call for another join to errRejoin, and drops the member id if it is invalid.
+func (g *consumerGroup) handleJoinError(err error) error {
 	switch {
 	case err == nil:
 		return nil
@@ -333,7 +333,7 @@ func (g *consumerGroup) keepSession(ctx context.Context) (lost bool) {
 			return false
 		case <-g.consumer.metadataUpdated:
 			if g.topicsChanged() {
-				g.reason = "the topics' partitions have changed"
+				g.joinReason = "the topics' partitions have changed"
 				return false
 			}
 			continue
@@ -350,14 +350,16 @@ func (g *consumerGroup) keepSession(ctx context.Context) (lost bool) {
 			lastHeartbeatAt = g.consumer.client.running().Now()
 			failures = 0
 		case errors.Is(err, ErrRebalanceInProgress):
-			g.reason = "the group rebalances"
+			g.joinReason = "the group rebalances"
 			return false
 		case errors.Is(err, ErrUnknownMemberID), errors.Is(err, ErrFencedInstanceID), errors.Is(err, ErrIllegalGeneration):
-			g.reason = "the group gave this member up: " + err.Error()
-			_ = g.rejoinOn(err) // only to drop an invalid member id
+			g.joinReason = "the group gave this member up: " + err.Error()
+			if errors.Is(err, ErrUnknownMemberID) {
+				g.setMembership(noGeneration, "")
+			}
 			return true
 		case g.consumer.client.running().Since(lastHeartbeatAt) > cfg.SessionTimeout:
-			g.reason = "the coordinator could not be reached for a session"
+			g.joinReason = "the coordinator could not be reached for a session"
 			return true // the session has expired, or will before a heartbeat arrives
 		default:
 			failures++

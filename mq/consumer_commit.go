@@ -128,13 +128,11 @@ func (c *Consumer) sendCommits(ctx context.Context, generation int32, member str
 	var unknownTopicErr error
 	for len(items) > 0 {
 		n := c.countFittingItems(items)
-		err := error(ErrIllegalGeneration)
-		if c.mayCommitAs(generation) {
-			err = c.group.commit(ctx, generation, member, items[:n])
-		}
+		request := items[:n]
+		items = items[n:]
+		err := c.group.commit(ctx, generation, member, request)
 		if errors.Is(err, ErrUnknownTopicOrPartition) { // the request's other partitions are committed
 			unknownTopicErr = cmp.Or(unknownTopicErr, error(&OpError{Op: "commit", Subject: "group " + c.cfg.Group, Err: err}))
-			items = items[n:]
 			continue
 		}
 		if err != nil {
@@ -142,11 +140,10 @@ func (c *Consumer) sendCommits(ctx context.Context, generation int32, member str
 		}
 
 		c.mu.Lock()
-		for i := range n {
-			onSuccessLocked(items[i])
+		for _, it := range request {
+			onSuccessLocked(it)
 		}
 		c.mu.Unlock()
-		items = items[n:]
 	}
 	return unknownTopicErr
 }
@@ -155,11 +152,12 @@ func (c *Consumer) sendCommits(ctx context.Context, generation int32, member str
 func (c *Consumer) commitItemsLocked(scope commitScope) []commitItem {
 	var items []commitItem
 	for _, pp := range c.mu.partitions {
-		o := pp.uncommittedReset
-		if scope >= commitConsumed {
-			o = CommittedOffset{Offset: pp.consumedOffset.Load(), LeaderEpoch: pp.yieldedEpoch.Load()}
-		} else if pp.txnOutcomeUnknown { // the start offset could undo what the transaction has committed
+		if scope == commitResets && pp.txnOutcomeUnknown { // the start offset could undo what the transaction has committed
 			continue
+		}
+		o := pp.uncommittedReset
+		if scope != commitResets {
+			o = CommittedOffset{Offset: pp.consumedOffset.Load(), LeaderEpoch: pp.yieldedEpoch.Load()}
 		}
 		if o.Offset >= 0 && o.Offset != pp.committed.Offset {
 			items = append(items, pp.commitItemLocked(o))
@@ -264,6 +262,9 @@ func isRebalanceError(err error) bool {
 
 // commit sends the offsets to the coordinator as the given member.
 func (g *consumerGroup) commit(ctx context.Context, generation int32, member string, items []commitItem) error {
+	if !g.consumer.mayCommitAs(generation) {
+		return ErrIllegalGeneration
+	}
 	build := func(items []commitItem, byID bool) kmsg.Request {
 		return g.commitRequest(generation, member, items, byID)
 	}

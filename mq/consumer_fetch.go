@@ -393,7 +393,7 @@ func (c *Consumer) handlePartitionErrorLocked(pp *consumerPartition, code Error)
 		c.backOffLocked(pp)
 		return false
 	case code == ErrOffsetOutOfRange:
-		c.resetLocked(pp)
+		c.handleOutOfRangeLocked(pp)
 		return false
 	case code.Retriable():
 		c.backOffAndLogLocked(pp, code)

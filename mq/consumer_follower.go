@@ -15,9 +15,10 @@ const followerLease = 30 * time.Second
 
 // readReplica is the follower in the consumer's rack that the leader has chosen (KIP-392). The zero value is none.
 type readReplica struct {
-	chosen bool
-	broker int32
-	until  time.Time // the lease's end; if none is chosen, when the consumer may use one again
+	chosen     bool
+	broker     int32
+	leaseEnd   time.Time
+	avoidUntil time.Time // after a follower has failed: when the consumer may use one again
 }
 
 // fetchBroker returns the broker that the partition is fetched from.
@@ -34,7 +35,7 @@ func (c *Consumer) useFollowerLocked(pp *consumerPartition, follower int32) bool
 		c.backOffLocked(pp)
 		return false
 	}
-	pp.follower = readReplica{true, follower, time.Now().Add(followerLease)}
+	pp.follower = readReplica{chosen: true, broker: follower, leaseEnd: time.Now().Add(followerLease)}
 	c.startFetcherLocked(follower)
 	c.refetchLocked(pp)
 	return true
@@ -52,7 +53,7 @@ func (c *Consumer) leaveFollowerLocked(pp *consumerPartition) {
 func (c *Consumer) avoidFollowerLocked(pp *consumerPartition) {
 	if pp.follower.chosen {
 		c.leaveFollowerLocked(pp)
-		pp.follower.until = time.Now().Add(followerLease)
+		pp.follower.avoidUntil = time.Now().Add(followerLease)
 	}
 }
 
@@ -62,8 +63,8 @@ func (c *Consumer) renewFollowerLeaseLocked(pp *consumerPartition, gotRecords bo
 		return
 	}
 	if gotRecords {
-		pp.follower.until = time.Now().Add(followerLease)
-	} else if time.Now().After(pp.follower.until) {
+		pp.follower.leaseEnd = time.Now().Add(followerLease)
+	} else if time.Now().After(pp.follower.leaseEnd) {
 		c.leaveFollowerLocked(pp)
 	}
 }
@@ -72,10 +73,12 @@ func (c *Consumer) renewFollowerLeaseLocked(pp *consumerPartition, gotRecords bo
 //
 // A fetch from a follower always names the rack, because a follower serves no consumer without one.
 func (c *Consumer) rackLocked(items []fetchItem, now time.Time) string {
-	if c.cfg.Rack == "" || slices.ContainsFunc(items, func(it fetchItem) bool { return it.pp.follower.chosen }) {
-		return c.cfg.Rack
+	if c.cfg.Rack == "" {
+		return ""
 	}
-	if slices.ContainsFunc(items, func(it fetchItem) bool { return now.Before(it.pp.follower.until) }) {
+	fromFollower := slices.ContainsFunc(items, func(it fetchItem) bool { return it.pp.follower.chosen })
+	avoidsFollower := slices.ContainsFunc(items, func(it fetchItem) bool { return now.Before(it.pp.follower.avoidUntil) })
+	if avoidsFollower && !fromFollower {
 		return ""
 	}
 	return c.cfg.Rack

@@ -33,7 +33,7 @@ type consumerGroup struct {
 	// The classic protocol's state, which belongs to the consumer's run goroutine.
 	assignedCounts map[string]int32 // as leader: the partition counts that the assignment was made for
 	resumedTopics  []string         // the group's topics, if this is a restarted static member that may be the leader
-	reason         string           // of the next join, for the coordinator's log (KIP-800)
+	joinReason     string           // for the coordinator's log (KIP-800)
 
 	// incremental is the membership while the consumer protocol is used; generation is its epoch then.
 	incremental atomic.Pointer[incrementalMember]
@@ -106,24 +106,31 @@ func (cfg *ConsumerConfig) assignors() []Assignor {
 	return cfg.Assignors
 }
 
-// serverAssignor returns the assignor to ask the broker for, nil for its default. ok is false for a classic-only
-// member.
-func (cfg *ConsumerConfig) serverAssignor() (name *string, ok bool) {
+// triesConsumerProtocol reports whether the configuration allows the consumer protocol.
+func (cfg *ConsumerConfig) triesConsumerProtocol() bool {
+	if cfg.GroupProtocol != GroupProtocolAuto {
+		return cfg.GroupProtocol == GroupProtocolConsumer
+	}
+	noCallbacks := cfg.OnAssigned == nil && cfg.OnRevoked == nil && cfg.OnLost == nil
+	return len(cfg.Assignors) == 0 && cfg.InstanceID == "" && noCallbacks
+}
+
+// serverAssignor returns the assignor to ask the broker for, nil for its default.
+func (cfg *ConsumerConfig) serverAssignor() *string {
 	switch {
 	case cfg.GroupProtocol == GroupProtocolAuto:
-		noCallbacks := cfg.OnAssigned == nil && cfg.OnRevoked == nil && cfg.OnLost == nil
 		// This name asks for range assignment, and tells the broker that the member could also join a classic group.
-		return new(wire.ClassicRange), len(cfg.Assignors) == 0 && cfg.InstanceID == "" && noCallbacks
+		return new(wire.ClassicRange)
 	case len(cfg.Assignors) > 0:
-		name = new(RangeAssignor.Name())
+		return new(RangeAssignor.Name())
 	}
-	return name, cfg.GroupProtocol == GroupProtocolConsumer
+	return nil
 }
 
 // run takes part in the group until ctx ends: by the consumer protocol while it can, and then by the classic one.
 func (g *consumerGroup) run(ctx context.Context) {
-	if assignor, ok := g.consumer.cfg.serverAssignor(); ok {
-		m := newIncrementalMember(g, assignor)
+	if g.consumer.cfg.triesConsumerProtocol() {
+		m := newIncrementalMember(g, g.consumer.cfg.serverAssignor())
 		g.incremental.Store(m)
 		why := m.run(ctx)
 		if ctx.Err() != nil {

@@ -76,7 +76,7 @@ func (m *incrementalMember) run(ctx context.Context) error {
 			return err
 		}
 	}
-	defer m.interrupt()
+	defer m.interruptStep()
 
 	for failures := 0; ; {
 		err := m.sendHeartbeat(ctx)
@@ -86,7 +86,7 @@ func (m *incrementalMember) run(ctx context.Context) error {
 			return nil
 		case err == nil:
 			failures = 0
-			m.step(ctx)
+			m.stepTowardsTarget(ctx)
 		default:
 			failures++
 			wait = m.handleError(ctx, err, failures)
@@ -94,7 +94,7 @@ func (m *incrementalMember) run(ctx context.Context) error {
 		if m.fallbackCause != nil && len(m.owned) == 0 {
 			return m.fallbackCause
 		}
-		m.pause(ctx, wait)
+		m.awaitNextHeartbeat(ctx, wait)
 	}
 }
 
@@ -134,7 +134,7 @@ func (m *incrementalMember) handleError(ctx context.Context, err error, failures
 	case code == ErrInconsistentGroupProtocol: // the member still owns its partitions, and can commit before it falls back
 		m.fallbackCause = err
 		m.targetReached = false
-		m.step(ctx)
+		m.stepTowardsTarget(ctx)
 	case code == ErrUnknownMemberID, code == ErrFencedMemberEpoch, code == ErrFencedInstanceID, code == ErrGroupIDNotFound:
 		m.losePartitions(ctx)
 	case joining:
@@ -146,8 +146,8 @@ func (m *incrementalMember) handleError(ctx context.Context, err error, failures
 	return min(m.interval, client.backoff(failures))
 }
 
-// pause waits until the next heartbeat is due: after d, when a step ends, or on new metadata that the member waits for.
-func (m *incrementalMember) pause(ctx context.Context, d time.Duration) {
+// awaitNextHeartbeat returns after d, when a step ends, or on new metadata that the member waits for.
+func (m *incrementalMember) awaitNextHeartbeat(ctx context.Context, d time.Duration) {
 	var metadataUpdated chan struct{}
 	// New metadata matters if the target has a topic id without a known name, or if the member has nothing, perhaps
 	// because its topics did not exist yet.
@@ -210,9 +210,10 @@ func (m *incrementalMember) sendHeartbeat(ctx context.Context) error {
 		return codeError(r.ErrorCode)
 	})
 
-	mayHaveJoined := err == nil || (transport.WasSent(err) && transport.Temporary(err))
 	m.fullStateSent = err == nil
-	m.mayHaveJoined = m.mayHaveJoined || mayHaveJoined
+	if err == nil || (transport.WasSent(err) && transport.Temporary(err)) {
+		m.mayHaveJoined = true
+	}
 	sessionExtended := err == nil || errors.Is(err, ErrInconsistentGroupProtocol)
 	if sessionExtended {
 		m.lastHeartbeatAt = sent
@@ -236,10 +237,10 @@ func (m *incrementalMember) sendHeartbeat(ctx context.Context) error {
 	return nil
 }
 
-// wanted returns the part of the target whose topic names the client knows, and whether that is all of it.
-func (m *incrementalMember) wanted() (want map[TopicPartition][16]byte, all bool) {
+// namedTarget returns the part of the target whose topic names the client knows, and whether that is all of it.
+func (m *incrementalMember) namedTarget() (want map[TopicPartition][16]byte, all bool) {
 	if m.fallbackCause != nil {
-		return nil, true
+		return nil, true // the member gives up every partition
 	}
 	names := map[[16]byte]string{}
 	v := m.consumer.client.cluster.View()
@@ -256,9 +257,12 @@ func (m *incrementalMember) wanted() (want map[TopicPartition][16]byte, all bool
 	all = true
 	for _, t := range m.target {
 		topic, named := names[t.TopicID]
-		all = all && named
+		if !named {
+			all = false
+			continue
+		}
 		for _, p := range t.Partitions {
-			if named && p >= 0 {
+			if p >= 0 {
 				want[TopicPartition{topic, p}] = t.TopicID
 			}
 		}
@@ -271,13 +275,13 @@ func partitionsMinus(a, b map[TopicPartition][16]byte) []TopicPartition {
 	return slices.DeleteFunc(slices.SortedFunc(maps.Keys(a), compareTopicPartitions), func(tp TopicPartition) bool { return a[tp] == b[tp] })
 }
 
-// step begins the next step towards the target, unless one is running.
-func (m *incrementalMember) step(ctx context.Context) {
+// stepTowardsTarget begins the next step, unless one is running.
+func (m *incrementalMember) stepTowardsTarget(ctx context.Context) {
 	if m.stepDone != nil || m.targetReached {
 		return
 	}
 	c := m.consumer
-	want, all := m.wanted()
+	want, all := m.namedTarget()
 	if !all {
 		c.client.cluster.RefreshSoon(c.cfg.Topics...)
 	}
@@ -326,8 +330,8 @@ func (m *incrementalMember) finishStep(gone []TopicPartition) {
 	m.fullStateSent = false
 }
 
-// interrupt ends the running step, if there is one.
-func (m *incrementalMember) interrupt() {
+// interruptStep ends the running step, if there is one.
+func (m *incrementalMember) interruptStep() {
 	if m.stepDone != nil {
 		m.stopStep()
 		m.finishStep(<-m.stepDone)
@@ -338,7 +342,7 @@ func (m *incrementalMember) interrupt() {
 func (m *incrementalMember) losePartitions(ctx context.Context) {
 	m.setMembership(noGeneration, "")
 	m.consumer.stopYielding(m.consumer.Assignment()) // at once: the step may be in a callback
-	m.interrupt()
+	m.interruptStep()
 	m.loseAll(ctx)
 	clear(m.owned)
 	m.epoch = joinEpoch

@@ -50,7 +50,8 @@ func (c *Consumer) Lag(ctx context.Context) (map[TopicPartition]int64, error) {
 			}
 			lag[tp] = 0
 			if at != OffsetLatest { // a consumer that will start at the end has no lag
-				lag[tp] = max(end.Offset-max(at, starts[index].Offset), 0)
+				next := max(at, starts[index].Offset) // at may be OffsetEarliest, or lie before the log's start
+				lag[tp] = max(end.Offset-next, 0)
 			}
 		}
 	}
@@ -70,19 +71,19 @@ func (c *Consumer) lagStartOffsets(ctx context.Context) (map[TopicPartition]int6
 		return from, nil
 	}
 
-	awaited, err := c.awaitedPartitions(ctx)
+	candidates, err := c.candidatePartitions(ctx)
 	if err != nil {
 		return from, err
 	}
-	awaited = slices.DeleteFunc(awaited, func(tp TopicPartition) bool { _, assigned := from[tp]; return assigned })
-	committed, _, err := c.committedFor(ctx, awaited, c.cfg.Partitions)
+	candidates = slices.DeleteFunc(candidates, func(tp TopicPartition) bool { _, assigned := from[tp]; return assigned })
+	committed, _, err := c.committedFor(ctx, candidates, c.cfg.Partitions)
 	if err != nil {
 		return from, err
 	}
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, tp := range awaited {
+	for _, tp := range candidates {
 		if given, explicit := c.cfg.Partitions[tp]; explicit && given != OffsetCommitted {
 			from[tp] = given
 		} else if o, ok := committed[tp]; ok {
@@ -94,8 +95,9 @@ func (c *Consumer) lagStartOffsets(ctx context.Context) (map[TopicPartition]int6
 	return from, nil
 }
 
-// awaitedPartitions returns the partitions of the configuration, without those that a stable group has given to others.
-func (c *Consumer) awaitedPartitions(ctx context.Context) ([]TopicPartition, error) {
+// candidatePartitions returns the partitions of the configuration, without those that a stable group has given to
+// others.
+func (c *Consumer) candidatePartitions(ctx context.Context) ([]TopicPartition, error) {
 	partitions := slices.Collect(maps.Keys(c.cfg.Partitions))
 	for _, topic := range c.cfg.Topics {
 		info, err := c.client.DescribeTopic(ctx, topic)
@@ -120,11 +122,11 @@ func (c *Consumer) awaitedPartitions(ctx context.Context) ([]TopicPartition, err
 		return partitions, nil
 	}
 
-	taken := map[TopicPartition]bool{}
+	ownedByOthers := map[TopicPartition]bool{}
 	for _, m := range group.Members {
 		for _, tp := range m.Assigned {
-			taken[tp] = m.ID != self
+			ownedByOthers[tp] = m.ID != self
 		}
 	}
-	return slices.DeleteFunc(partitions, func(tp TopicPartition) bool { return taken[tp] }), nil
+	return slices.DeleteFunc(partitions, func(tp TopicPartition) bool { return ownedByOthers[tp] }), nil
 }

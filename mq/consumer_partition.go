@@ -72,21 +72,22 @@ type consumerPartition struct {
 	behindTransaction retry.Lasting // for how long an open transaction has hidden records
 }
 
-// seekToLocked implements Seek. A partition that is being revoked still moves back, although the result is
+// seekLocked implements Seek. A partition that is being revoked still moves back, although the result is
 // ErrNotAssigned: its last commit must not cover a record that the caller wants again.
-func (c *Consumer) seekToLocked(tp TopicPartition, offset int64) error {
+func (c *Consumer) seekLocked(tp TopicPartition, offset int64) error {
 	pp := c.mu.partitions[tp]
 	if pp != nil && !pp.revoked.Load() {
-		c.moveLocked(pp, offset)
+		c.applySeekLocked(pp, offset)
 		return nil
 	}
-	if pp != nil && 0 <= offset && offset < pp.position.Load() {
-		c.moveLocked(pp, offset)
+	movesRevokedBack := pp != nil && 0 <= offset && offset < pp.position.Load()
+	if movesRevokedBack {
+		c.applySeekLocked(pp, offset)
 	}
 	return &OpError{Op: "seek", Subject: tp.String(), Err: ErrNotAssigned}
 }
 
-// seekBackLocked is seekToLocked for the offset of a record that was yielded. A partition that has meanwhile moved
+// seekBackLocked is seekLocked for the offset of a record that was yielded. A partition that has meanwhile moved
 // further back stays there, as after its topic was created again.
 func (c *Consumer) seekBackLocked(tp TopicPartition, offset int64) error {
 	if pp := c.mu.partitions[tp]; pp != nil && !pp.revoked.Load() {
@@ -95,11 +96,11 @@ func (c *Consumer) seekBackLocked(tp TopicPartition, offset int64) error {
 			return nil
 		}
 	}
-	return c.seekToLocked(tp, offset)
+	return c.seekLocked(tp, offset)
 }
 
-// moveLocked makes a partition continue at an offset, and counts exactly the records before it as consumed.
-func (c *Consumer) moveLocked(pp *consumerPartition, offset int64) {
+// applySeekLocked makes a partition continue at an offset, and counts exactly the records before it as consumed.
+func (c *Consumer) applySeekLocked(pp *consumerPartition, offset int64) {
 	// An abort must yield the transaction's records again. So its rewind offset follows a seek only if no such record
 	// was yielded, or if the seek goes further back.
 	noneYielded := pp.position.Load() <= max(pp.txnRewindOffset, 0) // both are negative while unresolved
@@ -107,14 +108,14 @@ func (c *Consumer) moveLocked(pp *consumerPartition, offset int64) {
 	if noneYielded || furtherBack {
 		pp.txnRewindOffset = offset
 	}
-	c.seekLocked(pp, offset, unknownEpoch)
+	c.repositionLocked(pp, offset, unknownEpoch)
 	c.setConsumedLocked(pp, offset)
 	c.wakeFetcherLocked(pp)
 }
 
-// seekLocked drops what was prefetched, and makes the partition continue at offset. epoch is the leader epoch of the
-// record before offset. Unlike moveLocked, it leaves consumedOffset and txnRewindOffset alone.
-func (c *Consumer) seekLocked(pp *consumerPartition, offset int64, epoch int32) {
+// repositionLocked drops what was prefetched, and makes the partition continue at offset. epoch is the leader epoch
+// of the record before offset. Unlike applySeekLocked, it leaves consumedOffset and txnRewindOffset alone.
+func (c *Consumer) repositionLocked(pp *consumerPartition, offset int64, epoch int32) {
 	pp.seekCount++
 	pp.repositioned.Store(true)
 	pp.fetchOffset = offset
@@ -175,7 +176,8 @@ func (c *Consumer) metadataChanged() {
 
 	var leaderless *consumerPartition
 	for _, pp := range c.mu.partitions {
-		if !c.updateLeaderLocked(v, pp) {
+		hasLeader := c.updateLeaderLocked(v, pp)
+		if !hasLeader {
 			leaderless = pp
 			c.client.cluster.RefreshSoon(pp.tp.Topic)
 		}
@@ -187,10 +189,13 @@ func (c *Consumer) metadataChanged() {
 // updateLeaderLocked points the partition to its leader. It returns false if there is none.
 func (c *Consumer) updateLeaderLocked(v *transport.View, pp *consumerPartition) bool {
 	// A topic that was created again under the same name may not be this consumer's to read.
-	if tv := v.Topics.Get(pp.tp.Topic); tv != nil && !c.followTopicIDLocked(pp, tv.ID) {
-		pp.leader = -1
-		pp.follower = readReplica{}
-		return false
+	if tv := v.Topics.Get(pp.tp.Topic); tv != nil {
+		mayRead := c.followTopicIDLocked(pp, tv.ID)
+		if !mayRead {
+			pp.leader = -1
+			pp.follower = readReplica{}
+			return false
+		}
 	}
 	id, epoch, ok := v.Leader(pp.tp.Topic, pp.tp.Partition)
 	if !ok {
@@ -202,22 +207,23 @@ func (c *Consumer) updateLeaderLocked(v *transport.View, pp *consumerPartition) 
 	if epoch != pp.leaderEpoch && pp.fetchedEpoch >= 0 && pp.fetchOffset >= 0 {
 		pp.needsTruncationCheck = true
 	}
-	brokerChanged := pp.leader != id
-	newLeader := brokerChanged || pp.leaderEpoch != epoch
+	leaderMoved := pp.leader != id
+	newLeader := leaderMoved || pp.leaderEpoch != epoch
 	if newLeader {
 		pp.failures = 0
 		pp.backoffUntil = time.Time{}
 	}
 	// Fetching returns to the leader if the follower was an earlier leader's choice, or has left the ISR.
-	if pp.follower.chosen && (newLeader || !slices.Contains(v.Topics.Get(pp.tp.Topic).Partitions[pp.tp.Partition].ISR, pp.follower.broker)) {
+	isr := v.Topics.Get(pp.tp.Topic).Partitions[pp.tp.Partition].ISR
+	leavesFollower := pp.follower.chosen && (newLeader || !slices.Contains(isr, pp.follower.broker))
+	if leavesFollower {
 		pp.follower = readReplica{}
-		brokerChanged = true
 	}
 
 	pp.leader = id
 	pp.leaderEpoch = epoch
 	c.startFetcherLocked(id)
-	if brokerChanged {
+	if leaderMoved || leavesFollower {
 		c.refetchLocked(pp)
 	} else {
 		c.wakeFetcherLocked(pp)

@@ -75,7 +75,8 @@ func (c *Consumer) noteTopicLocked(topic string, tv *transport.Topic) {
 // resetOffsetLocked returns where a partition without a committed offset starts.
 func (c *Consumer) resetOffsetLocked(tp TopicPartition) int64 {
 	firstSeen, known := c.mu.firstSeenTopics[tp.Topic]
-	if c.cfg.AutoOffsetReset == ResetLatest && (!known || int(tp.Partition) < firstSeen.partitions) {
+	createdLater := known && int(tp.Partition) >= firstSeen.partitions
+	if c.cfg.AutoOffsetReset == ResetLatest && !createdLater {
 		return OffsetLatest
 	}
 	return OffsetEarliest
@@ -212,7 +213,7 @@ func (f *consumerFetcher) listOffsets(items []fetchItem) error {
 
 	for _, t := range resp.(*kmsg.ListOffsetsResponse).Topics {
 		for _, part := range t.Partitions {
-			if pp := f.partitionOfLocked(items, t.Topic, part.Partition, part.ErrorCode); pp != nil {
+			if pp := f.acceptLookupLocked(items, t.Topic, part.Partition, part.ErrorCode); pp != nil {
 				c.setResolvedOffsetLocked(pp, CommittedOffset{Offset: part.Offset, LeaderEpoch: part.LeaderEpoch})
 			}
 		}
@@ -258,7 +259,7 @@ func (f *consumerFetcher) checkTruncation(items []fetchItem, epochs map[*consume
 
 	for _, t := range resp.(*kmsg.OffsetForLeaderEpochResponse).Topics {
 		for _, part := range t.Partitions {
-			if pp := f.partitionOfLocked(items, t.Topic, part.Partition, part.ErrorCode); pp != nil {
+			if pp := f.acceptLookupLocked(items, t.Topic, part.Partition, part.ErrorCode); pp != nil {
 				pp.needsTruncationCheck = false
 				if part.EndOffset >= 0 { // else the leader has no epochs that old: there is nothing to compare
 					c.handleTruncationLocked(pp, part.EndOffset)
@@ -269,9 +270,9 @@ func (f *consumerFetcher) checkTruncation(items []fetchItem, epochs map[*consume
 	return nil
 }
 
-// partitionOfLocked returns the partition that a response names. It returns nil if the partition has moved since the
+// acceptLookupLocked returns the partition that a response names. It returns nil if the partition has moved since the
 // request, or if code is an error, after which the partition backs off.
-func (f *consumerFetcher) partitionOfLocked(items []fetchItem, topic string, partition int32, code int16) *consumerPartition {
+func (f *consumerFetcher) acceptLookupLocked(items []fetchItem, topic string, partition int32, code int16) *consumerPartition {
 	pp := f.unchangedPartitionLocked(items, topic, partition)
 	if pp == nil {
 		return nil
@@ -288,34 +289,33 @@ func (f *consumerFetcher) partitionOfLocked(items []fetchItem, topic string, par
 	return pp
 }
 
-// resetLocked handles an offset that is out of range.
-func (c *Consumer) resetLocked(pp *consumerPartition) {
+// handleOutOfRangeLocked applies AutoOffsetReset to a partition whose fetch offset is out of range.
+func (c *Consumer) handleOutOfRangeLocked(pp *consumerPartition) {
 	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: offset out of range",
 		slog.String("partition", pp.tp.String()), slog.Int64("offset", pp.fetchOffset),
 		slog.String("cure", "if retention has removed unread records, raise the topic's retention.ms or retention.bytes"))
-	startOffset := pp.committed.Offset
-	if pp.uncommittedReset.Offset >= 0 {
-		startOffset = pp.uncommittedReset.Offset
+	lastCommit := pp.committed.Offset
+	if pp.uncommittedReset.Offset >= 0 { // is about to be committed
+		lastCommit = pp.uncommittedReset.Offset
 	}
-
-	nothingUncommitted := pp.position.Load() == startOffset // only then may the new position be committed automatically
+	nothingUncommitted := pp.position.Load() == lastCommit
 	if pp.position.Load() <= pp.txnRewindOffset {
 		pp.txnRewindOffset = -1 // an abort has nothing to yield again; setResolvedOffsetLocked sets the new start
 	}
-	switch c.cfg.AutoOffsetReset {
-	case ResetEarliest:
-		c.seekLocked(pp, OffsetEarliest, unknownEpoch)
-		c.setConsumedLocked(pp, nothingConsumed)
-		pp.commitNextReset = nothingUncommitted
-	case ResetLatest:
-		c.seekLocked(pp, OffsetLatest, unknownEpoch)
-		c.setConsumedLocked(pp, nothingConsumed)
-		pp.commitNextReset = nothingUncommitted
-	default:
+
+	if c.cfg.AutoOffsetReset == ResetNone {
 		c.queueErrorLocked(&OpError{Op: "fetch", Subject: pp.tp.String(), Err: ErrNoOffset})
-		c.seekLocked(pp, pp.fetchOffset, unknownEpoch)
+		c.repositionLocked(pp, pp.fetchOffset, unknownEpoch)
 		pp.needsSeek = true
+		return
 	}
+	start := OffsetEarliest
+	if c.cfg.AutoOffsetReset == ResetLatest {
+		start = OffsetLatest
+	}
+	c.repositionLocked(pp, start, unknownEpoch)
+	c.setConsumedLocked(pp, nothingConsumed)
+	pp.commitNextReset = nothingUncommitted // only then may the new position be committed automatically
 }
 
 // handleTruncationLocked handles a leader whose log ends or diverges below the fetch offset: an unclean election lost
@@ -331,7 +331,7 @@ func (c *Consumer) handleTruncationLocked(pp *consumerPartition, end int64) {
 		end = position // the seek drops the buffered records, so those below end must be fetched again
 	}
 	pp.txnRewindOffset = min(pp.txnRewindOffset, end)
-	c.seekLocked(pp, end, unknownEpoch)
+	c.repositionLocked(pp, end, unknownEpoch)
 	// loopExitOffset follows a record whose loop body was left by break or return. An explicit Commit would store it.
 	if pp.consumedOffset.Load() > end || (c.mu.loopExitPartition == pp && c.mu.loopExitOffset > end) {
 		c.setConsumedLocked(pp, end) // the new records at these offsets have not been consumed

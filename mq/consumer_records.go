@@ -148,9 +148,9 @@ func (c *Consumer) nextChunk(ctx context.Context, end loopEnd) (*consumerChunk, 
 		}
 
 		chunk := c.takeChunkLocked()
-		mayWait := end == untilStopped || !c.txn.hasRecords
+		endsWhenEmpty := end == untilDrained && c.txn.hasRecords
 		c.mu.Unlock()
-		if chunk != nil || !mayWait {
+		if chunk != nil || endsWhenEmpty {
 			return chunk, nil
 		}
 
@@ -256,7 +256,7 @@ var (
 func (c *Consumer) yieldCorrupt(pp *consumerPartition, next int64, cause error, yield func(*Record, error) bool) bool {
 	c.mu.Lock()
 	position := pp.position.Load()
-	c.seekLocked(pp, position, pp.fetchedEpoch)
+	c.repositionLocked(pp, position, pp.fetchedEpoch)
 	c.backOffLocked(pp)
 	c.mu.Unlock()
 	if errors.Is(cause, codec.ErrTooLarge) {
@@ -293,37 +293,49 @@ func (y *chunkYielder) yieldBatch(h batch.Header, b []byte, filter *abortFilter)
 
 	filter.advance(&h, b)
 	if !filter.hides(&h) {
-		if h.IsTransactional() && y.consumer.cfg.Isolation != ReadCommitted {
-			y.consumer.warnOfUncommitted(y.pp.tp.Topic)
+		if err := y.yieldVisible(h, b); err != nil {
+			return err
 		}
-		section := batch.Section(b)
-		if h.Codec() != batch.None {
-			var err error
-			if section, err = codec.Decompress(nil, section, h.Codec(), y.consumer.cfg.BatchBytesMax); err != nil {
-				return err
-			}
-		}
-		y.pp.yieldedEpoch.Store(h.LeaderEpoch)
-		if y.pp.repositioned.Load() {
-			y.pp.yieldedEpoch.Store(unknownEpoch) // another goroutine's Seek may have come between
-			return errOutOfDate
-		}
-		y.consumer.commitReminder.noteRecords()
-		if err := y.yieldRecords(h, section); err != nil {
+	}
+	return y.skipTo(h.NextOffset())
+}
+
+// yieldVisible decompresses a batch that the caller may see, and yields its records.
+func (y *chunkYielder) yieldVisible(h batch.Header, b []byte) error {
+	if h.IsTransactional() && y.consumer.cfg.Isolation != ReadCommitted {
+		y.consumer.warnOfUncommitted(y.pp.tp.Topic)
+	}
+	section := batch.Section(b)
+	if h.Codec() != batch.None {
+		var err error
+		if section, err = codec.Decompress(nil, section, h.Codec(), y.consumer.cfg.BatchBytesMax); err != nil {
 			return err
 		}
 	}
 
-	// Offsets after the batch's last visible record, of markers or compacted records, are consumed with the batch.
+	y.pp.yieldedEpoch.Store(h.LeaderEpoch)
+	if y.pp.repositioned.Load() {
+		y.pp.yieldedEpoch.Store(unknownEpoch) // another goroutine's Seek may have come between
+		return errOutOfDate
+	}
+	y.consumer.commitReminder.noteRecords()
+	return y.yieldRecords(h, section)
+}
+
+// skipTo consumes the offsets after a batch's last visible record, such as those of markers or compacted records.
+func (y *chunkYielder) skipTo(batchEnd int64) error {
 	position := y.pp.position.Load()
 	consumed := y.pp.consumedOffset.Load()
-	if y.pp.revoked.Load() || y.pp.repositioned.Load() || !y.pp.position.CompareAndSwap(position, h.NextOffset()) {
+	if y.pp.revoked.Load() || y.pp.repositioned.Load() {
+		return errOutOfDate
+	}
+	if !y.pp.position.CompareAndSwap(position, batchEnd) { // another goroutine's Seek came between
 		return errOutOfDate
 	}
 	// consumedOffset follows only if it has kept up with the position, or is not set yet. Otherwise it would pass
 	// records that do not count as consumed.
 	if consumed == position || consumed < 0 {
-		y.pp.consumedOffset.CompareAndSwap(consumed, h.NextOffset())
+		y.pp.consumedOffset.CompareAndSwap(consumed, batchEnd)
 	}
 	return nil
 }

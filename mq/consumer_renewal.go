@@ -127,15 +127,17 @@ func (c *Consumer) recommit(ctx context.Context, r *offsetRenewal) (map[TopicPar
 			continue
 		}
 		offset, exists := stored[tp]
-		// An offset that is missing although it cannot have expired was deleted on purpose, and must stay deleted.
-		pp.commitDeleted = !exists && (pp.commitDeleted || !lapsed)
-		recentlyCommitted := r.seen != nil && offset != r.seen[tp]
 		switch {
-		case exists && !recentlyCommitted:
-			item := pp.commitItemLocked(offset)
-			item.renews = true
-			renewed = append(renewed, item)
-		case !exists && !pp.commitDeleted && pp.committed.Offset >= 0:
+		case exists:
+			pp.commitDeleted = false
+			if changed := r.seen != nil && offset != r.seen[tp]; !changed {
+				item := pp.commitItemLocked(offset)
+				item.renews = true
+				renewed = append(renewed, item)
+			}
+		case !lapsed: // the offset cannot have expired, so it was deleted on purpose
+			pp.commitDeleted = true
+		case !pp.commitDeleted && pp.committed.Offset >= 0:
 			restored = append(restored, pp.commitItemLocked(pp.committed))
 		}
 	}

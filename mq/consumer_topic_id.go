@@ -157,7 +157,7 @@ func (c *Consumer) followTopicIDLocked(pp *consumerPartition, id [16]byte) bool 
 	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelInfo, "mq consumer: the topic was created again, and is read from its start",
 		slog.String("partition", pp.tp.String()))
 	pp.topicID = id
-	c.seekLocked(pp, OffsetEarliest, unknownEpoch)
+	c.repositionLocked(pp, OffsetEarliest, unknownEpoch)
 	c.setConsumedLocked(pp, nothingConsumed)
 	pp.committed = noOffset
 	pp.commitNextReset = true // the new start offset is committed once the leader has named it

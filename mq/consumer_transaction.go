@@ -173,10 +173,13 @@ func (c *Consumer) leaveTransaction(outcome txnOutcome) {
 		}
 	case txnAborted:
 		for _, pp := range c.mu.partitions {
-			if pp.yieldedSinceCommit() && !pp.revoked.Load() {
-				c.rewindLocked(pp, CommittedOffset{Offset: pp.txnRewindOffset, LeaderEpoch: unknownEpoch})
-			} else if pp.yieldedSinceCommit() {
+			if !pp.yieldedSinceCommit() {
+				continue
+			}
+			if pp.revoked.Load() {
 				c.setConsumedLocked(pp, nothingConsumed) // OnRevoked may call Commit
+			} else {
+				c.rewindLocked(pp, CommittedOffset{Offset: pp.txnRewindOffset, LeaderEpoch: unknownEpoch})
 			}
 		}
 	case txnUnknown:
@@ -193,7 +196,7 @@ func (c *Consumer) leaveTransaction(outcome txnOutcome) {
 // rewindLocked rewinds the partition to an offset, and treats everything from there on as not consumed.
 func (c *Consumer) rewindLocked(pp *consumerPartition, o CommittedOffset) {
 	pp.txnRewindOffset = o.Offset
-	c.seekLocked(pp, o.Offset, o.LeaderEpoch)
+	c.repositionLocked(pp, o.Offset, o.LeaderEpoch)
 	c.setConsumedLocked(pp, o.Offset)
 }
 
@@ -209,7 +212,7 @@ func (c *Consumer) reloadOffsetsLocked() {
 		c.setConsumedLocked(pp, nothingConsumed)
 		pp.txnOutcomeUnknown = true
 		if !pp.revoked.Load() && !c.mu.closed {
-			c.seekLocked(pp, pp.txnRewindOffset, unknownEpoch)
+			c.repositionLocked(pp, pp.txnRewindOffset, unknownEpoch)
 			pp.paused = true
 			seekCounts[pp] = pp.seekCount
 		}

@@ -80,35 +80,31 @@ func (p *Producer) sendLargeInOrder(ctx context.Context, r *Record) error {
 // sendAnySize sends a record that a topic has accepted before, perhaps from a producer with larger batches or with
 // compression. It compresses the record only if that is needed, and harder if that is not enough.
 func (p *Producer) sendAnySize(ctx context.Context, r *Record) error {
-	err := p.SendSync(ctx, r)
-	for _, way := range []struct {
-		codec Compression
-		level int // 0 is the codec's default, and 22 is zstd's highest
-	}{{CompressionNone, 0}, {CompressionZstd, 0}, {CompressionZstd, 22}} {
-		if !errors.Is(err, ErrMessageTooLarge) {
-			break
-		}
-		if way.codec == CompressionNone && recordSizeBound(r) > requestBytesMax { // uncompressed, it fits into no request
-			continue
-		}
-		var large *Producer
-		if large, err = p.c.newLargeProducer(ProducerConfig{Partitioner: p.cfg.Partitioner, Compression: way.codec, DisableHooks: true}, way.level); err != nil {
-			break
-		}
-		err = large.SendSync(ctx, r)
-		_ = large.Close()
+	if err := p.SendSync(ctx, r); !errors.Is(err, ErrMessageTooLarge) {
+		return err
 	}
-	return err
+
+	const defaultLevel, highestZstdLevel = 0, 22
+	if fitsUncompressed := recordSizeBound(r) <= requestBytesMax; fitsUncompressed {
+		if err := p.sendUnbounded(ctx, r, CompressionNone, defaultLevel); !errors.Is(err, ErrMessageTooLarge) {
+			return err
+		}
+	}
+	if err := p.sendUnbounded(ctx, r, CompressionZstd, defaultLevel); !errors.Is(err, ErrMessageTooLarge) {
+		return err
+	}
+	return p.sendUnbounded(ctx, r, CompressionZstd, highestZstdLevel)
 }
 
-// newLargeProducer returns a producer without a bound on the size of a record.
-func (c *Client) newLargeProducer(cfg ProducerConfig, level int) (*Producer, error) {
-	p, err := c.NewProducer(cfg)
+// sendUnbounded sends a record through a temporary producer without a bound on the size of a batch.
+func (p *Producer) sendUnbounded(ctx context.Context, r *Record, codec Compression, level int) error {
+	large, err := p.c.NewProducer(ProducerConfig{Partitioner: p.cfg.Partitioner, Compression: codec, DisableHooks: true})
 	if err != nil {
-		return nil, err
+		return err
 	}
+	defer large.Close()
 	// Nothing reads these fields before the first Send.
-	p.cfg.BatchBytesMax = math.MaxInt32
-	p.compressionLevel = level
-	return p, nil
+	large.cfg.BatchBytesMax = math.MaxInt32
+	large.compressionLevel = level
+	return large.SendSync(ctx, r)
 }

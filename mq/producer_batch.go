@@ -90,7 +90,8 @@ func (b *producerBatch) now() time.Time {
 	if b.stamp.IsZero() || time.Since(b.created) >= b.stampUntil {
 		now := time.Now()
 		b.stamp = time.UnixMilli(b.pp.p.c.timestampClock.Now())
-		b.stampUntil = now.Sub(b.created) + time.Millisecond - time.Duration(now.Nanosecond())%time.Millisecond
+		restOfMillisecond := time.Millisecond - time.Duration(now.Nanosecond())%time.Millisecond
+		b.stampUntil = now.Sub(b.created) + restOfMillisecond
 	}
 	return b.stamp
 }

@@ -79,47 +79,54 @@ func (pp *producerPartition) timeoutError() error {
 	return e
 }
 
-// expire fails the batches that were not written in time. If one of them was sent, all later sent batches fail too:
-// without it they cannot be in sequence, and their outcome could not be determined.
+// expire fails the batches that were not written in time. If one of them is in sent, all of sent fails. Later batches
+// with sequence numbers fail too: after the gap they cannot be in sequence, and their outcome could not be determined.
 func (pp *producerPartition) expire(now time.Time) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
 	limit := now.Add(-pp.p.cfg.DeliveryTimeout)
 	late := func(b *producerBatch) bool { return b.waitsSince.Before(limit) }
-	sentExpired := slices.ContainsFunc(pp.sent, late)
-	if sentExpired {
-		for len(pp.sent) > 0 {
-			b := pp.sent[0]
-			err := pp.timeoutError()
-			if b.maybeWritten || b.state == batchInFlight {
-				err = unknownOutcome(err)
-			}
-			pp.failSentLocked(0, err)
+	switch {
+	case slices.ContainsFunc(pp.sent, late):
+		pp.expireSentLocked()
+		pp.expireQueuedLocked(func(b *producerBatch) bool { return late(b) || b.sequenced })
+		if pp.pid >= 0 { // without a producer id there is no sequence to restart
+			pp.needsEpochBump = false
+			pp.bumpEpochLocked()
 		}
-		pp.inFlight = 0
-		pp.recovering = false
-	}
-
-	queueExpired := len(pp.queue) > 0 && late(pp.queue[0])
-	if sentExpired || queueExpired {
-		afterGap := sentExpired // a batch with a sequence number has expired
-		pp.failQueueLocked(func(b *producerBatch) error {
-			if late(b) {
-				afterGap = afterGap || b.sequenced
-				return pp.timeoutError()
+	case len(pp.queue) > 0 && late(pp.queue[0]):
+		sequenceHasGap := false
+		pp.expireQueuedLocked(func(b *producerBatch) bool {
+			if late(b) && b.sequenced {
+				sequenceHasGap = true
 			}
-			if afterGap && b.sequenced {
-				return pp.timeoutError()
-			}
-			return nil
+			return late(b) || (sequenceHasGap && b.sequenced)
 		})
 	}
-
-	if sentExpired && pp.pid >= 0 { // without a producer id there is no sequence to restart
-		pp.needsEpochBump = false
-		pp.bumpEpochLocked()
-	}
 	pp.scheduleLocked()
+}
+
+// expireSentLocked fails all sent batches with ErrDeliveryTimeout.
+func (pp *producerPartition) expireSentLocked() {
+	for len(pp.sent) > 0 {
+		err := pp.timeoutError()
+		if b := pp.sent[0]; b.maybeWritten || b.state == batchInFlight {
+			err = unknownOutcome(err)
+		}
+		pp.failSentLocked(0, err)
+	}
+	pp.inFlight = 0
+	pp.recovering = false
+}
+
+// expireQueuedLocked fails the queued batches that expires selects, in order, with ErrDeliveryTimeout.
+func (pp *producerPartition) expireQueuedLocked(expires func(*producerBatch) bool) {
+	pp.failQueueLocked(func(b *producerBatch) error {
+		if expires(b) {
+			return pp.timeoutError()
+		}
+		return nil
+	})
 }
 
 // close fails all batches, and all later records, with cause.

@@ -97,15 +97,7 @@ func (pp *producerPartition) add(r *Record, headers []Header, entry producerEntr
 	r.Partition = pp.number
 	r.Offset = -1
 	r.LeaderEpoch = -1
-	var b *producerBatch
-	if n := len(pp.queue); n > 0 && !pp.queue[n-1].sealed {
-		b = pp.queue[n-1]
-		if b.builder.Size()+size-batch.HeaderLen > pp.bytesMax { // size includes a batch header, which b has already
-			b.sealed = true
-			b = nil
-		}
-	}
-
+	b := pp.openBatchForLocked(size)
 	fresh := b == nil
 	if fresh {
 		b = newProducerBatch(pp)
@@ -134,6 +126,21 @@ func (pp *producerPartition) add(r *Record, headers []Header, entry producerEntr
 		pp.scheduleLocked()
 	}
 	return nil
+}
+
+// openBatchForLocked returns the last queued batch if it takes a record of the given size. Otherwise it seals that
+// batch, and returns nil.
+func (pp *producerPartition) openBatchForLocked(size int) *producerBatch {
+	n := len(pp.queue)
+	if n == 0 || pp.queue[n-1].sealed {
+		return nil
+	}
+	b := pp.queue[n-1]
+	if b.builder.Size()+size-batch.HeaderLen > pp.bytesMax { // size includes a batch header, which b has already
+		b.sealed = true
+		return nil
+	}
+	return b
 }
 
 // scheduleLocked puts the partition on its sink's list if there is something to send now.
@@ -242,11 +249,11 @@ func (pp *producerPartition) take(s *producerSink, request, pid int64, epoch int
 
 // sequenceLocked assigns the batch's sequence number, unless it has one.
 func (pp *producerPartition) sequenceLocked(b *producerBatch, pid int64, epoch int16) {
-	if pp.p.transactor != nil && (pp.pid != pid || pp.epoch != epoch) { // a new identity from the coordinator starts a new sequence
-		pp.knownToBroker = pp.knownToBroker && pp.pid == pid
-		pp.pid = -1
+	changedByCoordinator := pp.p.transactor != nil && (pp.pid != pid || pp.epoch != epoch)
+	if changedByCoordinator && pp.pid != pid {
+		pp.knownToBroker = false
 	}
-	if pp.pid < 0 {
+	if pp.pid < 0 || changedByCoordinator { // a new sequence begins
 		pp.pid = pid
 		pp.epoch = epoch
 		pp.nextSequence = 0

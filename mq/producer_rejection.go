@@ -63,7 +63,7 @@ func (pp *producerPartition) outOfSequenceLocked(i int, r producerResult) {
 	}
 
 	if pp.needsEpochBump && r.code == ErrOutOfOrderSequenceNumber { // an earlier batch has left a gap
-		b.maybeWritten = false
+		b.maybeWritten = false // the broker appends nothing behind a gap
 		return
 	}
 	if r.code == ErrInvalidProducerIDMapping {
@@ -84,7 +84,7 @@ func (pp *producerPartition) outOfSequenceLocked(i int, r producerResult) {
 //
 // A batch that is rejected as too large is split at half its size, since the broker does not tell its limit. A record
 // that is too large by itself ends up alone in a batch, and fails alone. Later batches keep to the smaller size.
-func (pp *producerPartition) splitLocked(i, limit int, bad map[int]string) (first []int) {
+func (pp *producerPartition) splitLocked(i, limit int, bad map[int]string) (firstRecords []int) {
 	b := pp.sent[i]
 	var parts []*producerBatch
 	seq := b.seq
@@ -100,7 +100,7 @@ func (pp *producerPartition) splitLocked(i, limit int, bad map[int]string) (firs
 		fits := len(parts) > 0 && parts[len(parts)-1].builder.Size()+size-batch.HeaderLen <= limit
 		if !fits || isBad || followsBad {
 			parts = append(parts, b.newPart(seq))
-			first = append(first, k)
+			firstRecords = append(firstRecords, k)
 		}
 
 		last := parts[len(parts)-1]
@@ -127,7 +127,7 @@ func (pp *producerPartition) splitLocked(i, limit int, bad map[int]string) (firs
 	b.recycle()
 	pp.recovering = true
 	pp.recoversFromSplit = true // this recovery does not count as a failure
-	return first
+	return firstRecords
 }
 
 // newPart returns an empty batch that takes over b's records from the sequence number seq on, and waits to be resent.
@@ -152,14 +152,16 @@ func (pp *producerPartition) rejectRecordsLocked(i int, r producerResult) {
 		pp.rejectLocked(i, r)
 		return
 	}
-	for _, k := range pp.splitLocked(i, math.MaxInt, r.invalidRecords) {
-		message, bad := r.invalidRecords[k]
-		if !bad {
-			i++
-			continue
+	const noSizeLimit = math.MaxInt
+	firstRecords := pp.splitLocked(i, noSizeLimit, r.invalidRecords)
+	kept := 0 // the valid parts so far; rejectLocked removes the others from sent
+	for _, record := range firstRecords {
+		if message, invalid := r.invalidRecords[record]; invalid {
+			r.message = message
+			pp.rejectLocked(i+kept, r)
+		} else {
+			kept++
 		}
-		r.message = message
-		pp.rejectLocked(i, r) // removes sent[i]
 	}
 }
 

@@ -40,8 +40,8 @@ type producerSink struct {
 // sinkItem is a batch in a request.
 type sinkItem struct {
 	pp      *producerPartition
-	b       *producerBatch
-	attempt int // identifies this send of the batch, so that a late response is recognized
+	b       *producerBatch // nil once takeItem has returned the item
+	attempt int            // identifies this send of the batch, so that a late response is recognized
 }
 
 func (it sinkItem) compare(tp TopicPartition) int {
@@ -56,11 +56,13 @@ func (s *producerSink) push(pp *producerPartition) {
 	s.startLocked()
 }
 
+func (s *producerSink) canSendLocked() bool {
+	return len(s.mu.ready) > 0 && s.mu.inFlight < s.p.cfg.InFlightMax && !s.mu.closed
+}
+
 // startLocked wakes or starts the goroutine if a request can be sent.
 func (s *producerSink) startLocked() {
-	windowFull := s.mu.inFlight >= s.p.cfg.InFlightMax
-	cannotSend := s.mu.closed || windowFull
-	if s.mu.draining || cannotSend || len(s.mu.ready) == 0 {
+	if s.mu.draining || !s.canSendLocked() {
 		return
 	}
 
@@ -130,24 +132,28 @@ func (s *producerSink) endGoroutineLocked() {
 	}
 }
 
-// drain sends until nothing is ready or InFlightMax is reached. It takes a spare slice, and returns one for reuse.
-func (s *producerSink) drain(ready []*producerPartition) []*producerPartition {
+// drain sends until nothing is ready or InFlightMax is reached. Two slices take turns as the ready list, so drain is
+// given the unused one, and returns the one that is unused afterwards.
+func (s *producerSink) drain(spare []*producerPartition) []*producerPartition {
 	for {
 		s.mu.Lock()
-		if len(s.mu.ready) == 0 || s.mu.inFlight >= s.p.cfg.InFlightMax || s.mu.closed {
+		if !s.canSendLocked() {
 			s.mu.draining = false
 			s.mu.Unlock()
-			return ready
+			return spare
 		}
 		s.mu.inFlight++
-		clear(ready)
-		ready, s.mu.ready = s.mu.ready, ready[:0]
+		taken := s.mu.ready
+		clear(spare)
+		s.mu.ready = spare[:0]
 		s.mu.Unlock()
-		if rest := s.sendRequest(ready); len(rest) > 0 {
+
+		if rest := s.sendRequest(taken); len(rest) > 0 {
 			s.mu.Lock()
 			s.mu.ready = append(s.mu.ready, rest...)
 			s.mu.Unlock()
 		}
+		spare = taken
 	}
 }
 
@@ -332,20 +338,13 @@ func (s *producerSink) handleResponse(conn *transport.Conn, version int16, items
 	}
 	resp := decoded.(*kmsg.ProduceResponse)
 
-	// An item's batch is set to nil once it has its result.
 	slices.SortStableFunc(items, func(a, b sinkItem) int { return a.compare(TopicPartition{b.pp.topic.name, b.pp.number}) })
 	for ti := range resp.Topics {
 		t := &resp.Topics[ti]
 		for pi := range t.Partitions {
 			part := &t.Partitions[pi]
-			tp := TopicPartition{t.Topic, part.Partition}
-			i, _ := slices.BinarySearchFunc(items, tp, sinkItem.compare)
-			for ; i < len(items) && items[i].compare(tp) == 0; i++ {
-				if it := items[i]; it.b != nil {
-					items[i].b = nil
-					it.pp.handleResult(it.b, it.attempt, resultOf(part))
-					break
-				}
+			if it, found := takeItem(items, TopicPartition{t.Topic, part.Partition}); found {
+				it.pp.handleResult(it.b, it.attempt, resultOf(part))
 			}
 		}
 	}
@@ -356,6 +355,18 @@ func (s *producerSink) handleResponse(conn *transport.Conn, version int16, items
 		}
 	}
 	s.requestDone()
+}
+
+// takeItem returns the partition's first item that was not taken before, and marks it as taken.
+func takeItem(sorted []sinkItem, tp TopicPartition) (_ sinkItem, found bool) {
+	i, _ := slices.BinarySearchFunc(sorted, tp, sinkItem.compare)
+	for ; i < len(sorted) && sorted[i].compare(tp) == 0; i++ {
+		if it := sorted[i]; it.b != nil {
+			sorted[i].b = nil
+			return it, true
+		}
+	}
+	return sinkItem{}, false
 }
 
 func resultOf(part *kmsg.ProduceResponseTopicPartition) producerResult {

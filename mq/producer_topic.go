@@ -55,14 +55,16 @@ func (t *producerTopic) moveSticky(from int32) {
 		return
 	}
 	v := t.p.c.cluster.View()
-	// Try the n-1 other partitions in turn, beginning at a random one.
-	next := int32(t.p.c.random.intN(int(n - 1)))
-	for range n - 1 {
-		if _, _, ok := v.Leader(t.name, (from+1+next)%n); ok {
-			t.sticky.Store((from + 1 + next) % n)
+	// Try the other partitions in turn, beginning at a random one.
+	others := n - 1
+	start := int32(t.p.c.random.intN(int(others)))
+	for i := range others {
+		distance := 1 + (start+i)%others
+		candidate := (from + distance) % n
+		if _, _, ok := v.Leader(t.name, candidate); ok {
+			t.sticky.Store(candidate)
 			return
 		}
-		next = (next + 1) % (n - 1)
 	}
 }
 
@@ -191,19 +193,19 @@ func (t *producerTopic) recreatedLocked(id [16]byte, n int) {
 	}
 }
 
-// missingForLongLocked reports whether the topic has been missing for longer than a recreated one takes to reach all
-// brokers. The producer's mutex is held.
-func (t *producerTopic) missingForLongLocked(tv *transport.Topic) bool {
+// noteMissingLocked updates missingSince, and returns for how long the cluster has not known the topic. The producer's
+// mutex is held.
+func (t *producerTopic) noteMissingLocked(tv *transport.Topic) time.Duration {
 	if Error(tv.ErrorCode) != ErrUnknownTopicOrPartition || len(tv.Partitions) > 0 {
 		t.missingSince = time.Time{}
-		return false
+		return 0
 	}
 	if t.missingSince.IsZero() {
 		t.missingSince = t.p.c.running().Now()
 		cluster, name := t.p.c.cluster, t.name
 		t.p.c.running().AfterFunc(t.p.cfg.UnknownTopicTimeout+time.Millisecond, func() { cluster.RefreshSoon(name) }) // an idle topic is not polled
 	}
-	return t.p.c.running().Since(t.missingSince) > t.p.cfg.UnknownTopicTimeout
+	return t.p.c.running().Since(t.missingSince)
 }
 
 // dropLocked fails the records of a deleted topic, to free the buffer for other topics. The producer's mutex is held.
@@ -228,7 +230,8 @@ func (t *producerTopic) metadataChanged() {
 	v := p.c.cluster.View()
 	p.noteClusterLocked(v.ClusterID)
 	if tv := v.Topics.Get(t.name); tv != nil {
-		if t.missingForLongLocked(tv) {
+		missingFor := t.noteMissingLocked(tv)
+		if missingFor > p.cfg.UnknownTopicTimeout { // a recreated topic would have reached all brokers by now
 			p.dropLocked(t)
 			return
 		}
@@ -244,8 +247,8 @@ func (t *producerTopic) metadataChanged() {
 		if !ok {
 			t.moveSticky(pp.number) // records without a key should not wait for this leader
 			pp.setLeader(nil, epoch)
-			// Keep asking for a leader, unless the topic is missing and no records wait for it.
-			needsRefresh = needsRefresh || t.missingSince.IsZero() || pp.unfinished()
+			topicExists := t.missingSince.IsZero()
+			needsRefresh = needsRefresh || topicExists || pp.unfinished()
 			continue
 		}
 		if p.mu.sinks[id] == nil {

@@ -44,7 +44,7 @@ func (b *producerBuffer) acquire(size int64) bool {
 }
 
 // wait blocks until acquire succeeds, or ctx or the producer's context ends.
-func (b *producerBuffer) wait(ctx, closed context.Context, size int64) error {
+func (b *producerBuffer) wait(ctx, producerCtx context.Context, size int64) error {
 	b.waiting.Add(1)
 	defer b.waiting.Add(-1)
 	for {
@@ -58,7 +58,7 @@ func (b *producerBuffer) wait(ctx, closed context.Context, size int64) error {
 		case <-freed:
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-closed.Done():
+		case <-producerCtx.Done():
 			return ErrClosed
 		}
 	}
@@ -189,11 +189,11 @@ func (f *producerFinisher) start() {
 
 // run works through the queue. If a callback exits the goroutine, as t.FailNow does, a new goroutine continues.
 func (f *producerFinisher) run() {
-	var taken, queue []finisherItem // queue is what is left of taken
+	var taken, unfinished []finisherItem
 	defer func() {
-		if len(queue) > 0 {
+		if len(unfinished) > 0 { // a callback has exited the goroutine
 			f.mu.Lock()
-			f.mu.queue = slices.Concat(queue, f.mu.queue)
+			f.mu.queue = slices.Concat(unfinished, f.mu.queue)
 			f.mu.Unlock()
 			f.start()
 		}
@@ -204,8 +204,8 @@ func (f *producerFinisher) run() {
 		if len(taken) == 0 {
 			return
 		}
-		for queue = taken; len(queue) > 0; queue = queue[1:] {
-			queue[0].call()
+		for unfinished = taken; len(unfinished) > 0; unfinished = unfinished[1:] {
+			unfinished[0].call()
 		}
 	}
 }

@@ -90,7 +90,7 @@ func (c *Client) OpenRelay(ctx context.Context, topic string) (*Relay, error) {
 // reuse it at once. Errors: ctx's, ErrClosed, ErrMessageTooLarge above 1 MiB, ErrTopicAuthorizationFailed.
 func (r *Relay) Publish(ctx context.Context, m *Message) error {
 	m, call := r.c.beginSendMessage(ctx, OperationRelay, r.topic, m)
-	fallback, err := r.send(ctx, relay.Op{Kind: relay.Publish}, m, nil)
+	fallback, err := r.sendOnLink(ctx, relay.Op{Kind: relay.Publish}, m, nil)
 	if fallback != nil {
 		err = r.publishStored(ctx, fallback, m)
 	}
@@ -165,7 +165,7 @@ func (r *Relay) request(ctx context.Context, request *Message, yield func(*Messa
 	}
 	waiter := newRequester()
 	defer r.requesters.unregister(waiter)
-	switch fallback, err := r.send(ctx, relay.Op{Kind: relay.Publish}, request, waiter); {
+	switch fallback, err := r.sendOnLink(ctx, relay.Op{Kind: relay.Publish}, request, waiter); {
 	case err != nil:
 		return err
 	case fallback != nil:
@@ -183,7 +183,7 @@ func (from *relayed) reply(ctx context.Context, request, reply *Message) error {
 	}
 	reply, call := r.c.beginSendMessage(ctx, OperationReply, r.topic, reply)
 	// If the leader has changed since the request arrived, the reply finds no requester and is dropped.
-	fallback, err := r.send(ctx, relay.Op{Kind: relay.Reply, ID: from.requestID, Peer: from.peer}, reply, nil)
+	fallback, err := r.sendOnLink(ctx, relay.Op{Kind: relay.Reply, ID: from.requestID, Peer: from.peer}, reply, nil)
 	if fallback != nil && request.replyTo != "" {
 		err = r.replyStored(ctx, fallback, request, reply)
 	}
@@ -191,9 +191,9 @@ func (from *relayed) reply(ctx context.Context, request, reply *Message) error {
 	return r.failed("reply in", err)
 }
 
-// send validates a message and queues it on the link, as w's request unless w is nil. If the leader does not relay,
-// send returns the producer to use instead.
-func (r *Relay) send(ctx context.Context, op relay.Op, m *Message, w *requester) (*Producer, error) {
+// sendOnLink validates a message and queues it on the link, as w's request unless w is nil. If the leader does not
+// relay, it queues nothing, and returns the producer to use instead.
+func (r *Relay) sendOnLink(ctx context.Context, op relay.Op, m *Message, w *requester) (fallback *Producer, _ error) {
 	if m == nil {
 		return nil, errNilMessage
 	}
@@ -221,7 +221,8 @@ func (r *Relay) send(ctx context.Context, op relay.Op, m *Message, w *requester)
 		return nil, Error(l.refusals.Publish)
 	case op.Kind == relay.Reply && l.refusals.Reply != kerr.None:
 		return nil, fmt.Errorf("%s: %w", r.topic+relay.RepliesSuffix, Error(l.refusals.Reply))
-	case w != nil:
+	}
+	if w != nil {
 		op.ID = r.requesters.register(w)
 	}
 	op.Body = relay.Encode(&r.mu.builder, m.Key, m.Value, headers)
@@ -238,11 +239,13 @@ func recordHeaders(dst []batch.RecordHeader, headers []Header) []batch.RecordHea
 
 // lockConnected waits until the relay can accept a message. On success it returns with the mutex held.
 func (r *Relay) lockConnected(ctx context.Context) error {
-	for err := ctx.Err(); ; {
+	ctxErr := ctx.Err()
+	for {
 		if r.ctx.Err() != nil {
 			return ErrClosed
-		} else if err != nil {
-			return err
+		}
+		if ctxErr != nil {
+			return ctxErr
 		}
 
 		r.mu.Lock()
@@ -254,19 +257,19 @@ func (r *Relay) lockConnected(ctx context.Context) error {
 			r.mu.changed = make(chan struct{})
 		}
 
-		changed, why := r.mu.changed, r.mu.connectErr
+		changed, connectErr := r.mu.changed, r.mu.connectErr
 		r.mu.Unlock()
-		if why != nil && !transport.Temporary(why) {
-			return why
+		if connectErr != nil && !transport.Temporary(connectErr) {
+			return connectErr
 		}
 
 		select {
 		case <-changed:
 		case <-r.ctx.Done():
 		case <-ctx.Done():
-			err = ctx.Err()
-			if why != nil {
-				err = fmt.Errorf("%w; last error: %w", err, why)
+			ctxErr = ctx.Err()
+			if connectErr != nil {
+				ctxErr = fmt.Errorf("%w; last error: %w", ctxErr, connectErr)
 			}
 		}
 	}

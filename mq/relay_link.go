@@ -39,7 +39,8 @@ const (
 // run keeps the relay connected to its topic's leader until the relay ends.
 func (r *Relay) run() {
 	c := r.c
-	c.cluster.Track(r.ctx, false, r.metadataChanged, r.topic)
+	const createMissing = false
+	c.cluster.Track(r.ctx, createMissing, r.metadataChanged, r.topic)
 	defer c.pool.CloseClass(r.class)
 	var streak retry.Lasting
 	var topicRedeclarer redeclarer
@@ -48,9 +49,9 @@ func (r *Relay) run() {
 		err := r.connect()
 		r.mu.Lock()
 		r.mu.connectErr = err
-		for _, s := range r.mu.subs {
-			if !transport.Temporary(err) && !errors.Is(err, ErrClosed) {
-				s.subscribedLocked(err) // tells the subscription of a permanent failure
+		if permanent := !transport.Temporary(err) && !errors.Is(err, ErrClosed); permanent {
+			for _, s := range r.mu.subs {
+				s.reportSubscribeLocked(err)
 			}
 		}
 
@@ -108,9 +109,10 @@ func (r *Relay) connect() error {
 	l.sendLocked()
 	for l.err == nil {
 		r.mu.Unlock()
+		nextProbe := time.Now().Truncate(relayProbe).Add(relayProbe) // aligned, so that all relays share one refresh
 		select {
 		case <-r.wake:
-		case <-time.After(time.Until(time.Now().Truncate(relayProbe).Add(relayProbe))): // aligned, so that all relays share one refresh
+		case <-time.After(time.Until(nextProbe)):
 			r.c.cluster.RefreshAvoiding(addr, r.topic)
 		case <-r.ctx.Done():
 		}
@@ -132,16 +134,18 @@ type relayLink struct {
 	done        func([]byte, error) // handleResponse, bound once
 	nextRequest relay.Request
 	refusals    relay.Refusals // what the ACLs forbid this client, as of the last response
-	// Requests are numbered from 1. lastWithMessage is the last one that carries a message, and may be the request that
+	// Requests are numbered from 1. lastWithPublish is the last one that carries a message, and may be the request that
 	// is still being built in nextRequest.
-	sent, responded, lastWithMessage int64
+	sent, responded, lastWithPublish int64
 	err                              error
 }
+
+func (l *relayLink) hasUnconfirmedPublishLocked() bool { return l.lastWithPublish > l.responded }
 
 func (l *relayLink) addLocked(op relay.Op) {
 	l.nextRequest.Ops.Add(op)
 	if op.Kind == relay.Publish && op.ID == 0 { // a message of Relay.Request has an ID, and its caller learns of a loss directly
-		l.lastWithMessage = l.sent + 1
+		l.lastWithPublish = l.sent + 1
 	}
 	l.sendLocked()
 }
@@ -174,7 +178,7 @@ func (l *relayLink) failLocked(err error) {
 	if !errors.Is(err, ErrClosed) {
 		err = oneLine(ErrMessagesLost, err)
 	}
-	if l.lastWithMessage > l.responded {
+	if l.hasUnconfirmedPublishLocked() {
 		r.mu.lossErr = err
 	}
 	r.requesters.fail(err)
@@ -201,12 +205,15 @@ func (l *relayLink) handleResponse(body []byte, readErr error) {
 	r := l.r
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if err != nil || l.err != nil {
+	if l.err != nil { // the link has failed already
+		return
+	}
+	if err != nil {
 		l.failLocked(err)
 		return
 	}
 
-	if refused := codeError(int16(resp.Refusals.Publish)); refused != nil && l.lastWithMessage > l.responded {
+	if refused := codeError(int16(resp.Refusals.Publish)); refused != nil && l.hasUnconfirmedPublishLocked() {
 		r.mu.lossErr = oneLine(ErrMessagesLost, refused)
 	}
 	l.refusals = resp.Refusals
@@ -246,7 +253,7 @@ func (r *Relay) receiveLocked(op relay.Op) {
 	case relay.Done: // the outcome of a Subscribe or another awaited operation, with the error code in Peer
 		err := codeError(int16(op.Peer))
 		if r.mu.subs[op.ID] != nil {
-			r.mu.subs[op.ID].subscribedLocked(err)
+			r.mu.subs[op.ID].reportSubscribeLocked(err)
 		} else {
 			r.requesters.deliver(op.ID, nil, err)
 		}

@@ -36,16 +36,17 @@ func (r *Relay) runStored() error {
 
 	ticker := time.NewTicker(relayPoll) // a leader that was upgraded in place looks the same in the metadata
 	defer ticker.Stop()
-	for reading := false; !r.leaderRelays(); {
+	consumerRuns := false
+	for !r.leaderRelays() {
 		// The consumer starts with the first subscription, so a relay that only publishes reads nothing.
-		needsConsumer := r.confirmStored(reading)
+		needsConsumer := r.confirmSubscriptions(consumerRuns)
 		if needsConsumer {
 			consumer, err := r.consumeFromEnd()
 			if err != nil {
 				return err
 			}
-			reading = true
-			r.confirmStored(reading)
+			consumerRuns = true
+			r.confirmSubscriptions(consumerRuns) // the subscriptions that have waited
 			reader.Go(func() { cancel(r.readStored(ctx, consumer)) })
 		}
 		select {
@@ -77,9 +78,9 @@ func (r *Relay) leaderRelays() bool {
 	return false
 }
 
-// confirmStored tells new subscriptions whether they have succeeded, and reports whether some must wait for the
-// consumer to start. reading says that the consumer runs.
-func (r *Relay) confirmStored(reading bool) (waiting bool) {
+// confirmSubscriptions tells new subscriptions whether they have succeeded, and reports whether some must wait for the
+// consumer to start.
+func (r *Relay) confirmSubscriptions(consumerRuns bool) (needsConsumer bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, s := range r.mu.subs {
@@ -91,16 +92,16 @@ func (r *Relay) confirmStored(reading bool) (waiting bool) {
 		case s.cfg.Group != "" && s.resultSent: // it resumes under the next leader that relays
 			s.push(arrival{err: oneLine(ErrMessagesLost, unsupported("SubscriptionConfig.Group"))})
 		case s.cfg.Group != "":
-			s.subscribedLocked(unsupported("SubscriptionConfig.Group"))
-		case reading:
-			s.subscribedLocked(nil)
+			s.reportSubscribeLocked(unsupported("SubscriptionConfig.Group"))
+		case consumerRuns:
+			s.reportSubscribeLocked(nil)
 		default:
-			waiting = true
+			needsConsumer = true
 			continue
 		}
 		s.confirmedFor = r.mu.fallbackProducer
 	}
-	return waiting
+	return needsConsumer
 }
 
 func (r *Relay) consumeFromEnd() (*Consumer, error) {

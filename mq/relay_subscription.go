@@ -145,8 +145,8 @@ func (s *Subscription) start(ctx context.Context, handle func(context.Context, *
 	return nil
 }
 
-// subscribedLocked handles the outcome of subscribing, on the first connection or a later one.
-func (s *Subscription) subscribedLocked(err error) {
+// reportSubscribeLocked handles the outcome of subscribing, on the first connection or a later one.
+func (s *Subscription) reportSubscribeLocked(err error) {
 	if err != nil {
 		delete(s.r.mu.subs, s.subscribeOp.ID)
 	}
@@ -171,7 +171,8 @@ func (s *Subscription) push(a arrival) {
 			a = arrival{err: errHandlerBehind}
 		}
 	}
-	if n := len(s.mu.pending); n > 0 && errors.Is(a.err, ErrMessagesLost) && s.mu.pending[n-1].err != nil {
+	followsError := len(s.mu.pending) > 0 && s.mu.pending[len(s.mu.pending)-1].err != nil
+	if followsError && errors.Is(a.err, ErrMessagesLost) {
 		if lasted, report := s.mu.losing.Failed(s.r.c.running().Now()); report {
 			s.r.c.cfg.Logger.Warn("a subscription's handler has not returned, and messages are dropped", "relay", s.r.topic, "for", lasted,
 				"cure", "give its calls a timeout, or run long work from a job queue")

@@ -58,7 +58,8 @@ func (c *Client) Shutdown(ctx context.Context) error {
 		s.stopReceiving(ctx, childrenOf[*Queue](c), childrenOf[*Consumer](c))
 		s.run(ctx, shutdownTask{"closing the client", func() error { return c.closeWithin(ctx) }})
 	}
-	if !awaitClosed(ctx, c.closing.done) && len(s.errs) == 0 {
+	closed := awaitClosed(ctx, c.closing.done)
+	if !closed && len(s.errs) == 0 {
 		s.noteCutShort("closing the client", ctx.Err())
 	}
 
@@ -146,32 +147,33 @@ func (s *shutdown) run(ctx context.Context, tasks ...shutdownTask) bool {
 // If ctx has a deadline, the last part of its time, closingTime, is reserved for the later steps of Shutdown. Handlers
 // that still run when that part begins are cancelled, and get half of closingTime as a grace period to return.
 func (s *shutdown) finishHandlers(ctx context.Context, loops []*loop, relays []*Relay) {
-	finishing := ctx
+	loopsCtx := ctx
 	closingTime := time.Duration(0)
 	if deadline, ok := ctx.Deadline(); ok {
 		closingTime = min(time.Until(deadline)/10, closingTimeMax)
 		var cancel context.CancelFunc
-		finishing, cancel = context.WithDeadline(ctx, deadline.Add(-closingTime))
+		loopsCtx, cancel = context.WithDeadline(ctx, deadline.Add(-closingTime))
 		defer cancel()
 	}
 
 	for _, l := range loops {
-		if !s.await(finishing, l.name, l.done) {
-			s.noteCutShort(l.name, finishing.Err())
+		if !s.await(loopsCtx, l.name, l.done) {
+			s.noteCutShort(l.name, loopsCtx.Err())
 			l.cancelHandlers()
 		}
 	}
 
 	grace, cancel := context.WithTimeout(ctx, closingTime/2)
 	defer cancel()
-	if finishing.Err() != nil { // the loops have used up the time, so the relays get only the grace period
-		finishing = grace
+	relaysCtx := loopsCtx
+	if loopsCtx.Err() != nil { // the loops have used up the time, so the relays get only the grace period
+		relaysCtx = grace
 	}
 	var tasks []shutdownTask
 	for _, r := range relays {
-		tasks = append(tasks, shutdownTask{"relay " + r.topic, func() error { return r.drain(finishing) }})
+		tasks = append(tasks, shutdownTask{"relay " + r.topic, func() error { return r.drain(relaysCtx) }})
 	}
-	s.run(finishing, tasks...)
+	s.run(relaysCtx, tasks...)
 
 	for _, l := range loops {
 		awaitClosed(grace, l.done)

@@ -60,10 +60,10 @@ type transactor struct {
 
 	mu struct {
 		sync.Mutex
-		tx    *Transaction // nil: none
-		ready bool         // id and epoch are valid for the next transaction
-		id    int64        // -1: none yet
-		epoch int16
+		tx            *Transaction // nil: none
+		identityValid bool         // id and epoch are valid for the next transaction
+		id            int64        // -1: none yet
+		epoch         int16
 		// usedAt is when the last request began that kept the TransactionalID from expiring.
 		usedAt time.Time
 	}
@@ -146,13 +146,13 @@ func (t *transactor) prepare(ctx context.Context) (implicit bool, err error) {
 	}
 
 	t.mu.Lock()
-	ready := t.mu.ready
-	renewal := t.mu.id >= 0
+	identityValid := t.mu.identityValid
+	hadID := t.mu.id >= 0
 	t.mu.Unlock()
-	if ready {
+	if identityValid {
 		return conn.TransactionsV2(), nil
 	}
-	if versions, _ := conn.Versions(kmsg.InitProducerID.Int16()); renewal && versions.Max < initProducerIDVersionKIP360 {
+	if versions, _ := conn.Versions(kmsg.InitProducerID.Int16()); hadID && versions.Max < initProducerIDVersionKIP360 {
 		return false, fmt.Errorf("%w: to go on after an error takes a broker of Kafka 2.5", ErrVersion)
 	}
 	return conn.TransactionsV2(), t.initProducerID(ctx)
@@ -203,7 +203,7 @@ func (t *transactor) identity() (id int64, epoch int16) {
 func (t *transactor) setIdentity(id int64, epoch int16) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.mu.ready = true
+	t.mu.identityValid = true
 	t.mu.id = id
 	t.mu.epoch = epoch
 }
@@ -212,7 +212,7 @@ func (t *transactor) setIdentity(id int64, epoch int16) {
 func (t *transactor) needNewEpoch() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.mu.ready = false
+	t.mu.identityValid = false
 }
 
 // current returns the transaction in progress, or nil.
@@ -259,11 +259,13 @@ func (t *transactor) endTxn(ctx context.Context, want txnOutcome) (maybeEnded bo
 	}
 
 	began := time.Now()
-	// lost says that an attempt may have arrived although its response did not.
-	lost, err := t.coordinator.doReportingLoss(ctx, req, func(resp kmsg.Response) error {
+	maybeLogged := false // the coordinator may have logged the decision before it responded with an error
+	responseLost, err := t.coordinator.doReportingLoss(ctx, req, func(resp kmsg.Response) error {
 		r := resp.(*kmsg.EndTxnResponse)
 		if err := codeError(r.ErrorCode); err != nil {
-			maybeEnded = maybeEnded || transport.Temporary(err) || r.ErrorCode == ErrUnknownServerError.Code() // the coordinator may have logged the decision
+			if transport.Temporary(err) || Error(r.ErrorCode) == ErrUnknownServerError {
+				maybeLogged = true
+			}
 			return err
 		}
 		if r.Version >= endTxnVersionV2 && r.ProducerID >= 0 {
@@ -272,7 +274,7 @@ func (t *transactor) endTxn(ctx context.Context, want txnOutcome) (maybeEnded bo
 		return nil
 	})
 	if err != nil {
-		return maybeEnded || lost, t.noteFenced(err)
+		return maybeLogged || responseLost, t.noteFenced(err)
 	}
 
 	t.endUnconfirmed = false
@@ -314,7 +316,11 @@ func (t *transactor) abortOpen(ctx context.Context) (txnOutcome, error) {
 // One request adds all partitions that have records by then.
 func (tx *Transaction) join(ready []*producerPartition) (id int64, epoch int16, err error) {
 	id, epoch = tx.transactor.identity()
-	if tx.haveJoined(ready) {
+	tx.mu.Lock()
+	tx.mu.mayBeAtCoordinator = true // AddPartitionsToTxn or Produce follows, so the transaction needs an EndTxn
+	allJoined := tx.haveJoinedLocked(ready)
+	tx.mu.Unlock()
+	if allJoined {
 		return id, epoch, nil
 	}
 	select {
@@ -323,7 +329,10 @@ func (tx *Transaction) join(ready []*producerPartition) (id int64, epoch int16, 
 		return id, epoch, tx.ctx.Err()
 	}
 	defer func() { tx.joinLock <- struct{}{} }()
-	if tx.haveJoined(ready) {
+	tx.mu.Lock()
+	allJoined = tx.haveJoinedLocked(ready) // another sink may have added them meanwhile
+	tx.mu.Unlock()
+	if allJoined {
 		return id, epoch, nil
 	}
 
@@ -373,13 +382,8 @@ func (tx *Transaction) joinedOf(s *producerSink, ready []*producerPartition) []*
 	return joined
 }
 
-// haveJoined reports whether all ready partitions, those that the sink is about to send, are part of the transaction.
-// The caller next sends AddPartitionsToTxn or Produce, so haveJoined also notes that the coordinator may know of the
-// transaction, which then needs an EndTxn.
-func (tx *Transaction) haveJoined(ready []*producerPartition) bool {
-	tx.mu.Lock()
-	defer tx.mu.Unlock()
-	tx.mu.mayBeAtCoordinator = true
+// haveJoinedLocked reports whether all partitions that a sink is about to send are part of the transaction.
+func (tx *Transaction) haveJoinedLocked(ready []*producerPartition) bool {
 	return tx.joinsImplicitly || !slices.ContainsFunc(ready, func(pp *producerPartition) bool { return !tx.mu.joined[pp] })
 }
 
