@@ -76,14 +76,15 @@ func (r *reporter) read(in io.Reader) bool {
 	}
 	switch {
 	case r.failed:
+		return false
 	case r.want != "":
 		fmt.Fprintf(r.out, "FAIL %s did not run\n", r.want)
+		return false
 	case r.ran == 0:
 		fmt.Fprintln(r.out, "FAIL no test ran")
-	default:
-		return true
+		return false
 	}
-	return false
+	return true
 }
 
 func (r *reporter) handle(e event) {
