@@ -52,8 +52,8 @@ func (p *Policy) Keep(ctx context.Context, c *zk.Client, self int32, brokers fun
 		delay := recheckDelay
 		switch err := w.run(ctx); {
 		case err == nil:
-			wasClosed := w.changed == 0 && p.whyOpen.Load() == nil
-			if walkedBefore || wasClosed {
+			nothingWasOpen := w.changed == 0 && p.whyOpen.Load() == nil
+			if walkedBefore || nothingWasOpen {
 				delay = auditPeriod
 			}
 			walkedBefore = true
@@ -85,7 +85,9 @@ func (p *Policy) allHaveLogin(ctx context.Context, c *zk.Client, self int32, bro
 // broker has begun to close the cluster. If each broker runs with its own ZooKeeper server, every member of the
 // ensemble counts as a broker.
 func (p *Policy) withoutLogin(ctx context.Context, c *zk.Client, self int32, brokers []int32) (missing []int32, err error) {
-	if list, _, err := c.ACL(ctx, zklayout.BrokerIDsPath); err != nil || !worldWrites(list) {
+	parentACL, _, err := c.ACL(ctx, zklayout.BrokerIDsPath)
+	closingHasBegun := !worldWrites(parentACL)
+	if err != nil || closingHasBegun {
 		return nil, err
 	}
 	if p.isNode() {

@@ -174,25 +174,25 @@ var sharedParents = []string{"/config", "/admin", "/cluster"}
 var ownedSubtrees = findRoots()
 
 // findRoots reduces each of the brokers' paths to its top-level znode, except for the paths below sharedParents.
-func findRoots() (all []string) {
+func findRoots() (roots []string) {
 	single := []string{
 		zklayout.ControllerPath, zklayout.ControllerEpochPath, zklayout.ClusterIDPath, zklayout.NodesPath, zklayout.ClocksPath,
 		zklayout.ProducerIDPath, zklayout.FeaturePath,
 	}
 	for _, path := range slices.Concat(acl.Parents(), zklayout.RootPaths(), single) {
-		top, _, _ := strings.Cut(path[1:], "/")
-		top = "/" + top
 		if slices.Contains(sharedParents, path) {
 			continue
 		}
-		if !slices.Contains(sharedParents, top) {
-			path = top
+		top, _, _ := strings.Cut(path[1:], "/")
+		root := "/" + top
+		if slices.Contains(sharedParents, root) {
+			root = path // /config/topics is the brokers', but not all of /config
 		}
-		if !slices.Contains(all, path) {
-			all = append(all, path)
+		if !slices.Contains(roots, root) {
+			roots = append(roots, root)
 		}
 	}
-	return all
+	return roots
 }
 
 // within reports whether path is root or lies below it.
