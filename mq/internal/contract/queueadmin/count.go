@@ -79,20 +79,11 @@ func (c *Cluster) Count(ctx context.Context, asked ...Queue) (infos []*Info, err
 			continue
 		}
 		info.Definition = *r.Definition
-		q := Queue{Name: name, Topics: info.Topics, DeadLetters: info.DeadLetters}
-		// An undeclared queue has no stored filter. The leaders then count by Assumed: the caller's filter or, for a
-		// mere topic, the empty one, which selects everything.
-		if i := slices.IndexFunc(asked, func(q Queue) bool { return q.Name == name }); i >= 0 {
-			q.Assumed = asked[i].Assumed
-		}
-		if info.OnlyTopic {
-			q.Assumed = new(share.Filter)
-		}
-		queues = append(queues, q)
+		queues = append(queues, Queue{Name: name, Topics: info.Topics, DeadLetters: info.DeadLetters, Assumed: info.assumedFilter(asked)})
 		toCount = append(toCount, info)
 	}
 
-	if err := c.count(ctx, queues, toCount); err != nil {
+	if err := c.countAtLeaders(ctx, queues, toCount); err != nil {
 		return nil, err
 	}
 	if all := described[allQueues]; all != nil && all.Error != nil {
@@ -101,10 +92,21 @@ func (c *Cluster) Count(ctx context.Context, asked ...Queue) (infos []*Info, err
 	return infos, nil
 }
 
-// count adds the counts of each queue to the Info of the same index. It counts in the order in which messages move, so
-// that none is missed. The first operation also tells which dead letters were resent or dropped (Redriven), and the
-// last needs that to leave them out.
-func (c *Cluster) count(ctx context.Context, queues []Queue, infos []*Info) error {
+// assumedFilter returns the filter by which the leaders count a queue that is undeclared, and so has no stored filter.
+func (info *Info) assumedFilter(asked []Queue) *share.Filter {
+	if info.OnlyTopic {
+		return new(share.Filter) // selects everything
+	}
+	if i := slices.IndexFunc(asked, func(q Queue) bool { return q.Name == Name(info.Name) }); i >= 0 {
+		return asked[i].Assumed
+	}
+	return nil
+}
+
+// countAtLeaders adds the counts of each queue to the Info of the same index. It counts in the order in which messages
+// move, so that none is missed. CountDelayed also tells which dead letters were resent or dropped (Redriven), and
+// CountDead needs that to leave them out.
+func (c *Cluster) countAtLeaders(ctx context.Context, queues []Queue, infos []*Info) error {
 	for _, op := range []Op{CountDelayed, CountMessages, CountDead} {
 		countable := queues
 		if op == CountDead {
