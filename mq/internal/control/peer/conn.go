@@ -38,7 +38,7 @@ type Conn struct {
 	login       *sasl.Client
 	renewAt     time.Time // when the next request has to log in again first; zero: never
 
-	writeLimited bool // the socket has a write deadline, which each later write has to move
+	hasWriteDeadline bool // once the socket has one, each later write has to move it
 }
 
 // NewConn wraps a socket. The connection refuses responses of more than bytesMax.
@@ -112,16 +112,18 @@ func (c *Conn) renewLogin() error {
 
 // write writes a request with the next correlation id.
 func (c *Conn) write(req kmsg.Request) error {
-	if c.out = c.Format.AppendRequest(c.out[:0], req, c.corr+1); c.out == nil {
+	c.out = c.Format.AppendRequest(c.out[:0], req, c.corr+1)
+	if c.out == nil {
 		return wire.EncodeError(req)
 	}
 	c.corr++
-	if c.Patience == 0 || (len(c.out) <= smallBytes && !c.writeLimited) {
+	needsDeadline := len(c.out) > smallBytes || c.hasWriteDeadline
+	if c.Patience == 0 || !needsDeadline {
 		_, err := c.Net.Write(c.out)
 		return err
 	}
 
-	c.writeLimited = true
+	c.hasWriteDeadline = true
 	for part := range slices.Chunk(c.out, progressBytes) {
 		_ = c.Net.SetWriteDeadline(time.Now().Add(c.Patience)) // on a closed connection the write fails too
 		if _, err := c.Net.Write(part); err != nil {
