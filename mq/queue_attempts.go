@@ -29,13 +29,13 @@ func (q *Queue) Retrying(ctx context.Context) iter.Seq2[*ListedMessage, error] {
 //
 // Errors: ErrInvalidRequest for a malformed Ref; ErrClosed; errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) RetryNow(ctx context.Context, refs ...string) (int, error) {
-	if _, err := parseAttemptRefs(refs); err != nil {
+	if _, err := parseRefsWithTopic(refs); err != nil {
 		return 0, q.failed("retry messages of", err)
 	}
 
 	total := 0
 	for some := range slices.Chunk(refs, queueadmin.RefsMax) {
-		chosen, _ := parseAttemptRefs(some) // all were checked above, so that a malformed Ref changes nothing
+		chosen, _ := parseRefsWithTopic(some) // all were checked above, so that a malformed Ref changes nothing
 		n, err := q.retryChosen(ctx, chosen)
 		total += n
 		if err != nil {
@@ -79,8 +79,8 @@ func (q *Queue) retryChosen(ctx context.Context, chosen queueadmin.ByPartition[[
 	return retried, err
 }
 
-// parseAttemptRefs returns the offsets that some Refs of Retrying name.
-func parseAttemptRefs(refs []string) (queueadmin.ByPartition[[]int64], error) {
+// parseRefsWithTopic returns the offsets that Refs of the form "topic:partition-offset" name.
+func parseRefsWithTopic(refs []string) (queueadmin.ByPartition[[]int64], error) {
 	chosen := queueadmin.ByPartition[[]int64]{}
 	for _, ref := range refs {
 		topic, rest, _ := strings.Cut(ref, ":")

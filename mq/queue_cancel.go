@@ -134,7 +134,7 @@ func (c *canceller) cancelID(ctx context.Context, id string) (err error) {
 }
 
 func (c *canceller) cancelRefs(ctx context.Context, refs []string) (err error) {
-	if _, err := parseAttemptRefs(refs); err != nil {
+	if _, err := parseRefsWithTopic(refs); err != nil {
 		return err
 	}
 	c.queue, c.declared, err = c.q.lookUp(ctx, cancelling)
@@ -186,7 +186,7 @@ func (c *canceller) cancelDelayed(ctx context.Context, refs []string) error {
 		return err
 	}
 	queue.Unused = users.Unused
-	queue.Cancel, err = parseRefs(refs)
+	queue.Cancel, err = parseRefsWithoutTopic(refs)
 	if err != nil {
 		return err
 	}
@@ -199,12 +199,12 @@ func (c *canceller) cancelDelayed(ctx context.Context, refs []string) error {
 // cancelDue cancels messages that are in their topics.
 func (c *canceller) cancelDue(ctx context.Context, refs []string) (err error) {
 	queue := c.queue
-	queue.Chosen, err = parseAttemptRefs(refs)
+	queue.Chosen, err = parseRefsWithTopic(refs)
 	if err != nil {
 		return err
 	}
 	if !c.declared { // the leaders must read up to a message in order to cancel it
-		if err := c.q.setUp(ctx); err != nil {
+		if err := c.q.declarePlaceholder(ctx); err != nil {
 			return err
 		}
 		c.declared = true
@@ -223,18 +223,20 @@ func (c *canceller) cancelDue(ctx context.Context, refs []string) (err error) {
 
 // absenceError says why no unfinished message has the ID.
 func (c *canceller) absenceError(ctx context.Context) error {
-	const isDead = "is given up; drop its dead letter instead"
+	hasLetter, err := c.hasDeadLetter(ctx)
 	why := "has finished, was cancelled before, or was never sent"
-	// The first result suffices: it is a dead letter with the ID, or an error.
-	for _, err := range c.q.findLetters(ctx, c.queue) {
-		why = isDead
-		if err != nil { // Cancel needs no right to read dead letters
-			why = "has finished, was cancelled or given up, or was never sent"
-		}
-		break
-	}
-	if c.givenUp {
-		why = isDead
+	switch {
+	case c.givenUp || hasLetter:
+		why = "is given up; drop its dead letter instead"
+	case err != nil: // Cancel needs no right to read dead letters
+		why = "has finished, was cancelled or given up, or was never sent"
 	}
 	return &renamedError{fmt.Sprintf("the message with ID %.100q %s", c.queue.ID, why), ErrNoMessage}
+}
+
+func (c *canceller) hasDeadLetter(ctx context.Context) (bool, error) {
+	for _, err := range c.q.findLetters(ctx, c.queue) {
+		return err == nil, err
+	}
+	return false, nil
 }

@@ -56,7 +56,7 @@ func (l *lease) cancelLocked() {
 	}
 	l.ctx.interrupt(ErrCancelled)
 	// Only one renewal may be under way. If one is, its response lists the message again, which leads back here.
-	if !l.renewing {
+	if !l.renewalPending {
 		l.renewLocked(share.Remark{Cancelled: true})
 	}
 }

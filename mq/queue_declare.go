@@ -39,21 +39,22 @@ func (q *Queue) Declare(ctx context.Context) error {
 	if q.producer.isClosed() {
 		return ErrClosed
 	}
-	if q.declareNew(ctx) {
+	if q.tryDeclareAtOnce(ctx) {
 		return nil
 	}
 	return q.failed("declare", q.withFieldNames(q.declareInSteps(ctx, q.cfg.receiverConfig())))
 }
 
-// setUp prepares a new queue for a purge or a cancellation. Unlike Declare it leaves the filter and the guarantees to
-// the first receiver. The caller is often a sender or a tool, whose configuration could lose the receivers' messages.
-func (q *Queue) setUp(ctx context.Context) error {
+// declarePlaceholder prepares a new queue for a purge or a cancellation. Unlike Declare it leaves the filter and the
+// guarantees to the first receiver. The caller is often a sender or a tool, whose configuration could lose the
+// receivers' messages.
+func (q *Queue) declarePlaceholder(ctx context.Context) error {
 	receiverConfig := q.cfg.receiverConfig()
 	receiverConfig.Placeholder = true
 	return q.failed("declare", q.withFieldNames(q.declareInSteps(ctx, receiverConfig)))
 }
 
-// declareInSteps takes the three steps of a starting receiver, for a queue that declareNew cannot declare.
+// declareInSteps takes the three steps of a starting receiver, for a queue that tryDeclareAtOnce cannot declare.
 func (q *Queue) declareInSteps(ctx context.Context, receiverConfig share.ReceiverConfig) error {
 	configs, _, err := q.enroll(ctx)
 	if err != nil || !configs.hasRegistry() {
@@ -73,18 +74,16 @@ func (q *Queue) declareInSteps(ctx context.Context, receiverConfig share.Receive
 		return codeErrorWithText(resp.ErrorCode, resp.ErrorMessage)
 	})
 
-	leave := &kmsg.ShareGroupHeartbeatRequest{GroupID: req.GroupID, MemberID: req.MemberID, MemberEpoch: -1}
+	leave := &kmsg.ShareGroupHeartbeatRequest{GroupID: req.GroupID, MemberID: req.MemberID, MemberEpoch: leaveEpoch}
 	_ = coordinator.once(ctx, 0, leave, func(kmsg.Response) error { return nil }) // on failure the member's session runs out
 	if err != nil {
 		return err
 	}
-	_, err = q.declareAs(ctx, q.cfg.raisedTo(agreed.Limits, agreed.Levels), nil)
-	return err
+	return q.declareAgreed(ctx, agreed)
 }
 
-// declareNew declares a queue in one request, if the queue is new, has its topics, and asks for nothing but limits. It
-// reports whether it has.
-func (q *Queue) declareNew(ctx context.Context) bool {
+// tryDeclareAtOnce declares a queue in one request, if the queue is new, has its topics, and asks only for limits.
+func (q *Queue) tryDeclareAtOnce(ctx context.Context) (declared bool) {
 	own := q.cfg.receiverConfig()
 	needsTopicSettings := q.cfg.DeadLetters != "" || q.cfg.DeleteFinished || q.cfg.jobQueue
 	if q.filter != "" || own.Guarantees != (share.Guarantees{}) || needsTopicSettings {
@@ -124,7 +123,8 @@ func (q *Queue) setPaused(ctx context.Context, paused bool) error {
 	change := ConfigChange{Name: share.KeyPaused, Value: strconv.FormatBool(paused), Delete: !paused}
 	return q.c.retry(ctx, func() error {
 		var behind error
-		err := q.c.eachBroker(ctx, q.topics, current.hasRegistry(), func(ctx context.Context, id int32) error {
+		skipNonLeaders := current.hasRegistry()
+		err := q.c.eachBroker(ctx, q.topics, skipNonLeaders, func(ctx context.Context, id int32) error {
 			configs, err := q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name)
 			switch e, known := configs[share.KeyPaused]; {
 			case err != nil:
@@ -136,10 +136,12 @@ func (q *Queue) setPaused(ctx context.Context, paused bool) error {
 			}
 			return nil
 		})
-		if isFinal(err) || (err == nil && behind == nil) {
+		allHaveValue := err == nil && behind == nil
+		if allHaveValue || isFinal(err) {
 			return err
 		}
-		return cmp.Or(q.c.AlterGroupConfigs(ctx, q.cfg.Name, change), err, behind)
+		alterErr := q.c.AlterGroupConfigs(ctx, q.cfg.Name, change)
+		return cmp.Or(alterErr, err, behind) // never nil, so that the next attempt asks the brokers again
 	})
 }
 
@@ -175,14 +177,19 @@ func (cfg QueueConfig) raisedTo(others share.Limits, levels int) QueueConfig {
 	return cfg
 }
 
-// declareAs creates the topics and stores the settings of cfg, a variant of the queue's configuration. current has the
-// group's settings; if it is nil, declareAs reads them first.
-func (q *Queue) declareAs(ctx context.Context, cfg QueueConfig, current configsByName) (_ configsByName, err error) {
-	if current == nil {
-		if current, err = q.groupSettings(ctx); err != nil {
-			return nil, err
-		}
+// declareAgreed is declareAs for the queue's configuration, raised to an agreement's limits and priorities.
+func (q *Queue) declareAgreed(ctx context.Context, a share.Agreement) error {
+	current, err := q.groupSettings(ctx)
+	if err != nil {
+		return err
 	}
+	_, err = q.declareAs(ctx, q.cfg.raisedTo(a.Limits, a.Levels), current)
+	return err
+}
+
+// declareAs creates the topics and stores the settings of cfg, a variant of the queue's configuration. It takes the
+// group's current settings, and returns the new ones.
+func (q *Queue) declareAs(ctx context.Context, cfg QueueConfig, current configsByName) (configsByName, error) {
 	cfg, missing := cfg.supportedBy(current)
 	q.warnOfMissingFeatures(missing)
 
@@ -227,7 +234,8 @@ func (q *Queue) enroll(ctx context.Context) (configsByName, share.Limits, error)
 	}
 	cfg := q.cfg
 	if registry, err := share.ParseRegistry(configs[share.KeyReceivers].Value); registry != nil && err == nil {
-		cfg = cfg.raisedTo(registry.Agreement(cfg.Topic, share.ReceiverConfig{}, "").Limits, 0)
+		listedLimits := registry.Agreement(cfg.Topic, share.ReceiverConfig{}, "").Limits
+		cfg = cfg.raisedTo(listedLimits, cfg.Priorities)
 	}
 	configs, err = q.declareAs(ctx, cfg, configs)
 	return configs, cfg.receiverConfig().Limits, err
@@ -298,7 +306,7 @@ func (q *Queue) settingsOutdated(a, last share.Agreement) bool {
 // agreement, so that the next heartbeat sees the change again.
 func (r *receiver) storeAgreement(ctx context.Context, a, last share.Agreement) (complete bool) {
 	q := r.q
-	_, err := q.declareAs(ctx, q.cfg.raisedTo(a.Limits, a.Levels), nil)
+	err := q.declareAgreed(ctx, a)
 	firstAgreement := last.Now == 0
 	switch {
 	case err == nil:
@@ -325,8 +333,7 @@ func (r *receiver) addMembersLocked(levels int) {
 		m := newShareMember(r, level)
 		q.c.cfg.Logger.Warn("the queue has more priorities than QueueConfig.Priorities, and the receiver reads them too", "queue", q.cfg.Name, "topic", m.topic)
 		r.members = append(r.members, m)
-		const createMissing = false
-		q.c.cluster.Track(r.ctx, createMissing, r.metadataChanged, m.topic)
+		q.c.cluster.Track(r.ctx, withoutCreating, r.metadataChanged, m.topic)
 		q.c.cluster.RefreshSoon(m.topic)
 		r.wg.Go(m.run)
 	}
@@ -335,7 +342,7 @@ func (r *receiver) addMembersLocked(levels int) {
 // countLevels looks for the topics of further priorities, for brokers that do not count them.
 func (q *Queue) countLevels(ctx context.Context, known int) int {
 	for ; known < share.PrioritiesMax; known++ {
-		resp, err := q.c.cluster.Metadata(ctx, []string{share.LevelTopic(q.cfg.Topic, known)}, false)
+		resp, err := q.c.cluster.Metadata(ctx, []string{share.LevelTopic(q.cfg.Topic, known)}, onlyTheseTopics)
 		if err != nil || len(resp.Topics) != 1 || resp.Topics[0].ErrorCode != 0 {
 			break
 		}

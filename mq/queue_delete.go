@@ -38,7 +38,7 @@ func (q *Queue) purge(ctx context.Context) (int64, error) {
 		return 0, err
 	}
 	if !known {
-		if err := q.setUp(ctx); err != nil {
+		if err := q.declarePlaceholder(ctx); err != nil {
 			return 0, err
 		}
 	}

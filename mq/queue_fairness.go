@@ -35,23 +35,25 @@ func (s *shareSession) preferenceLocked() (_ share.Preference, waitMax time.Dura
 		return share.InTurn, 0
 	}
 	prefers := s.member.balance.Preference()
-	newHaveTurn := prefers == share.NewFirst
-	waitMax = idleLongPollWait
+	if prefers != share.NewFirst {
+		return prefers, idleLongPollWait
+	}
 
 	// While another broker has new messages, this broker's retries stay where they are. Not so in a higher strict
 	// priority: it would look empty, and lower priorities would overtake it.
 	mayLeaveRetries := !s.r.q.cfg.StrictPriorities || s.member.priority == 0
-	if newHaveTurn && mayLeaveRetries && s.otherMayHaveNewLocked() {
+	if mayLeaveRetries && s.otherMayHaveNewLocked() {
 		prefers = share.NewOnly
-		// The other broker may run out of new messages, so the session soon decides again.
-		waitMax = sessionTick
 	}
-	// The other sessions may be leaving their retries because this broker seems to have new messages. If it has none,
-	// they must learn that at once, and not after a long poll.
-	if newHaveTurn && !s.supply.lacksNew {
-		waitMax = 0
+	switch {
+	case !s.supply.lacksNew:
+		// The other sessions may be leaving their retries because this broker seems to have new messages. If it has
+		// none, they must learn that at once, and not after a long poll.
+		return prefers, 0
+	case prefers == share.NewOnly: // the other broker may run out of new messages, so the session soon decides again
+		return prefers, sessionTick
 	}
-	return prefers, waitMax
+	return prefers, idleLongPollWait
 }
 
 // runsRetriesFirstLocked reports whether the session must not fetch for now: retries that it has fetched still wait for

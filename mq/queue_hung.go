@@ -52,7 +52,7 @@ func (r *receiver) oldestRunningLocked(now time.Time) (oldest *lease, allSlow bo
 	for _, m := range r.members {
 		for _, s := range m.sessions {
 			for _, l := range s.leases {
-				if l.state != leaseHandedOut || !l.renews() {
+				if l.state != leaseHandedOut || !l.keptAlive() {
 					continue
 				}
 				allSlow = allSlow && now.Sub(l.handedOutAt) >= slowHandlerAge

@@ -26,9 +26,9 @@ type inbox struct {
 	topic      string
 	producer   *Producer
 	consumer   *Consumer
-	address    string // "PARTITION:"; with name and a number it forms a request's headerReplyTo
-	name       string // prefix of its request ids
-	closed     atomic.Bool
+	address    string      // "PARTITION:"; with name and a number it forms a request's headerReplyTo
+	name       string      // prefix of its request ids
+	refusing   atomic.Bool // no reply can arrive any more, so requests get ErrClosed
 	replies    TopicPartition
 	redeclarer redeclarer         // creates a deleted reply topic again, in the background
 	lookups    singleflight.Group // joins concurrent lookups of the queues that could reply
@@ -42,19 +42,8 @@ type inbox struct {
 // inbox returns the inbox for a topic, for one call of request. Its producer and consumer end with the client, or when
 // one of its topics is deleted and no request waits.
 func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
-	if known, ok := c.inboxes.Load(topic); ok && known.(*inbox).acquire() {
-		in := known.(*inbox)
-		usable, err := in.checkReplyTopic(ctx)
-		if usable && err == nil {
-			return in, nil
-		}
-		in.release()
-		if err != nil {
-			return nil, err
-		}
-		if c.inboxes.CompareAndDelete(topic, in) {
-			in.closeClients()
-		}
+	if in, err := c.acquireExistingInbox(ctx, topic); in != nil || err != nil {
+		return in, err
 	}
 
 	if err := c.checkRequestTopic(ctx, topic); err != nil {
@@ -75,9 +64,36 @@ func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
 	}
 
 	if !c.pool.Go(in.run) { // the client is closed
-		in.close()
+		in.refuseRequests()
 	}
 	return in, nil
+}
+
+// acquireExistingInbox returns the topic's inbox, or nil if the caller must open a new one.
+func (c *Client) acquireExistingInbox(ctx context.Context, topic string) (*inbox, error) {
+	known, ok := c.inboxes.Load(topic)
+	if !ok {
+		return nil, nil
+	}
+	in := known.(*inbox)
+	if acquired := in.acquire(); !acquired {
+		return nil, nil
+	}
+
+	hasPartition, err := in.ensureReplyTopic(ctx)
+	if err != nil {
+		in.release()
+		return nil, err
+	}
+	if hasPartition {
+		return in, nil
+	}
+
+	in.release()
+	if c.inboxes.CompareAndDelete(topic, in) {
+		in.closeClients()
+	}
+	return nil, nil
 }
 
 // request sends a record with the inbox's reply address, and yields the replies. It releases the inbox, which
@@ -86,7 +102,7 @@ func (in *inbox) request(ctx context.Context, producer *Producer, r *Record, w *
 	defer in.release()
 	id := in.register(w)
 	defer in.unregister(w)
-	if in.closed.Load() {
+	if in.refusing.Load() {
 		return ErrClosed
 	}
 
@@ -114,7 +130,7 @@ func (c *Client) checkRequestTopic(ctx context.Context, topic string) error {
 	}
 	var missingSince time.Time
 	for {
-		resp, err := c.cluster.Metadata(ctx, []string{topic}, false)
+		resp, err := c.cluster.Metadata(ctx, []string{topic}, onlyTheseTopics)
 		missing := err == nil && len(resp.Topics) == 1 && Error(resp.Topics[0].ErrorCode) == ErrUnknownTopicOrPartition
 		switch {
 		case ctx.Err() != nil && !missingSince.IsZero():
@@ -163,9 +179,9 @@ func (in *inbox) declare(ctx context.Context) error {
 	return in.producer.c.ensureOwnedTopic(ctx, in.replies.Topic, map[string]string{"retention.ms": "600000", "segment.ms": "600000"})
 }
 
-// checkReplyTopic creates the reply topic again if it was deleted, and reports whether it still has the inbox's
+// ensureReplyTopic creates the reply topic again if it was deleted, and reports whether it still has the inbox's
 // partition.
-func (in *inbox) checkReplyTopic(ctx context.Context) (usable bool, err error) {
+func (in *inbox) ensureReplyTopic(ctx context.Context) (hasPartition bool, err error) {
 	c := in.producer.c
 	if c.missing(in.replies.Topic) {
 		if err := in.declare(ctx); err != nil {
@@ -187,7 +203,7 @@ func (in *inbox) metadataChanged() {
 	if c := in.producer.c; len(in.waiting) > 0 && c.missing(in.replies.Topic) {
 		in.redeclarer.start(in.producer.ctx, c, []string{in.replies.Topic}, in.declare)
 	}
-	in.retireLocked()
+	in.retireIfObsoleteLocked()
 }
 
 // acquire counts a running request, until release. It returns false if the inbox is retired and must not be used.
@@ -202,11 +218,11 @@ func (in *inbox) release() {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.uses--
-	in.retireLocked()
+	in.retireIfObsoleteLocked()
 }
 
-// retireLocked ends an inbox that is not in use if one of its topics is deleted.
-func (in *inbox) retireLocked() {
+// retireIfObsoleteLocked ends an inbox that is not in use if one of its topics is deleted.
+func (in *inbox) retireIfObsoleteLocked() {
 	if c := in.producer.c; in.uses == 0 && !in.retired && c.missing(in.topic, in.replies.Topic) {
 		in.retired = true
 		c.inboxes.CompareAndDelete(in.topic, in)
@@ -216,8 +232,8 @@ func (in *inbox) retireLocked() {
 
 // run passes replies and rejections to their requests, until the consumer is closed.
 func (in *inbox) run() {
-	defer in.close()
-	in.producer.c.cluster.Track(in.producer.ctx, false, in.metadataChanged, in.topic, in.replies.Topic)
+	defer in.refuseRequests()
+	in.producer.c.cluster.Track(in.producer.ctx, withoutCreating, in.metadataChanged, in.topic, in.replies.Topic)
 	for r, err := range in.consumer.Records(context.Background()) {
 		bad, unreadable := errors.AsType[*UnreadableError](err)
 		switch {
@@ -268,8 +284,8 @@ func (in *inbox) closeClients() {
 	_ = in.producer.Close()
 }
 
-// close fails the waiting requests, and all later ones.
-func (in *inbox) close() {
-	in.closed.Store(true)
+// refuseRequests fails the waiting requests, and all later ones.
+func (in *inbox) refuseRequests() {
+	in.refusing.Store(true)
 	in.fail(ErrClosed)
 }

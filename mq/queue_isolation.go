@@ -34,6 +34,9 @@ type isolation struct {
 	gate       *isolationGate
 }
 
+// occupied reports whether a suspect is being fetched, or has no saved verdict yet.
+func (iso *isolation) occupied() bool { return iso.suspect != nil || iso.fetcher != nil }
+
 const (
 	// handlersWaitMax is how long suspects wait for running handlers. One that takes hours must not stop the receiver.
 	handlersWaitMax = 30 * time.Second
@@ -53,7 +56,7 @@ func (r *receiver) advanceIsolationLocked() {
 	if iso.suspect != nil {
 		r.advanceSuspectLocked(now)
 	}
-	if iso.suspect != nil || iso.fetcher != nil {
+	if iso.occupied() {
 		return
 	}
 
@@ -143,25 +146,25 @@ func (r *receiver) nextSuspectSessionLocked() (next *shareSession) {
 // mayFetchSuspectLocked reports whether the session is to fetch a suspect now.
 func (s *shareSession) mayFetchSuspectLocked() bool {
 	r, iso := s.r, &s.r.isolation
-	waited := time.Since(iso.since)
-	otherReceiversBusy := r.q.c.handedOut.Load() > 0 && waited < othersPause/2
-	allIdle := r.idleHandlers == r.pace.Handlers && r.handedOut == 0 && !otherReceiversBusy
-	waitedEnough := r.idleHandlers > 0 && waited >= handlersWaitMax
-	mayRunAlone := allIdle || waitedEnough
-	noSuspectRuns := iso.suspect == nil && iso.fetcher == nil
 	canFetch := s.conn != nil && s.pendingFetch == nil && !s.pausedUntilTick
-	ready := mayRunAlone && noSuspectRuns && canFetch
-	return ready && !r.stopped() && r.nextSuspectSessionLocked() == s
+	if !canFetch || iso.occupied() {
+		return false
+	}
+
+	waited := time.Since(iso.since)
+	awaitsOtherReceivers := r.q.c.handedOut.Load() > 0 && waited < othersPause/2
+	ownHandlersIdle := r.idleHandlers == r.pace.Handlers && r.handedOut == 0
+	waitedEnough := r.idleHandlers > 0 && waited >= handlersWaitMax
+	mayRun := (ownHandlersIdle && !awaitsOtherReceivers) || waitedEnough
+	return mayRun && !r.stopped() && r.nextSuspectSessionLocked() == s
 }
 
-// modeLocked returns how the broker is to treat suspects in the fetch that the session is about to send. During an
-// isolation it also records that this session fetches the suspect.
+// modeLocked returns how the broker is to treat suspects in the fetch that the session is about to send.
 func (s *shareSession) modeLocked() share.Mode {
 	switch {
 	case s.r.q.cfg.IgnoreSuspects:
 		return share.Relaying // delivers suspects like other messages, and only marks them
 	case s.r.isolation.active:
-		s.r.isolation.fetcher = s
 		return share.Alone
 	case s.hasSuspects:
 		return share.SkipSuspects // the receiver knows of them, and cannot run them yet

@@ -38,19 +38,19 @@ const (
 )
 
 // isolationGate holds a Client's other receivers back during an isolation. Until pausedUntil they start no handler.
-// After that they start none while the gate is shut, but a receiver with a message sets awaited. The isolating receiver
-// then reports the suspect as accompanied, and opens the gate when the broker has saved that.
+// After that they start none while the gate is shut, but a receiver with a message requests its opening. The isolating
+// receiver then reports the suspect as accompanied, and opens the gate when the broker has saved that.
 type isolationGate struct {
-	mu          sync.Mutex
-	pausedUntil time.Time
-	shut        bool // the broker may take the suspect for unaccompanied
-	awaited     bool // the pause is over, and another receiver has had a message to start
+	mu               sync.Mutex
+	pausedUntil      time.Time
+	shut             bool // the broker may take the suspect for unaccompanied
+	openingRequested bool // the pause is over, and another receiver has had a message to start
 }
 
 // suspectRun is the progress of one suspect's delivery.
 type suspectRun struct {
-	mayStart    bool // a handler may take the suspect
-	accompanied bool // the receiver no longer tries to run it alone
+	mayStart       bool // a handler may take the suspect
+	acceptsCompany bool // the receiver no longer tries to run it alone
 }
 
 // pauseFor returns the length of a suspect's own pause, or 0 if it has had too few crashes in company to get one. The
@@ -100,7 +100,7 @@ func (r *receiver) passesIsolationGateLocked() bool {
 		return false
 	}
 	if slices.ContainsFunc(r.members, func(m *shareMember) bool { return m.awaitingHandler > 0 }) {
-		gate.awaited = true
+		gate.openingRequested = true
 	}
 	return !gate.shut
 }
@@ -109,7 +109,7 @@ func (r *receiver) passesIsolationGateLocked() bool {
 func (r *receiver) beginSuspectRunLocked(l *lease) {
 	r.isolation.suspect = l
 	r.isolation.run = suspectRun{}
-	l.company = share.Accompanied
+	l.savedCompany = share.Accompanied
 	pause := pauseFor(l.crashes)
 	if pause == 0 {
 		return
@@ -121,7 +121,7 @@ func (r *receiver) beginSuspectRunLocked(l *lease) {
 	gate.mu.Lock()
 	defer gate.mu.Unlock()
 	gate.pausedUntil = time.Now().Add(pause)
-	gate.awaited = false
+	gate.openingRequested = false
 }
 
 // superviseSuspectLocked takes the steps 2 and 3. The isolating receiver calls it repeatedly until the suspect has a
@@ -142,18 +142,23 @@ func (r *receiver) superviseSuspectLocked(now time.Time) {
 	}
 
 	// The gate shuts before "unaccompanied" is sent, and opens only after "accompanied" is saved.
-	run.accompanied = run.accompanied || othersRun || gate.awaited
-	company := share.Accompanied
-	if !run.accompanied {
-		company = share.Unaccompanied
-		gate.shut = true
+	if othersRun || gate.openingRequested {
+		run.acceptsCompany = true
 	}
-	if l.company != company { // l.company is what the broker has saved
-		l.reportCompanyLocked(company)
-		return
+	if run.acceptsCompany {
+		if l.savedCompany != share.Accompanied {
+			l.reportCompanyLocked(share.Accompanied)
+			return
+		}
+		gate.shut = false
+	} else {
+		gate.shut = true
+		if l.savedCompany != share.Unaccompanied {
+			l.reportCompanyLocked(share.Unaccompanied)
+			return
+		}
 	}
 
-	gate.shut = !run.accompanied
 	if !run.mayStart {
 		r.startSuspectLocked(now)
 	}
@@ -165,7 +170,7 @@ func (r *receiver) startSuspectLocked(now time.Time) {
 	iso := &r.isolation
 	iso.run.mayStart = true
 	r.wakeHandlers.Broadcast()
-	if iso.run.accompanied {
+	if iso.run.acceptsCompany {
 		return
 	}
 
@@ -182,10 +187,10 @@ func (r *receiver) startSuspectLocked(now time.Time) {
 // reportCompanyLocked sends the suspect's company in a renewal. While another renewal or a reclaim of the lock is under
 // way it does nothing, and the next call of superviseSuspectLocked tries again.
 func (l *lease) reportCompanyLocked(company share.Company) {
-	if l.renewing || l.orphaned {
+	if l.renewalPending || l.orphaned {
 		return
 	}
-	l.company = 0 // not known until the broker responds
+	l.savedCompany = 0 // not known until the broker responds
 	l.renewLocked(share.Remark{Company: company})
 	wake.Up(l.session.wake)
 }

@@ -47,20 +47,20 @@ type leaseKey struct {
 type lease struct {
 	message Message // belongs to the application once handed out
 	leaseKey
-	member     *shareMember
-	session    *shareSession // changes when the lock is reclaimed
-	lock       share.Lock    // identifies the delivery to a new leader
-	id         string        // Message.ID, for the log
-	deliveries int
-	crashes    share.Crashes // during which the message may have been in flight
-	company    share.Company // whether the broker has saved that the message runs alone; 0: not known
-	state      leaseState
-	orphaned   bool  // the lease has left its session, and waits for a new leader to grant the lock again
-	size       int32 // its bytes in a gateway's prefetch limit, Client.unforwardedBytes, while in leaseFetched
+	member       *shareMember
+	session      *shareSession // changes when the lock is reclaimed
+	lock         share.Lock    // identifies the delivery to a new leader
+	id           string        // Message.ID, for the log
+	deliveries   int
+	crashes      share.Crashes // during which the message may have been in flight
+	savedCompany share.Company // whether the broker has saved that the message runs alone; 0: not known
+	state        leaseState
+	orphaned     bool  // the lease has left its session, and waits for a new leader to grant the lock again
+	size         int32 // its bytes in a gateway's prefetch limit, Client.unforwardedBytes, while in leaseFetched
 	// lockedAt is roughly when the broker granted or renewed the lock; retryAt is when leaseBackoff ends.
 	lockedAt, retryAt time.Time
 	handedOutAt       time.Time
-	renewing          bool // a renewal is queued or in flight
+	renewalPending    bool // a renewal is queued or in flight
 	retry             bool // the message comes after a wait
 	bodyReturned      bool // the loop body of Messages has returned
 	cancelled         bool // the broker finishes the message, whatever its verdict
@@ -128,14 +128,14 @@ func (l *lease) limitTime() {
 	l.ctx.Context = ctx
 	overrun := r.q.c.running().AfterFunc(r.q.abandonAfter(), func() {
 		r.q.c.cfg.Logger.Error("a handler ignores its context beyond QueueConfig.HandlerTimeout", l.attrs("cure", cureIgnoredContext)...)
-		l.settle(errHandlerTimeout, nil)
+		l.settleAsync(errHandlerTimeout)
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		if l.state == leaseSettled { // a late Settle then gets ErrLockLost
 			l.state = leaseLost
 		}
 	})
-	l.ctx.release = func() {
+	l.ctx.stopTimers = func() {
 		overrun.Stop()
 		cancel()
 	}
@@ -154,8 +154,7 @@ func (l *lease) String() string {
 // loseLocked records that the lock is gone, and ends the handler's context with ErrLockLost.
 func (l *lease) loseLocked() {
 	r := l.member.r
-	settleWasDue := l.state == leaseHandedOut && !l.renews() && !l.cancelled
-	if settleWasDue { // the loop of Messages gets an error
+	if l.leftUnsettled() && !l.cancelled { // the loop of Messages gets an error
 		r.unsettledErrs = append(r.unsettledErrs, &OpError{Op: "settle", Subject: l.String(), Detail: errUnsettled.Error(), Err: ErrLockLost})
 		r.wakeHandlers.Signal()
 	}
@@ -215,10 +214,10 @@ func (l *lease) tickLocked(now time.Time) {
 	case l.state == leaseBackoff && !now.Before(l.retryAt):
 		l.queueVerdictLocked(verdict{kind: share.Release, Remark: share.Remark{Untouched: l.releaseUncounted}})
 	case l.awaitsHandlerLocked() && l.member.r.onVivarium && now.Sub(l.lockedAt) >= min(l.session.lockDuration/3, fetchedWaitMax):
-		// Stuck handlers must not keep the message from other receivers forever.
+		// Stuck handlers must not keep the message from other receivers forever. Kafka would count a delivery.
 		l.member.r.handlersStalled = true
 		l.giveBackLocked()
-	case !l.renewing && l.renews() && now.Sub(l.lockedAt) >= l.renewPeriod():
+	case !l.renewalPending && l.keptAlive() && now.Sub(l.lockedAt) >= l.renewPeriod():
 		l.renewLocked(share.Remark{})
 	}
 }
@@ -226,7 +225,7 @@ func (l *lease) tickLocked(now time.Time) {
 // expireLocked ends a lease whose lock is about to expire. If the application has failed to call Settle, it also
 // reports a failure: the broker would take the expiry for a crash, and not count the delivery.
 func (l *lease) expireLocked(now time.Time) {
-	neverSettled := l.state == leaseHandedOut && !l.renews()
+	neverSettled := l.leftUnsettled()
 	lockTimeLeft := l.session.lockDuration - now.Sub(l.lockedAt)
 	l.loseLocked()
 	if neverSettled && l.session.sendsNotices && lockTimeLeft > 0 { // Kafka and earlier releases send no notices
@@ -244,16 +243,19 @@ func (l *lease) awaitsHandlerLocked() bool {
 
 // renewLocked queues a renewal. No other may be under way.
 func (l *lease) renewLocked(remark share.Remark) {
-	l.renewing = true
+	l.renewalPending = true
 	l.session.verdicts = append(l.session.verdicts, l.address(verdict{kind: share.Renew, Remark: remark, renewedLease: l}))
 }
 
-// renews reports whether the session keeps the lock alive. Once the loop body of Messages has returned, it does so only
+// keptAlive reports whether the session renews the lock. Once the loop body of Messages has returned, it does so only
 // with QueueConfig.Credit. A cancellation ends that too, since a program need not settle a message whose context has
 // ended.
-func (l *lease) renews() bool {
+func (l *lease) keptAlive() bool {
 	return !l.bodyReturned || (l.member.r.q.cfg.Credit > 0 && !l.cancelled)
 }
+
+// leftUnsettled reports whether the loop of Messages has moved on without a Settle, so that the lock is running out.
+func (l *lease) leftUnsettled() bool { return l.state == leaseHandedOut && !l.keptAlive() }
 
 // renewPeriod returns after how long the lock is renewed. A running job renews often, to learn of a new leader in time
 // to reclaim its lock. A durable lock needs no such haste, since the new leader reserves it until it expires.
@@ -268,7 +270,7 @@ func (l *lease) renewPeriod() time.Duration {
 // leaseContext is a lazy context.WithCancelCause: a handler that calls neither Done nor Value costs no allocation.
 type leaseContext struct {
 	context.Context        // nil until the message is handed out
-	release         func() // frees the timers of a time limit; may be nil
+	stopTimers      func() // of a time limit; may be nil
 
 	mu     sync.Mutex
 	cause  error           // set by end, unless the parent ended first
@@ -278,8 +280,8 @@ type leaseContext struct {
 
 func (c *leaseContext) end(cause error) {
 	c.interrupt(cause)
-	if c.release != nil {
-		c.release()
+	if c.stopTimers != nil {
+		c.stopTimers()
 	}
 }
 

@@ -79,8 +79,8 @@ func parseRef(ref string) (_ int32, _ int64, ok bool) {
 	return int32(partition), int64(offset), errPartition == nil && errOffset == nil
 }
 
-// parseRefs returns the offsets of some values of ListedMessage.Ref by partition, ascending.
-func parseRefs(refs []string) (map[int32][]int64, error) {
+// parseRefsWithoutTopic returns the offsets that Refs of the form "partition-offset" name, by partition, ascending.
+func parseRefsWithoutTopic(refs []string) (map[int32][]int64, error) {
 	offsets := map[int32][]int64{}
 	for _, ref := range refs {
 		partition, offset, ok := parseRef(ref)
@@ -165,7 +165,7 @@ func (q *Queue) CancelDelayed(ctx context.Context, refs ...string) (int, error) 
 
 func (q *Queue) cancelDelayed(ctx context.Context, refs []string) (cancelled int, _ error) {
 	const what = "cancelling delayed messages"
-	if _, err := parseRefs(refs); err != nil {
+	if _, err := parseRefsWithoutTopic(refs); err != nil {
 		return 0, err
 	}
 	queue, _, err := q.lookUp(ctx, what)
@@ -174,7 +174,7 @@ func (q *Queue) cancelDelayed(ctx context.Context, refs []string) (cancelled int
 	}
 
 	for some := range slices.Chunk(refs, queueadmin.RefsMax) {
-		queue.Cancel, _ = parseRefs(some) // all are checked above
+		queue.Cancel, _ = parseRefsWithoutTopic(some) // all are checked above
 		_, n, err := q.atAllBrokers(ctx, what, queueadmin.CancelDelayed, queue)
 		cancelled += int(n)
 		if err != nil {

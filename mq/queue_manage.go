@@ -68,7 +68,8 @@ func (q *Queue) atAllBrokers(ctx context.Context, what string, op queueadmin.Op,
 	if q.producer.isClosed() {
 		return nil, 0, ErrClosed
 	}
-	err := q.c.manage(ctx, what, op == queueadmin.Describe, func(ctx context.Context, cluster *queueadmin.Cluster) error {
+	readOnly := op == queueadmin.Describe
+	err := q.c.manage(ctx, what, readOnly, func(ctx context.Context, cluster *queueadmin.Cluster) error {
 		results, err := cluster.Do(ctx, op, queue)
 		if err != nil {
 			return manageError(what, err)
@@ -86,15 +87,19 @@ func (q *Queue) atAllBrokers(ctx context.Context, what string, op queueadmin.Op,
 func (q *Queue) atCoordinator(ctx context.Context, what, group string, op queueadmin.Op, queue queueadmin.Queue) (r queueadmin.Result, _ error) {
 	// Administrative changes use the same connections as producers.
 	coordinator := &groupClient{c: q.c, group: group, class: transport.ProduceClass}
-	err := coordinator.do(ctx, (&queueadmin.Request{Op: op, Queues: []queueadmin.Queue{queue}}).Message(), func(resp kmsg.Response) error {
-		results, err := queueadmin.Results(resp)
-		if err != nil || len(results) != 1 {
-			return cmp.Or(manageError(what, err), ErrProtocol)
-		}
-		r = results[0]
-		return manageError(what, r.Error)
-	})
+	request := &queueadmin.Request{Op: op, Queues: []queueadmin.Queue{queue}}
+	err := coordinator.do(ctx, request.Message(), func(resp kmsg.Response) error { return readSingleResult(what, resp, &r) })
 	return r, err
+}
+
+// readSingleResult stores a response's one result in r, and returns the error of the response or of that result.
+func readSingleResult(what string, resp kmsg.Response, r *queueadmin.Result) error {
+	results, err := queueadmin.Results(resp)
+	if err != nil || len(results) != 1 {
+		return cmp.Or(manageError(what, err), ErrProtocol)
+	}
+	*r = results[0]
+	return manageError(what, r.Error)
 }
 
 // tryAtCoordinator makes one attempt at an operation that replaces several requests. After an error the caller falls
@@ -114,11 +119,7 @@ func (q *Queue) tryAtCoordinator(ctx context.Context, op queueadmin.Op, queue qu
 	request := &queueadmin.Request{Op: op, Queues: []queueadmin.Queue{queue}}
 	coordinator := &groupClient{c: q.c, group: q.cfg.Name, queue: true, class: transport.ProduceClass}
 	return coordinator.once(ctx, 0, request.Message(), func(resp kmsg.Response) error {
-		results, err := queueadmin.Results(resp)
-		if err != nil || len(results) != 1 {
-			return cmp.Or(manageError(string(op), err), ErrProtocol)
-		}
-		return manageError(string(op), results[0].Error)
+		return readSingleResult(string(op), resp, new(queueadmin.Result))
 	})
 }
 

@@ -84,7 +84,7 @@ func (m *shareMember) run() {
 		case err == nil:
 			failures = 0
 		case errors.Is(err, ErrUnknownMemberID), errors.Is(err, ErrFencedMemberEpoch), groupDeleted:
-			m.epoch = 0 // the next heartbeat joins again
+			m.epoch = joinEpoch
 		case errors.Is(err, ErrGroupIDNotFound): // at a join: the name belongs to a group of another type
 			r.fail(fmt.Errorf("QueueConfig.Name: %w", err))
 			return
@@ -99,7 +99,7 @@ func (m *shareMember) run() {
 			r.logIfPersistent(&streak, why)
 		} else {
 			streak = retry.Lasting{}
-			if m.agreementStamp != 0 && r.q.c.renewals.add(m, interval) {
+			if tookOver := r.q.c.renewals.takeOver(m, interval); tookOver {
 				return
 			}
 		}
@@ -110,7 +110,7 @@ func (m *shareMember) run() {
 
 		select {
 		case <-time.After(interval):
-		case <-r.stopping:
+		case <-r.verdictsEnded:
 			m.leave()
 			return
 		}
@@ -118,7 +118,7 @@ func (m *shareMember) run() {
 }
 
 func (m *shareMember) leave() {
-	m.epoch = -1                   // the protocol's epoch for leaving
+	m.epoch = leaveEpoch
 	_, _ = m.heartbeat(m.r.netCtx) // on failure the group notices after the session timeout
 }
 
@@ -254,8 +254,12 @@ type renewalKey struct {
 	interval    time.Duration
 }
 
-// add takes over from a member's run, unless the receiver has stopped.
-func (n *renewals) add(m *shareMember, interval time.Duration) bool {
+// takeOver begins to renew a member, whose run must then return. It returns false instead if the member has not applied
+// its last response fully, or the receiver or the client has stopped.
+func (n *renewals) takeOver(m *shareMember, interval time.Duration) bool {
+	if m.agreementStamp == 0 {
+		return false
+	}
 	c := m.r.q.c
 	key := renewalKey{m.coordinator.addr(), interval}
 	n.mu.Lock()
@@ -292,7 +296,7 @@ func (n *renewals) resume(m *shareMember) {
 	go func() {
 		defer m.r.wg.Done()
 		select {
-		case <-m.r.stopping:
+		case <-m.r.verdictsEnded:
 			m.leave()
 		default:
 			m.run()
@@ -312,11 +316,10 @@ func (n *renewals) run(c *Client, key renewalKey) {
 		}
 		if len(members) == 0 {
 			delete(n.batches, key)
-		}
-		n.mu.Unlock()
-		if len(members) == 0 {
+			n.mu.Unlock()
 			return
 		}
+		n.mu.Unlock()
 
 		ctx, cancel := context.WithTimeout(c.ctx, min(coordinatorCheckPeriod, key.interval))
 		for from := 0; from < len(members); from += share.RenewalsMax {

@@ -23,11 +23,11 @@ func FuzzAttemptRef(f *testing.F) {
 	f.Add("mail:0-17")
 	f.Add("a-1:2147483648-0")
 	f.Fuzz(func(t *testing.T, ref string) {
-		chosen, err := parseAttemptRefs([]string{ref})
+		chosen, err := parseRefsWithTopic([]string{ref})
 		require.Equal(t, err == nil, len(chosen) == 1, "an empty choice would mean all messages")
 		for topic, partitions := range chosen {
 			for partition, offsets := range partitions {
-				again, err := parseAttemptRefs([]string{topic + ":" + refOf(partition, offsets[0])})
+				again, err := parseRefsWithTopic([]string{topic + ":" + refOf(partition, offsets[0])})
 				require.NoError(t, err)
 				require.Equal(t, chosen, again)
 			}

@@ -25,31 +25,33 @@ type emptyCheck struct {
 	firstFetch int         // the number of the first fetch that counts; 0 until the wait is over
 }
 
-// emptyLocked starts or continues the check for a loop that finds no message, and reports whether the queue is empty.
-func (r *receiver) emptyLocked() bool {
+func (c *emptyCheck) begun() bool { return c.firstFetch > 0 }
+
+// advanceEmptyCheckLocked starts or continues the check for a loop that finds no message.
+func (r *receiver) advanceEmptyCheckLocked() (queueEmpty bool) {
 	switch wait := r.q.cfg.WaitMax; {
 	case wait == 0: // the loop waits without limit
 		return false
-	case r.emptyCheck.firstFetch > 0 && r.isolation.active:
-		// In an isolation, a message that may have crashed the process runs alone. It is fetched only after the loop
-		// has settled its other messages, so a loop that still holds some must not wait for it.
-		return r.handedOut > 0
-	case r.emptyCheck.firstFetch > 0:
-		return !slices.ContainsFunc(r.members, func(m *shareMember) bool { return !m.emptyLocked() })
+	case r.emptyCheck.begun():
+		return r.foundEmptyLocked()
 	case wait < 0: // the loop does not wait at all
 		r.beginEmptyCheckLocked()
 	case r.emptyCheck.timer == nil:
-		var timer *time.Timer
-		timer = time.AfterFunc(wait, func() {
-			r.mu.Lock()
-			defer r.mu.Unlock()
-			if r.emptyCheck.timer == timer { // the check has not ended meanwhile
-				r.beginEmptyCheckLocked()
-			}
-		})
-		r.emptyCheck.timer = timer
+		r.scheduleEmptyCheckLocked(wait)
 	}
 	return false
+}
+
+func (r *receiver) scheduleEmptyCheckLocked(wait time.Duration) {
+	var timer *time.Timer
+	timer = time.AfterFunc(wait, func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if r.emptyCheck.timer == timer { // the check has not ended meanwhile
+			r.beginEmptyCheckLocked()
+		}
+	})
+	r.emptyCheck.timer = timer
 }
 
 func (r *receiver) beginEmptyCheckLocked() {
@@ -64,9 +66,18 @@ func (r *receiver) endEmptyCheckLocked() {
 	r.emptyCheck = emptyCheck{}
 }
 
-// emptyLocked reports whether the leaders of all partitions of the member have responded to the check without a
-// message.
-func (m *shareMember) emptyLocked() bool {
+// foundEmptyLocked reports whether a check that has begun shows that the loop can get no message now.
+func (r *receiver) foundEmptyLocked() bool {
+	if r.isolation.active {
+		// In an isolation, a message that may have crashed the process runs alone. It is fetched only after the loop
+		// has settled its other messages, so a loop that still holds some must not wait for it.
+		return r.handedOut > 0
+	}
+	return !slices.ContainsFunc(r.members, func(m *shareMember) bool { return !m.topicEmptyLocked() })
+}
+
+// topicEmptyLocked reports whether all leaders of the member's topic have responded to the check without a message.
+func (m *shareMember) topicEmptyLocked() bool {
 	for _, s := range m.sessions {
 		if len(s.assigned) > 0 && s.emptyCheckPendingLocked() {
 			return false

@@ -28,8 +28,7 @@ import (
 // long poll for 2 messages. If all three return full, two messages run, and the demand is -4. The sessions release that
 // surplus at a tick (every sessionTick), which uses up no delivery.
 //
-// To avoid such waste, sessions that "expect" messages fetch one after the other. A session expects messages, and has
-// backlogExpectedAt set, if its broker probably has some, as after a full fetch.
+// To avoid such waste, sessions that expect a backlog at their brokers fetch one after the other.
 //
 // A lease is a fetched message with its lock, and a verdict is a handler's result. A suspect is a message that may have
 // crashed a process. While isolation is active, the receiver fetches only suspects, one at a time. onVivarium means
@@ -56,10 +55,8 @@ func (s *shareSession) fetchingPausedLocked() bool {
 	return s.pausedUntilTick || s.pausedForBusyHandlers || s.r.handlersStalled
 }
 
-// hasBacklogLocked reports whether a fetch without a wait is likely to return messages.
-func (s *shareSession) hasBacklogLocked() bool {
-	return s.r.onVivarium && !s.backlogExpectedAt.IsZero()
-}
+// expectsBacklog reports whether the broker probably has messages, as after a full fetch.
+func (p *fetchPacing) expectsBacklog() bool { return !p.backlogExpectedAt.IsZero() }
 
 // reportBusyLocked tells r.pace, which estimates the time per message, how many handlers are busy.
 func (r *receiver) reportBusyLocked() {
@@ -103,16 +100,16 @@ func (q *Queue) Grant(total int64) error {
 		if lowered {
 			r.routeLocked() // wakes the sessions, which end their fetches
 		} else if q.cfg.StrictPriorities && len(r.members) > 1 {
-			r.expectMessagesLocked()
+			r.assumeBacklogsLocked()
 		}
 		r.mu.Unlock()
 	}
 	return nil
 }
 
-// expectMessagesLocked makes the idle sessions expect messages, so that the receiver hears from every priority before
+// assumeBacklogsLocked makes the idle sessions expect a backlog, so that the receiver hears from every priority before
 // it chooses one.
-func (r *receiver) expectMessagesLocked() {
+func (r *receiver) assumeBacklogsLocked() {
 	for _, m := range r.members {
 		for _, s := range m.sessions {
 			if s.pendingFetch == nil && m.awaitingHandler == 0 && len(s.assigned) > 0 {
@@ -150,12 +147,7 @@ func (m *shareMember) demandLocked() int {
 // retry do not.
 func (s *shareSession) inFlightLocked() int { return len(s.leases) - s.backingOff }
 
-// budgetLocked returns how many messages the session could fetch now. To avoid small fetches it returns 0 until half of
-// the session's capacity is free, unless the handlers have run out of messages. Otherwise the budget is:
-//
-//	handlers  with InFlightMax                      without
-//	quick     the unused part of InFlightMax        the unused part of the prefetch limit, plus any demand
-//	slow      the same, but at most the demand      the demand
+// budgetLocked returns how many messages the session could fetch now.
 func (s *shareSession) budgetLocked() int {
 	r := s.r
 	if r.isolation.active {
@@ -168,25 +160,31 @@ func (s *shareSession) budgetLocked() int {
 	demand := s.member.demandLocked()
 	prefetchLimit := r.prefetchLimitLocked()
 	slowHandlers := prefetchLimit == 0
-	var capacity, free int
-	switch {
-	case r.q.cfg.InFlightMax > 0:
-		capacity = r.q.cfg.InFlightMax
-		free = capacity - s.inFlightLocked()
-	case slowHandlers:
-		return demand
-	default:
-		capacity = prefetchLimit
-		free = max(demand, 0) + capacity - s.awaitingHandler
+	inFlightMax := r.q.cfg.InFlightMax
+	if inFlightMax == 0 {
+		if slowHandlers {
+			return demand
+		}
+		free := max(demand, 0) + prefetchLimit - s.awaitingHandler
+		if s.tooSmallToFetchLocked(free, prefetchLimit) {
+			return 0
+		}
+		return free
 	}
 
-	if 2*free < capacity && s.member.awaitingHandler > 0 {
+	free := inFlightMax - s.inFlightLocked()
+	if s.tooSmallToFetchLocked(free, inFlightMax) {
 		return 0
 	}
 	if slowHandlers {
 		return min(free, demand)
 	}
 	return free
+}
+
+// tooSmallToFetchLocked reports whether less than half of the capacity is free, while the handlers still have messages.
+func (s *shareSession) tooSmallToFetchLocked(free, capacity int) bool {
+	return 2*free < capacity && s.member.awaitingHandler > 0
 }
 
 // mayFetchLocked reports whether the session may send an ordinary fetch, of whatever size.
@@ -218,19 +216,21 @@ func (s *shareSession) fetchSizeLocked() int {
 	if s.pendingFetch == nil && len(s.assigned) > 0 && s.member.demandLocked() <= 0 {
 		s.backlogExpectedAt = time.Now() // messages may arrive while the session does not ask
 	}
-	if budget <= 0 || s.backlogExpectedAt.IsZero() {
+	if budget <= 0 || !s.expectsBacklog() {
 		return budget
 	}
 
 	// The brokers that may have messages are asked one at a time, or the nearest would win every time.
 	for _, other := range s.member.sessions {
-		if other == s || other.backlogExpectedAt.IsZero() {
+		if other == s || !other.expectsBacklog() {
 			continue
 		}
-		switch {
-		case other.pendingFetch != nil && s.r.q.c.running().Since(other.pendingFetch.sentAt) < sessionTick: // other has the turn
+		otherHasTurn := other.pendingFetch != nil && s.r.q.c.running().Since(other.pendingFetch.sentAt) < sessionTick
+		if otherHasTurn {
 			return 0
-		case other.lastFetch < s.lastFetch && other.budgetLocked() > 0: // other has waited longer
+		}
+		otherWaitedLonger := other.lastFetch < s.lastFetch
+		if otherWaitedLonger && other.budgetLocked() > 0 {
 			wake.Up(other.wake)
 			return 0
 		}

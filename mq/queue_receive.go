@@ -17,7 +17,7 @@ import (
 
 // A receiver is one call of Receive or Messages. It goes through these steps:
 //
-//  1. Queue.receive stores the queue's settings, and starts a group member for each priority.
+//  1. Queue.startReceiver stores the queue's settings, and starts a group member for each priority.
 //  2. The members' sessions fetch messages in the background. Each message comes as a lease, which tracks its lock.
 //  3. Handlers call next, which chooses a priority and hands out its oldest message.
 //  4. When Shutdown or Close begins, drain ends the receiver as soon as the handed-out messages are settled.
@@ -61,7 +61,7 @@ func (q *Queue) Receive(ctx context.Context, handle func(ctx context.Context, m 
 		return errors.New("mq: QueueConfig.WaitMax is for Messages, and Receive waits without limit")
 	}
 
-	r, err := q.receive(ctx, q.cfg.Concurrency)
+	r, err := q.startReceiver(ctx, q.cfg.Concurrency)
 	if r == nil {
 		return q.c.ignoreClosedInShutdown(err)
 	}
@@ -78,7 +78,7 @@ func (q *Queue) Receive(ctx context.Context, handle func(ctx context.Context, m 
 			"cure", cureIgnoredContext)
 		r.handlersAbandoned = true
 	}
-	return r.stop()
+	return r.endOnce()
 }
 
 // Messages yields messages for the caller to Settle, until the loop is left or ctx ends. A message's lock is renewed
@@ -92,7 +92,8 @@ func (q *Queue) Receive(ctx context.Context, handle func(ctx context.Context, m 
 // the sequence into a receiver that takes messages on demand.
 func (q *Queue) Messages(ctx context.Context) iter.Seq2[*Message, error] {
 	return func(yield func(*Message, error) bool) {
-		r, err := q.receive(ctx, 1)
+		const handlers = 1 // the body of the loop
+		r, err := q.startReceiver(ctx, handlers)
 		if err != nil {
 			yield(nil, err)
 			return
@@ -100,17 +101,17 @@ func (q *Queue) Messages(ctx context.Context) iter.Seq2[*Message, error] {
 		if r == nil { // ctx has ended
 			return
 		}
-		defer r.stop()
+		defer r.endOnce()
 		unhook := context.AfterFunc(q.untilDrain, func() { // Close and Shutdown do not wait for the loop's body
 			<-r.ctx.Done()
-			_ = r.stop()
+			_ = r.endOnce()
 		})
 		defer unhook()
 
 		if !r.yieldMessages(yield) {
 			return
 		}
-		if err := r.stop(); err != nil {
+		if err := r.endOnce(); err != nil {
 			yield(nil, err)
 		}
 	}
@@ -130,9 +131,10 @@ func (r *receiver) yieldMessages(yield func(*Message, error) bool) bool {
 		case l == nil:
 			<-r.ctx.Done() // after Shutdown, other goroutines may still settle messages
 			return true
-		case !yield(l.beginYield(), nil):
-			return false
 		default:
+			if !yield(l.beginYield(), nil) {
+				return false
+			}
 			r.mu.Lock()
 			l.bodyReturned = true
 			r.mu.Unlock()
@@ -154,11 +156,11 @@ type receiver struct {
 	ctx, netCtx       context.Context
 	cancel, cancelNet context.CancelFunc
 	wg                sync.WaitGroup
-	stopping          chan struct{} // closed when no more verdicts come
-	stop              func() error  // calls end once, and returns its result to every caller
-	// These fields are set before stopping is closed. wasStopped is false if the caller merely left the loop of
-	// Messages. handlersAbandoned is true if handlers are still running.
-	wasStopped, handlersAbandoned     bool
+	verdictsEnded     chan struct{} // closed when no more verdicts come
+	endOnce           func() error  // returns the result of end to every caller
+	// These fields are set before verdictsEnded is closed. endedByCancel is false if the caller merely left the
+	// loop of Messages. handlersAbandoned is true if handlers are still running.
+	endedByCancel, handlersAbandoned  bool
 	topicRedeclarer, letterRedeclarer redeclarer // declare the queue's topics and its dead-letter topic again
 
 	mu            sync.Mutex
@@ -183,8 +185,8 @@ type receiver struct {
 	watchHandlersAt time.Time  // when to look for hung handlers next
 }
 
-// receive starts a receiver for the given number of handler goroutines. It returns nil, nil if ctx has ended.
-func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
+// startReceiver starts a receiver for the given number of handler goroutines. It returns nil, nil if ctx has ended.
+func (q *Queue) startReceiver(ctx context.Context, handlers int) (*receiver, error) {
 	q.c.senderChecks.receiversBegun.Add(1)
 	q.mu.Lock()
 	if q.untilDrain.Err() != nil {
@@ -201,7 +203,7 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 	unhookDrain()
 	if err != nil {
 		r.fail(q.withFieldNames(err))
-		return nil, r.stop()
+		return nil, r.endOnce()
 	}
 
 	q.c.senderChecks.receiversEnrolled.Add(1)
@@ -212,10 +214,10 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 	return r, nil
 }
 
-// newReceiver returns a receiver that has no members yet. The caller has added it to q.wg, and must call its stop.
+// newReceiver returns a receiver that has no members yet. The caller has added it to q.wg, and must call endOnce.
 func newReceiver(ctx context.Context, q *Queue, handlers int) *receiver {
 	running := q.c.loops.begin(ctx, "receiving from queue "+q.cfg.Name)
-	r := &receiver{q: q, callerCtx: ctx, stopping: make(chan struct{}), pace: share.Pace{Handlers: handlers}, started: time.Now()}
+	r := &receiver{q: q, callerCtx: ctx, verdictsEnded: make(chan struct{}), pace: share.Pace{Handlers: handlers}, started: time.Now()}
 	r.wakeHandlers.L = &r.mu
 	r.ctx, r.cancel = context.WithCancel(running.handlerCtx)
 	r.netCtx, r.cancelNet = context.WithCancel(q.c.ctx)
@@ -223,7 +225,7 @@ func newReceiver(ctx context.Context, q *Queue, handlers int) *receiver {
 
 	var once wake.Once // a second caller that waited in sync.Once would stop the clock of a synctest bubble
 	var ended error
-	r.stop = func() error {
+	r.endOnce = func() error {
 		once.Do(func() {
 			defer q.wg.Done()
 			defer q.c.loops.end(running)
@@ -255,7 +257,7 @@ func (r *receiver) start(configs configsByName, limits share.Limits) {
 	q.mu.Lock()
 	q.mu.receivers = append(slices.Clip(q.mu.receivers), r)
 	q.mu.Unlock()
-	q.c.cluster.Track(r.ctx, false, r.metadataChanged, q.topics...)
+	q.c.cluster.Track(r.ctx, withoutCreating, r.metadataChanged, q.topics...)
 	if view := q.c.cluster.View(); slices.ContainsFunc(q.topics, func(name string) bool { return view.Topics.Get(name) == nil }) {
 		q.c.cluster.RefreshSoon(q.topics...)
 	}
@@ -285,9 +287,10 @@ func (r *receiver) scheduleDrain() {
 func (r *receiver) drain() {
 	for {
 		r.mu.Lock()
-		r.wakeIdleLocked()
+		r.wakeIdleSessionsLocked()
 		r.wakeHandlers.Broadcast()
-		if r.handedOut == 0 && !r.settlingLocked() && !r.awaitsConfirmationLocked() {
+		drained := r.handedOut == 0 && !r.settleWaitsLocked() && !r.awaitsConfirmationLocked()
+		if drained {
 			r.failLocked(ErrClosed)
 		}
 		r.mu.Unlock()
@@ -297,8 +300,8 @@ func (r *receiver) drain() {
 	}
 }
 
-// settlingLocked reports whether a call of Settle waits for a broker.
-func (r *receiver) settlingLocked() bool {
+// settleWaitsLocked reports whether a call of Settle waits for a broker.
+func (r *receiver) settleWaitsLocked() bool {
 	for _, m := range r.members {
 		for _, s := range m.sessions {
 			inFlight := (s.pendingFetch != nil && settleWaitsFor(s.pendingFetch.verdicts)) || (s.pendingAck != nil && settleWaitsFor(s.pendingAck.verdicts))
@@ -326,12 +329,12 @@ func (r *receiver) loseVerdict(v *verdict, cause error) {
 	}
 }
 
-// stopped reports whether no more messages may be fetched or handed out.
+// stopped reports whether no more messages may be fetched or handed out. During Shutdown, running handlers go on.
 func (r *receiver) stopped() bool { return r.ctx.Err() != nil || r.q.untilDrain.Err() != nil }
 
-// interrupted reports whether handlers were told to stop. It does not rely on r.ctx alone: a handler may see the
+// handlersCancelled reports whether handlers were told to stop. It does not rely on r.ctx alone: a handler may see the
 // caller's context end, or the client's producers close, a moment earlier.
-func (r *receiver) interrupted() bool {
+func (r *receiver) handlersCancelled() bool {
 	cancelled := r.ctx.Err() != nil || r.callerCtx.Err() != nil || r.q.ctx.Err() != nil
 	return cancelled || r.q.c.isClosed()
 }
@@ -356,12 +359,12 @@ func (r *receiver) end() error {
 		r.awaitConfirmations()
 		r.fail(ErrClosed)
 	}
-	r.wasStopped = r.interrupted()
+	r.endedByCancel = r.handlersCancelled()
 	r.mu.Lock()
 	r.cancel() // after this no session starts and no error is recorded
 	r.mu.Unlock()
 
-	close(r.stopping)
+	close(r.verdictsEnded)
 	for _, m := range r.members {
 		r.q.c.renewals.resume(m) // a member may have given up its goroutine, and needs one to leave the group
 	}
@@ -431,7 +434,7 @@ func (r *receiver) next(previous *lease) (*lease, error) {
 		r.isolation.stuck = false // a handler asks for a message, so not all of them hang
 		m := r.nextMemberLocked()
 		if m == nil {
-			if r.emptyLocked() {
+			if queueEmpty := r.advanceEmptyCheckLocked(); queueEmpty {
 				return nil, ErrNoMessage
 			}
 			r.waitLocked()

@@ -41,13 +41,16 @@ type orphan struct {
 	waitUntil time.Time
 }
 
-// reclaims reports whether the receiver asks for locks that it can reclaim. It does not in three cases:
+// verdictAwaited reports whether the orphan has its verdict, and Settle and Shutdown still wait for that.
+func (o *orphan) verdictAwaited() bool { return o.lease == nil && !o.waitUntil.IsZero() }
+
+// wantsReclaimableLocks reports whether the receiver asks for locks that it can reclaim. It does not in three cases:
 //
 //   - The brokers are Apache Kafka's, which have no such locks.
 //   - The queue has IgnoreSuspects, which is for receivers that only pass messages on.
 //   - The client embeds the cluster's only broker. Both end together, so after a restart the broker would reserve
 //     messages for a receiver that no longer exists.
-func (r *receiver) reclaims() bool {
+func (r *receiver) wantsReclaimableLocks() bool {
 	endsWithBroker := r.q.c.embedded != nil && len(r.q.c.cluster.View().Brokers) == 1
 	return r.onVivarium && !r.q.cfg.IgnoreSuspects && !endsWithBroker
 }
@@ -55,8 +58,9 @@ func (r *receiver) reclaims() bool {
 // lockFilter selects locks of a session.
 type lockFilter func(share.Part, share.Lock) bool
 
-// orphanLocked takes the selected leases and unsent verdicts from the session. Those that cannot be reclaimed are lost.
-func (s *shareSession) orphanLocked(selected lockFilter, cause error) {
+// orphanUnsentLocked takes the selected leases and unsent verdicts from the session. Those that cannot be reclaimed are
+// lost.
+func (s *shareSession) orphanUnsentLocked(selected lockFilter, cause error) {
 	for _, l := range s.leases {
 		if selected(l.Part, l.lock) {
 			s.orphanLeaseLocked(l)
@@ -65,9 +69,9 @@ func (s *shareSession) orphanLocked(selected lockFilter, cause error) {
 	s.verdicts = s.orphanVerdictsLocked(s.verdicts, selected, cause)
 }
 
-// orphanWithSentLocked is orphanLocked that also takes the verdicts whose responses are outstanding.
-func (s *shareSession) orphanWithSentLocked(selected lockFilter, cause error) {
-	s.orphanLocked(selected, cause)
+// orphanSentAndUnsentLocked is orphanUnsentLocked that also takes the verdicts whose responses are outstanding.
+func (s *shareSession) orphanSentAndUnsentLocked(selected lockFilter, cause error) {
+	s.orphanUnsentLocked(selected, cause)
 	for _, call := range [...]*shareCall{s.pendingFetch, s.pendingAck} {
 		if call != nil {
 			call.verdicts = s.orphanVerdictsLocked(call.verdicts, selected, cause)
@@ -78,7 +82,7 @@ func (s *shareSession) orphanWithSentLocked(selected lockFilter, cause error) {
 // followLeadersLocked orphans the deliveries of leaders that have been replaced. Such a leader may never respond.
 func (s *shareSession) followLeadersLocked() {
 	view := s.r.q.c.cluster.View()
-	s.orphanWithSentLocked(func(part share.Part, lock share.Lock) bool {
+	s.orphanSentAndUnsentLocked(func(part share.Part, lock share.Lock) bool {
 		if !lock.Reclaimable() {
 			return false
 		}
@@ -87,16 +91,19 @@ func (s *shareSession) followLeadersLocked() {
 	}, ErrNotLeaderOrFollower)
 }
 
-// orphanLeaseLocked takes a lease from the session. Only a lease whose handler runs is worth keeping as an orphan.
+// orphanLeaseLocked takes a lease from the session. If its lock can be reclaimed, a message that no handler has yet is
+// released, and one whose handler runs becomes an orphan. Any other lease is lost.
 func (s *shareSession) orphanLeaseLocked(l *lease) {
-	if l.lock.Reclaimable() && l.state == leaseFetched { // no handler has it yet
-		l.giveBackLocked() // orphanLocked then makes an orphan of this release
+	if l.lock.Reclaimable() && l.state == leaseFetched {
+		l.giveBackLocked() // orphanUnsentLocked then makes an orphan of this release
 		return
 	}
 
 	delete(s.leases, l.leaseKey)
-	l.renewing = false
-	l.orphaned = l.state == leaseHandedOut && s.addOrphanLocked(l.leaseKey, &orphan{lock: l.lock, lease: l})
+	l.renewalPending = false
+	if l.state == leaseHandedOut {
+		l.orphaned = s.addOrphanLocked(l.leaseKey, &orphan{lock: l.lock, lease: l})
+	}
 	if !l.orphaned {
 		l.loseLocked()
 	}
@@ -212,7 +219,7 @@ func (m *shareMember) expireOrphanLocked(o *orphan, now time.Time) {
 		o.verdict = l.address(verdict{kind: share.Release, Remark: share.Remark{Untouched: true, Wait: millisUp(lockTimeLeft)}})
 		o.waitUntil = time.Time{}
 	}
-	if o.lease == nil && !o.waitUntil.IsZero() && now.After(o.waitUntil) {
+	if o.verdictAwaited() && now.After(o.waitUntil) {
 		m.r.loseVerdict(&o.verdict, nil)
 		o.verdict.result = nil
 		o.waitUntil = time.Time{}
@@ -289,11 +296,11 @@ func (s *shareSession) adoptLocked(o *orphan, lockedAt time.Time) {
 	}
 
 	l.orphaned = false
-	l.company = share.Accompanied // the new leader has not been told that the message runs alone
+	l.savedCompany = share.Accompanied // the new leader has not been told that the message runs alone
 	l.lock = o.lock
 	l.session = s
 	s.leases[l.leaseKey] = l
-	if l.renews() {
+	if l.keptAlive() {
 		l.lockedAt = lockedAt
 	}
 }
@@ -304,7 +311,7 @@ func (r *receiver) awaitsConfirmationLocked() bool {
 	carries := func(call *shareCall) bool { return call != nil && slices.ContainsFunc(call.verdicts, movable) }
 	for _, m := range r.members {
 		for _, o := range m.orphans {
-			if o.lease == nil && !o.waitUntil.IsZero() {
+			if o.verdictAwaited() {
 				return true
 			}
 		}

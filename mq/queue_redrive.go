@@ -38,9 +38,9 @@ const (
 	redriveBytes = 1 << 20
 	// redrivePoll is how often an idle Redrive checks for the end, which may be a transaction marker and not a record.
 	redrivePoll = 100 * time.Millisecond
-	// metadataBytesMax is the default bound on the metadata of an offset. It holds for a queue's marks on Apache Kafka
-	// and earlier releases.
-	metadataBytesMax = 4096
+	// defaultMarksBytesMax is the default bound on the metadata of an offset. It holds for a queue's marks on Apache
+	// Kafka and earlier releases.
+	defaultMarksBytesMax = 4096
 	// spareBytes is how much metadata RedriveLetters and DropLetters must leave free, so that Redrive can still save
 	// its progress.
 	spareBytes = 596
@@ -86,7 +86,7 @@ func (q *Queue) DropLetters(ctx context.Context, refs ...string) (int, error) {
 }
 
 func (q *Queue) chooseLetters(ctx context.Context, refs []string, action letterAction) (int, error) {
-	chosen, err := parseRefs(refs)
+	chosen, err := parseRefsWithoutTopic(refs)
 	if err != nil {
 		return 0, err
 	}
@@ -144,12 +144,12 @@ func (q *Queue) eachLetterPartition(ctx context.Context, action letterAction, do
 	if err != nil {
 		return 0, err
 	}
-	states, err := q.redriven(ctx)
+	marks, err := q.storedMarks(ctx)
 	if err != nil {
 		return 0, err
 	}
 
-	bytesMax := 0
+	batchBytesMax := 0
 	resends := action == resendLetters
 	if resends {
 		q.activeSends.Add(1)
@@ -157,7 +157,7 @@ func (q *Queue) eachLetterPartition(ctx context.Context, action letterAction, do
 		if err := q.createTopics(ctx); err != nil {
 			return 0, err
 		}
-		bytesMax = min(q.c.batchBytesMax(ctx, q.cfg.Topic), messageBytesMax)
+		batchBytesMax = min(q.c.batchBytesMax(ctx, q.cfg.Topic), messageBytesMax)
 	}
 
 	ends, err := q.c.ListOffsets(ctx, q.cfg.DeadLetters, OffsetLatest)
@@ -165,9 +165,10 @@ func (q *Queue) eachLetterPartition(ctx context.Context, action letterAction, do
 		return 0, nil
 	}
 	for _, index := range slices.Sorted(maps.Keys(ends)) {
-		d := &redriver{q: q, tp: TopicPartition{q.cfg.DeadLetters, index}, end: ends[index].Offset, resends: resends, vivarium: configs.vivarium(), bytesMax: bytesMax}
-		d.marks = states[d.tp]
-		err = oneLine(err, do(d), d.refusal)
+		d := &redriver{q: q, tp: TopicPartition{q.cfg.DeadLetters, index}, end: ends[index].Offset, resends: resends, vivarium: configs.vivarium(), batchBytesMax: batchBytesMax}
+		d.marks = marks[d.tp]
+		failure := do(d)
+		err = oneLine(err, failure, d.refusal)
 		n += d.handledCount
 		if err == nil && d.handledCount > 0 && d.vivarium {
 			q.deleteLetters(ctx, d.tp, d.marks.Next(0)) // all below the first open letter
@@ -176,29 +177,29 @@ func (q *Queue) eachLetterPartition(ctx context.Context, action letterAction, do
 	return n, err
 }
 
-// redriven returns which dead letters the queue has dealt with.
-func (q *Queue) redriven(ctx context.Context) (map[TopicPartition]share.Redriven, error) {
+// storedMarks returns which dead letters the queue has dealt with.
+func (q *Queue) storedMarks(ctx context.Context) (map[TopicPartition]share.Redriven, error) {
 	offsets, err := q.c.CommittedOffsets(ctx, q.cfg.Name+share.RedriveSuffix)
 	if err != nil && !errors.Is(err, ErrGroupIDNotFound) {
 		return nil, err
 	}
-	states := map[TopicPartition]share.Redriven{}
+	marks := map[TopicPartition]share.Redriven{}
 	for tp, o := range offsets {
-		if states[tp], err = share.ParseRedriven(o.Offset, o.Metadata); err != nil {
+		if marks[tp], err = share.ParseRedriven(o.Offset, o.Metadata); err != nil {
 			return nil, fmt.Errorf("the progress in %s: %w", tp, err)
 		}
 	}
-	return states, nil
+	return marks, nil
 }
 
 // redriver resends or drops the letters below end in one partition of dead letters.
 type redriver struct {
-	q        *Queue
-	tp       TopicPartition
-	end      int64
-	resends  bool
-	vivarium bool // the brokers are ours: their letters carry the messages' headers, and they merge marks
-	bytesMax int  // a larger message is sent alone
+	q             *Queue
+	tp            TopicPartition
+	end           int64
+	resends       bool
+	vivarium      bool // the brokers are ours: their letters carry the messages' headers, and they merge marks
+	batchBytesMax int  // a larger message is sent alone
 
 	marks        share.Redriven
 	handledCount int   // letters that were resent or dropped
@@ -223,7 +224,7 @@ func (d *redriver) save(caller context.Context) error {
 	})()
 	q, tp := d.q, d.tp
 	offset, metadata := d.marks.Encode()
-	d.marksBytesMax = metadataBytesMax
+	d.marksBytesMax = defaultMarksBytesMax
 	if d.vivarium {
 		r, err := q.atCoordinator(ctx, "joining offsets", q.cfg.Name+share.RedriveSuffix, queueadmin.MarkLetters, queueadmin.Queue{
 			Name: queueadmin.Name(q.cfg.Name), DeadLetters: tp.Topic, Redriven: map[int32]queueadmin.Position{tp.Partition: {Offset: offset, Metadata: metadata}},
@@ -249,18 +250,18 @@ func (d *redriver) save(caller context.Context) error {
 // saves the progress to learn the coordinator's bound.
 func (d *redriver) freeBytes(ctx context.Context, marks *share.Redriven) (_ int, err error) {
 	_, metadata := marks.Encode()
-	if d.marksBytesMax == 0 && len(metadata) > metadataBytesMax-spareBytes {
+	if d.marksBytesMax == 0 && len(metadata) > defaultMarksBytesMax-spareBytes {
 		err = d.save(ctx)
 	}
-	return cmp.Or(d.marksBytesMax, metadataBytesMax) - len(metadata), err
+	return cmp.Or(d.marksBytesMax, defaultMarksBytesMax) - len(metadata), err
 }
 
 // run resends all letters.
 func (d *redriver) run(ctx context.Context) error {
 	return d.scan(ctx, func(letters []*Record, from, to int64) (bool, error) {
-		var marks share.Redriven
-		marks.Add(from, to)
-		return true, d.resend(ctx, letters, &marks)
+		var newMarks share.Redriven
+		newMarks.Add(from, to)
+		return true, d.resend(ctx, letters, &newMarks)
 	})
 }
 
@@ -275,35 +276,39 @@ func (d *redriver) runChosen(ctx context.Context, chosen []int64) error {
 	from := int64(0)
 	return d.scan(ctx, func(letters []*Record, _, _ int64) (bool, error) {
 		var picked []*Record
-		var marks share.Redriven
+		var newMarks share.Redriven
 		for _, letter := range letters {
 			if _, ok := slices.BinarySearch(chosen, letter.Offset); ok {
 				picked = append(picked, letter)
-				marks.Add(from, letter.Offset+1)
+				newMarks.Add(from, letter.Offset+1)
 			}
 			from = letter.Offset + 1
 		}
 		if len(picked) == 0 {
 			return true, nil
 		}
-		return true, d.resendOrDrop(ctx, picked, &marks)
+		return true, d.resendOrDrop(ctx, picked, &newMarks)
 	})
 }
 
 // resendOrDrop resends or drops chosen letters, unless their marks could not be saved.
-func (d *redriver) resendOrDrop(ctx context.Context, letters []*Record, marks *share.Redriven) error {
+func (d *redriver) resendOrDrop(ctx context.Context, letters []*Record, newMarks *share.Redriven) error {
 	var after share.Redriven
 	after.Join(&d.marks)
-	after.Join(marks)
+	after.Join(newMarks)
 	_, metadataBefore := d.marks.Encode()
-	switch free, err := d.freeBytes(ctx, &after); {
-	case err != nil:
+	freeAfter, err := d.freeBytes(ctx, &after)
+	if err != nil {
 		return err
-	case free < min(spareBytes, d.marksBytesMax-len(metadataBefore)): // the marks would grow, and leave less than spareBytes
+	}
+	marksGrow := freeAfter < d.marksBytesMax-len(metadataBefore)
+	if freeAfter < spareBytes && marksGrow {
 		return fmt.Errorf("the letters of %s that are dealt with are too scattered to add those from %s on; redrive or drop older ones first: %w",
 			d.tp, refOf(d.tp.Partition, letters[0].Offset), ErrOffsetMetadataTooLarge)
-	case d.resends:
-		return d.resend(ctx, letters, marks)
+	}
+
+	if d.resends {
+		return d.resend(ctx, letters, newMarks)
 	}
 	d.marks = after
 	d.handledCount += len(letters)
@@ -312,7 +317,7 @@ func (d *redriver) resendOrDrop(ctx context.Context, letters []*Record, marks *s
 
 // scan passes the queue's open letters to take in batches, each with the range of offsets that was read for it. It
 // stops when take returns false or an error.
-func (d *redriver) scan(ctx context.Context, take func(letters []*Record, from, to int64) (bool, error)) error {
+func (d *redriver) scan(ctx context.Context, take func(letters []*Record, from, to int64) (more bool, _ error)) error {
 	at := d.marks.Next(0) // the first offset without a mark
 	if at >= d.end {
 		return nil
@@ -324,17 +329,10 @@ func (d *redriver) scan(ctx context.Context, take func(letters []*Record, from, 
 	defer c.Close()
 
 	for at < d.end {
-		// Each refused letter splits a range of marks, for which 16 bytes are reserved. The batch is small enough that
-		// its marks can be saved even if all its letters are refused.
-		lettersMax := math.MaxInt
-		if d.resends {
-			free, err := d.freeBytes(ctx, &d.marks)
-			if err != nil {
-				return err
-			}
-			lettersMax = free/16 - 2
+		lettersMax, err := d.batchLettersMax(ctx)
+		if err != nil {
+			return err
 		}
-
 		if lettersMax <= 0 {
 			return fmt.Errorf("too many letters of %s are refused to go on beyond offset %d", d.tp, at)
 		}
@@ -361,6 +359,16 @@ func (d *redriver) scan(ctx context.Context, take func(letters []*Record, from, 
 	return nil
 }
 
+// batchLettersMax returns how many letters a batch may have, so that its marks can be saved even if all are refused.
+func (d *redriver) batchLettersMax(ctx context.Context) (int, error) {
+	if !d.resends {
+		return math.MaxInt, nil
+	}
+	const rangeBytes = 16 // each refused letter splits a range of marks
+	free, err := d.freeBytes(ctx, &d.marks)
+	return free/rangeBytes - 2, err
+}
+
 // read returns some of the next letters that belong to the queue and are not dealt with.
 func (d *redriver) read(ctx context.Context, c *Consumer, most int) (letters []*Record, _ error) {
 	poll, cancel := context.WithTimeout(ctx, redrivePoll)
@@ -384,9 +392,9 @@ func (d *redriver) read(ctx context.Context, c *Consumer, most int) (letters []*
 	return letters, ctx.Err()
 }
 
-// resend sends letters, removes the failed ones from marks, and saves the marks. It skips letters whose message was
+// resend sends letters, removes the failed ones from newMarks, and saves the rest. It skips letters whose message was
 // already gone when they were written.
-func (d *redriver) resend(ctx context.Context, letters []*Record, marks *share.Redriven) (failure error) {
+func (d *redriver) resend(ctx context.Context, letters []*Record, newMarks *share.Redriven) (failure error) {
 	letters = slices.DeleteFunc(slices.Clone(letters), func(r *Record) bool { return headerText(r, share.LetterReason) == share.ReasonGone })
 	records := make([]*Record, len(letters))
 	for i, letter := range letters {
@@ -396,12 +404,12 @@ func (d *redriver) resend(ctx context.Context, letters []*Record, marks *share.R
 		}
 	}
 
-	for i, err := range d.q.producer.sendEach(ctx, records, d.bytesMax) {
+	for i, err := range d.q.producer.sendEach(ctx, records, d.batchBytesMax) {
 		if err == nil {
 			d.handledCount++
 			continue
 		}
-		marks.Remove(letters[i].Offset)
+		newMarks.Remove(letters[i].Offset)
 		err = fmt.Errorf("the letter in %s at offset %d: %w", d.tp, letters[i].Offset, err)
 		if errors.Is(err, ErrMessageTooLarge) || errors.Is(err, ErrInvalidRecord) {
 			d.refusal = cmp.Or(d.refusal, err)
@@ -409,16 +417,17 @@ func (d *redriver) resend(ctx context.Context, letters []*Record, marks *share.R
 			failure = cmp.Or(failure, err)
 		}
 	}
-	d.marks.Join(marks)
-	return oneLine(failure, d.save(ctx))
+	d.marks.Join(newMarks)
+	saveErr := d.save(ctx)
+	return oneLine(failure, saveErr)
 }
 
 // resendRecord returns the record that resends a dead letter.
-func (q *Queue) resendRecord(ctx context.Context, letter *Record, withHeaders bool) (_ *Record, err error) {
+func (q *Queue) resendRecord(ctx context.Context, letter *Record, letterHasHeaders bool) (_ *Record, err error) {
 	topic := headerText(letter, share.LetterTopic)
 	if !slices.Contains(q.topics, topic) { // a priority that the queue no longer has
 		topic = q.cfg.Topic
-	} else if !withHeaders {
+	} else if !letterHasHeaders {
 		if letter, err = q.original(ctx, topic, letter); err != nil {
 			return nil, err
 		}

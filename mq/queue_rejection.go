@@ -44,8 +44,9 @@ func (l *lease) sendRejection(v *verdict) {
 	}
 	ctx, cancel := r.q.c.running().WithTimeout(r.ctx, closeTimeout)
 	defer cancel()
-	// Send reports a failure either at once or through its callback.
-	logFailure(record, r.q.producer.Send(ctx, record, logFailure))
+	if err := r.q.producer.Send(ctx, record, logFailure); err != nil {
+		logFailure(record, err)
+	}
 }
 
 // noteRejection records a queue's rejection of a request that still waits for its first reply. It reports whether the

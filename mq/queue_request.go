@@ -55,18 +55,17 @@ func (c *Client) Request(ctx context.Context, topic string, request *Message) (r
 	if _, known := c.inboxes.Load(topic); !known { // track the topic, so that c.missing below can report it
 		tracked, untrack := context.WithCancel(context.Background())
 		defer untrack()
-		const createMissing = false
-		c.cluster.Track(tracked, createMissing, nil, topic)
+		c.cluster.Track(tracked, withoutCreating, nil, topic)
 	}
 
 	err = c.request(ctx, topic, request, w, func(m *Message, _ error) bool {
 		reply = m
 		return false
 	})
-	switch {
-	case reply != nil:
+	if reply != nil {
 		return reply, nil
-	case err == nil: // ctx has ended, perhaps after some of the queues rejected the request
+	}
+	if err == nil { // ctx has ended, perhaps after some of the queues rejected the request
 		err = oneLine(ctx.Err(), w.rejection)
 	}
 

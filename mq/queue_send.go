@@ -105,7 +105,7 @@ func (q *Queue) checkTxnDelaySupport(ctx context.Context) error {
 
 // recordsOf creates the queue's missing topics, and returns the records of valid messages.
 func (q *Queue) recordsOf(ctx context.Context, messages []*Message) ([]*Record, error) {
-	q.tracked.Do(func() { q.c.cluster.Track(q.ctx, false, q.metadataChanged, q.topics...) })
+	q.tracked.Do(func() { q.c.cluster.Track(q.ctx, withoutCreating, q.metadataChanged, q.topics...) })
 	if err := q.createTopics(ctx); err != nil {
 		return nil, err
 	}

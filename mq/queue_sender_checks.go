@@ -32,7 +32,10 @@ func (q *Queue) receives() bool {
 // checkAfterSend starts the checks, unless they are under way. It does not block.
 func (q *Queue) checkAfterSend() {
 	needed := q.cfg.jobQueue || q.cfg.asksForGuarantees()
-	if !needed || q.receives() || !q.c.senderChecks.begin(q.cfg.Name, q.checkAtClose) {
+	if !needed || q.receives() {
+		return
+	}
+	if begun := q.c.senderChecks.begin(q.cfg.Name, q.checkAtClose); !begun {
 		return
 	}
 	q.c.pool.Go(func() {
@@ -58,7 +61,8 @@ func (q *Queue) checkAtClose(ctx context.Context) {
 	begun := q.c.senderChecks.receiversBegun.Load()
 	startCutShort := begun > enrolled // a receiver of this client has not got as far as storing its settings
 	if configs.awaitsFirstReceiver() && !startCutShort {
-		_ = q.checkReceivers(ctx, 0) // a failure only costs the warning
+		const anyAge = 0
+		_ = q.checkReceivers(ctx, anyAge) // a failure only costs the warning
 	} else if begun == 0 { // otherwise the client's own receiver may just have stopped
 		_ = q.checkReceivers(ctx, receiverCheckAfter)
 	}
@@ -116,12 +120,12 @@ func (q *Queue) warnOfGuarantees(configs configsByName) {
 	}
 }
 
-// checkReceivers warns if messages have waited for some time, and nobody can take them.
-func (q *Queue) checkReceivers(ctx context.Context, waited time.Duration) error {
+// checkReceivers warns if messages have waited for ageMin, and nobody can take them.
+func (q *Queue) checkReceivers(ctx context.Context, ageMin time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, diagnosisTimeout)
 	defer cancel()
 	infos, err := q.c.Queues(ctx, q.cfg.Name)
-	if len(infos) == 0 || infos[0].Ready == 0 || infos[0].Oldest < waited {
+	if len(infos) == 0 || infos[0].Ready == 0 || infos[0].Oldest < ageMin {
 		return err
 	}
 

@@ -41,10 +41,10 @@ type shareSession struct {
 	// The state of the session's goroutine:
 	conn              *transport.Link // nil while the session is disconnected
 	disconnectErr     error           // why conn became nil; nil after an orderly close
-	stopping          bool            // the receiver has stopped, so the session is to be closed
+	closing           bool            // the receiver has stopped, so the session is to be closed
 	ticker            *time.Ticker
 	ticking           bool          // false while the session is idle, so that thousands of idle sessions cost no wakeups
-	failures          retry.Lasting // for how long the session has been failing, for the log
+	sessionFailures   retry.Lasting // for how long the session has been failing, for the log
 	partitionFailures retry.Lasting // likewise for its partitions
 
 	// The session's work:
@@ -116,10 +116,10 @@ func (s *shareSession) removeIfUnassignedLocked() (removed bool) {
 // logFailureLocked logs why the session has failed, if its failures have gone on for long.
 func (s *shareSession) logFailureLocked(err error) {
 	if !errors.Is(err, ErrShareSessionLimitReached) {
-		s.r.logIfPersistent(&s.failures, fmt.Errorf("broker %d: %w", s.broker, err))
+		s.r.logIfPersistent(&s.sessionFailures, fmt.Errorf("broker %d: %w", s.broker, err))
 		return
 	}
-	if lasted, report := s.failures.Failed(time.Now()); report {
+	if lasted, report := s.sessionFailures.Failed(time.Now()); report {
 		s.r.q.c.alerts.Warn("a receiver waits, because a broker has reached group.share.max.share.sessions",
 			"queue", s.r.q.cfg.Name, "broker", s.broker, "for", lasted,
 			"cure", "raise that setting, or run fewer receivers")
@@ -130,7 +130,7 @@ func (s *shareSession) logFailureLocked(err error) {
 // orphans, which the member keeps until a session has reclaimed their locks.
 func (s *shareSession) resetLocked(cause error) {
 	allLocks := func(share.Part, share.Lock) bool { return true }
-	s.orphanWithSentLocked(allLocks, cause)
+	s.orphanSentAndUnsentLocked(allLocks, cause)
 
 	s.epoch = openingEpoch
 	s.pendingFetch = nil
@@ -183,9 +183,9 @@ func (s *shareSession) serve(addr string) (err error) {
 // while it waits.
 func (s *shareSession) awaitEventLocked() {
 	conn := s.conn
-	stopping := s.stopping
-	stopSignal := s.r.stopping
-	if stopping {
+	closing := s.closing
+	stopSignal := s.r.verdictsEnded
+	if closing {
 		stopSignal = nil // the closed channel would end every wait at once
 	}
 
@@ -197,13 +197,13 @@ func (s *shareSession) awaitEventLocked() {
 		s.tick()
 		err = conn.Err()
 	case <-stopSignal:
-		stopping = true
+		closing = true
 	case <-s.r.netCtx.Done():
 		err = ErrClosed
 	}
 	s.r.mu.Lock()
 
-	s.stopping = stopping
+	s.closing = closing
 	if err != nil {
 		s.disconnectLocked(err)
 	}
@@ -235,8 +235,8 @@ func (s *shareSession) resumeTickerLocked() {
 	}
 }
 
-// wakeIdleLocked wakes the sessions whose tickers have stopped.
-func (r *receiver) wakeIdleLocked() {
+// wakeIdleSessionsLocked wakes the sessions whose tickers have stopped.
+func (r *receiver) wakeIdleSessionsLocked() {
 	for _, m := range r.members {
 		for _, s := range m.sessions {
 			if !s.ticking {
@@ -255,7 +255,7 @@ func (s *shareSession) tick() {
 		s.ticking = false
 		s.ticker.Stop()
 	} else if s.r.handedOut > 0 { // handlers are busy, so idle sessions may have to end their long polls
-		s.r.wakeIdleLocked()
+		s.r.wakeIdleSessionsLocked()
 	}
 
 	s.followLeadersLocked()

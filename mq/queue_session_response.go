@@ -160,7 +160,7 @@ func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, loc
 			s.partitionFailedLocked(v.Part, cause)
 		}
 		if l := v.renewedLease; l != nil && l.session == s {
-			l.renewing = false
+			l.renewalPending = false
 		}
 		if locksInDoubt(cause) {
 			s.orphanVerdictLocked(*v, cause)
@@ -189,8 +189,8 @@ func (s *shareSession) confirmVerdictLocked(v *verdict, sentAt time.Time) {
 	v.finish(nil)
 	if l := v.renewedLease; l != nil && s.leases[l.leaseKey] == l {
 		l.lockedAt = sentAt
-		l.company = cmp.Or(v.Company, l.company) // the broker has saved whether the message runs alone
-		l.renewing = false
+		l.savedCompany = cmp.Or(v.Company, l.savedCompany) // whether the message runs alone
+		l.renewalPending = false
 	}
 }
 
@@ -204,7 +204,7 @@ func (s *shareSession) partitionFailedLocked(part share.Part, cause error) {
 		s.member.failLocked(fmt.Errorf("%s: %w", TopicPartition{s.member.topic, part.Index}, cause))
 	}
 	if locksInDoubt(cause) {
-		s.orphanLocked(func(other share.Part, _ share.Lock) bool { return other == part }, cause)
+		s.orphanUnsentLocked(func(other share.Part, _ share.Lock) bool { return other == part }, cause)
 	}
 }
 
@@ -224,8 +224,8 @@ func locksInDoubt(cause error) bool {
 //  3. It makes the new leases ready for the handlers.
 //  4. It decides whether the session pauses, lets another session fetch, or collects verdicts before its next fetch.
 func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lockMillis int32) error {
-	expectedAt := s.backlogExpectedAt
-	hadBacklog := !expectedAt.IsZero() // then the fetch's duration includes no wait for new messages
+	expectedBeforeFetch := s.backlogExpectedAt
+	hadBacklog := s.expectsBacklog()
 	s.pendingFetch = nil
 	s.backlogExpectedAt = time.Time{}
 	if result.suggestsMore(call) {
@@ -241,8 +241,8 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 		return err
 	}
 
-	s.failures = retry.Lasting{}
-	if len(result.fetchErrs)+len(result.verdictErrs) == 0 && s.backlogExpectedAt.IsZero() { // the broker has tried every partition
+	s.sessionFailures = retry.Lasting{}
+	if len(result.fetchErrs)+len(result.verdictErrs) == 0 && !s.expectsBacklog() { // the broker has tried every partition
 		s.partitionFailures = retry.Lasting{}
 	}
 	for part, cause := range result.fetchErrs {
@@ -252,7 +252,7 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 	if len(result.leases)+len(result.skipped) > 0 {
 		call.conn.NoteRecordsFetched()
 	} else {
-		s.applyEmptyFetchLocked(call, result, expectedAt)
+		s.applyEmptyFetchLocked(call, result, expectedBeforeFetch)
 	}
 
 	s.verdicts = append(s.verdicts, result.skipped...) // for locked offsets that hold no message for this queue
@@ -270,9 +270,8 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 	return nil
 }
 
-// applyEmptyFetchLocked records whether a fetch without records shows that the broker is empty. expectedAt is
-// backlogExpectedAt from before the fetch.
-func (s *shareSession) applyEmptyFetchLocked(call *shareCall, result *fetchResult, expectedAt time.Time) {
+// applyEmptyFetchLocked records whether a fetch without records shows that the broker is empty.
+func (s *shareSession) applyEmptyFetchLocked(call *shareCall, result *fetchResult, expectedBeforeFetch time.Time) {
 	if s.emptyCheckPendingLocked() && share.ParseNotice(result.notice).Reserved {
 		// A new leader reserves messages for their earlier holders. They may become free, so the session asks again.
 		s.pausedUntilTick = true
@@ -280,7 +279,7 @@ func (s *shareSession) applyEmptyFetchLocked(call *shareCall, result *fetchResul
 	}
 	if s.provesEmptyLocked(call, result) {
 		s.lastEmptyFetch = s.lastFetch
-		if s.r.emptyCheck.firstFetch > 0 { // a loop with QueueConfig.WaitMax waits to learn that the queue is empty
+		if s.r.emptyCheck.begun() { // a loop with QueueConfig.WaitMax waits to learn that the queue is empty
 			s.r.wakeHandlers.Broadcast()
 		}
 		return
@@ -292,8 +291,8 @@ func (s *shareSession) applyEmptyFetchLocked(call *shareCall, result *fetchResul
 	// This priority is not known to be empty, so lower priorities go on waiting.
 	if call.interrupted { // the session has cut the fetch short, by sending an acknowledgement behind it
 		s.backlogExpectedAt = time.Now()
-	} else if time.Since(expectedAt) < backlogWaitMax {
-		s.backlogExpectedAt = expectedAt
+	} else if time.Since(expectedBeforeFetch) < backlogWaitMax {
+		s.backlogExpectedAt = expectedBeforeFetch
 	}
 }
 
@@ -304,7 +303,7 @@ func (s *shareSession) applyEmptyFetchLocked(call *shareCall, result *fetchResul
 //   - If the receiver fetches nothing ahead, as with slow handlers, the member's other sessions get their turn.
 //   - Otherwise, after a full fetch, the session may wait up to a round trip, to send all verdicts with one fetch.
 func (s *shareSession) paceAfterFetchLocked(call *shareCall, fetched int, hadBacklog bool) {
-	drained := s.backlogExpectedAt.IsZero()
+	drained := !s.expectsBacklog()
 	handlersBusy := fetched > 0 && s.r.idleHandlers <= len(s.member.ready)
 	s.pausedForBusyHandlers = s.member.priority == 0 && drained && handlersBusy
 	if len(s.r.members) > 1 && drained { // handlers no longer need to wait for this priority
@@ -354,31 +353,34 @@ func (s *shareSession) limitUnforwardedLocked(result *fetchResult) {
 		return
 	}
 
-	var total, keptBytes int64
-	kept := 0
+	var total, exemptBytes int64
+	exempt := 0 // so many leases are kept whatever the limit says
 	for i := range result.leases {
 		l := &result.leases[i]
 		l.size = int32(leaseBytes + sizeBound(l.message.Key, l.message.Value, l.message.Headers))
 		total += int64(l.size)
 		if total <= smallFetchBytes || !s.r.onVivarium {
-			kept++
-			keptBytes = total
+			exempt++
+			exemptBytes = total
 		}
 	}
 	limit := s.r.q.c.unforwardedBytes
-	limit.Add(keptBytes)
-	if kept == len(result.leases) || limit.Admit(total-keptBytes) {
+	limit.Add(exemptBytes)
+	if exempt == len(result.leases) {
+		return
+	}
+	if admitted := limit.Admit(total - exemptBytes); admitted {
 		return
 	}
 
-	for i := kept; i < len(result.leases); i++ {
+	for i := exempt; i < len(result.leases); i++ {
 		key := result.leases[i].leaseKey
 		if old := s.leases[key]; old != nil {
 			old.loseLocked()
 		}
 		s.verdicts = append(s.verdicts, verdict{leaseKey: key, lastOffset: key.offset, kind: share.Release, Remark: share.Remark{Untouched: true, Surplus: true}})
 	}
-	result.leases = result.leases[:kept]
+	result.leases = result.leases[:exempt]
 	s.pausedUntilTick = true
 	s.backlogExpectedAt = time.Now() // lower priorities must not overtake
 }

@@ -109,7 +109,7 @@ func (s *shareSession) startCallLocked(call *shareCall) error {
 
 // nextRequestLocked builds the request to send now, or returns nil.
 func (s *shareSession) nextRequestLocked() *shareCall {
-	if s.stopping {
+	if s.closing {
 		s.releaseAllLocked()
 		return s.advanceCloseLocked()
 	}
@@ -122,15 +122,15 @@ func (s *shareSession) nextRequestLocked() *shareCall {
 
 	records := s.fetchSizeLocked()
 	piggyback := records > 0 && s.fetchMayCarryVerdictsLocked()
-	verdictsLeft := len(s.verdicts) > 0 && !piggyback
-	verdictsDue := verdictsLeft && !s.holdsAcceptsLocked()
-	if s.pendingAck == nil && (verdictsDue || s.mustInterruptFetchLocked()) {
+	verdictsNeedAck := len(s.verdicts) > 0 && !piggyback
+	ackDue := verdictsNeedAck && !s.holdsAcceptsLocked()
+	if s.pendingAck == nil && (ackDue || s.mustInterruptFetchLocked()) {
 		return s.buildAckLocked(s.nextEpoch())
 	}
 
 	// With Credit, a released message must come again before later ones, so no fetch may overtake a verdict.
-	awaitsVerdicts := verdictsLeft && s.r.q.cfg.Credit > 0
-	if records > 0 && !awaitsVerdicts {
+	wouldOvertake := verdictsNeedAck && s.r.q.cfg.Credit > 0
+	if records > 0 && !wouldOvertake {
 		return s.buildFetchLocked(records, piggyback)
 	}
 	if s.cancelPollDueLocked() {
@@ -145,7 +145,10 @@ func (s *shareSession) fetchMayCarryVerdictsLocked() bool {
 	if s.partitionsChangedLocked() || hasRenewal(s.verdicts) {
 		return false
 	}
-	return !settleWaitsFor(s.verdicts) || s.hasBacklogLocked() // Settle must not wait for a long poll
+	if settleWaitsFor(s.verdicts) { // Settle must not wait for a long poll, so the fetch must return at once
+		return s.r.onVivarium && s.expectsBacklog()
+	}
+	return true
 }
 
 // mustInterruptFetchLocked reports whether a fetch may be waiting at the broker although it is outdated.
@@ -162,7 +165,7 @@ func (s *shareSession) partitionsChangedLocked() bool {
 func (s *shareSession) releaseAllLocked() {
 	for _, l := range s.leases {
 		neverStarted := l.state == leaseFetched
-		cutShort := l.state == leaseHandedOut && s.r.wasStopped
+		cutShort := l.state == leaseHandedOut && s.r.endedByCancel
 		stillRuns := l.state == leaseHandedOut && s.r.handlersAbandoned
 
 		usesNoDelivery := neverStarted || cutShort || l.releaseUncounted
@@ -187,7 +190,7 @@ func (s *shareSession) advanceCloseLocked() *shareCall {
 	case s.pendingFetch != nil || len(s.verdicts) > verdictsMax:
 		return s.buildAckLocked(s.nextEpoch())
 	}
-	s.epoch = openingEpoch
+	s.epoch = openingEpoch // after the response, the next call disconnects
 	return s.buildAckLocked(closingEpoch)
 }
 
@@ -205,7 +208,7 @@ func (s *shareSession) takeVerdictsLocked() []verdict {
 	taken := slices.DeleteFunc(s.verdicts[:n:n], obsoleteRenewal)
 	s.verdicts = s.verdicts[n:]
 	if n > 0 {
-		s.delayAcceptsLocked()
+		s.beginAcceptDelayLocked()
 	}
 	slices.SortFunc(taken, func(a, b verdict) int { return cmp.Or(a.Compare(b.Part), cmp.Compare(a.offset, b.offset)) })
 	return taken
@@ -288,14 +291,13 @@ func (s *shareSession) fetchWaitLocked(piggyback bool) time.Duration {
 	if s.r.isolation.active {
 		return 0
 	}
-	expectsBacklog := !s.backlogExpectedAt.IsZero()
 	otherSessionsWait := s.r.sessionCount > 1 && s.r.prefetchLimitLocked() == 0 // with slow handlers they take turns
 
 	if s.r.onVivarium {
 		lowerPrioritiesWait := s.member.priority > 0
 		settleWaits := piggyback && settleWaitsFor(s.verdicts)
 		responseAwaited := lowerPrioritiesWait || settleWaits || otherSessionsWait
-		if s.emptyCheckPendingLocked() || (expectsBacklog && responseAwaited) {
+		if s.emptyCheckPendingLocked() || (s.expectsBacklog() && responseAwaited) {
 			return 0
 		}
 		return s.longPollWaitLocked()
@@ -304,9 +306,9 @@ func (s *shareSession) fetchWaitLocked(piggyback bool) time.Duration {
 	switch {
 	case s.emptyCheckPendingLocked(): // Apache Kafka needs a moment to load a partition's state
 		return sessionTick
-	case expectsBacklog && s.epoch != openingEpoch && otherSessionsWait:
+	case s.expectsBacklog() && s.epoch != openingEpoch && otherSessionsWait:
 		return turnWait
-	case expectsBacklog || len(s.leases) > 0: // an acknowledgement may follow, and would wait behind the fetch
+	case s.expectsBacklog() || len(s.leases) > 0: // an acknowledgement may follow, and would wait behind the fetch
 		return sessionTick
 	}
 	return s.longPollWaitLocked()
@@ -314,7 +316,7 @@ func (s *shareSession) fetchWaitLocked(piggyback bool) time.Duration {
 
 // longPollWaitLocked returns how long the broker may hold a fetch whose response holds nothing up.
 func (s *shareSession) longPollWaitLocked() time.Duration {
-	mayIdle := len(s.leases) == 0 && (s.backlogExpectedAt.IsZero() || len(s.r.members) == 1)
+	mayIdle := len(s.leases) == 0 && (!s.expectsBacklog() || len(s.r.members) == 1)
 	isFailure := func(v verdict) bool { return v.failedLease != nil } // a failure is logged only after the response
 	if s.conn.Shared() && mayIdle && !slices.ContainsFunc(s.verdicts, isFailure) {
 		return idleLongPollWait
@@ -336,7 +338,7 @@ func (s *shareSession) newFetchRequestLocked() *kmsg.ShareFetchRequest {
 	// The opening fetch tells a vivarium broker which extensions the session uses.
 	s.r.addReceiverConfig(&req.UnknownTags)
 	req.UnknownTags.Set(wire.NoticeTag, []byte{0})
-	if s.r.reclaims() {
+	if s.r.wantsReclaimableLocks() {
 		req.UnknownTags.Set(wire.ReclaimTag, share.EncodeReclaims(nil))
 	}
 	return req
@@ -351,7 +353,11 @@ func (s *shareSession) buildFetchLocked(records int, piggyback bool) *shareCall 
 	req.MaxRecords = int32(records)
 	req.BatchSize = int32(records)
 
-	if mode := s.modeLocked(); mode != s.mode && s.r.onVivarium {
+	mode := s.modeLocked()
+	if mode == share.Alone {
+		s.r.isolation.fetcher = s
+	}
+	if mode != s.mode && s.r.onVivarium {
 		s.mode = mode
 		req.UnknownTags.Set(wire.ModeTag, []byte{byte(mode), s.r.q.cfg.crashesMax()})
 	}

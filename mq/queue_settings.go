@@ -44,13 +44,15 @@ func (q *Queue) groupSettings(ctx context.Context) (configsByName, error) {
 	return byName(entries), err
 }
 
-// queueSetting is a wanted value of a group's configuration. field names the feature that requires the key, for the
-// error; it is empty if the key is optional.
-type queueSetting struct{ key, value, field string }
+// queueSetting is a wanted value of a group's configuration. requiredFor names the feature that fails if the brokers
+// lack the key, or is optionalKey.
+type queueSetting struct{ key, value, requiredFor string }
+
+const optionalKey = ""
 
 // settings returns the wanted configuration of the group, given its current one.
 func (q *Queue) settings(configs configsByName) []queueSetting {
-	out := append(q.selectionSettings(configs), queueSetting{share.KeyIsolation, "read_committed", "queues"}, queueSetting{share.KeyRenew, "true", ""})
+	out := append(q.selectionSettings(configs), queueSetting{share.KeyIsolation, "read_committed", "queues"}, queueSetting{share.KeyRenew, "true", optionalKey})
 	if configs[share.KeyReset].Default { // otherwise an administrator has set it
 		out = append(out, queueSetting{share.KeyReset, "earliest", "queues"})
 	}
@@ -66,20 +68,20 @@ func (q *Queue) letterSettings(configs configsByName) []queueSetting {
 		return nil
 	}
 	if !configs.vivarium() {
-		return []queueSetting{{share.KeyLetterTopic, topic, "QueueConfig.DeadLetters"}, {share.KeyLetterCopy, "true", ""}}
+		return []queueSetting{{share.KeyLetterTopic, topic, "QueueConfig.DeadLetters"}, {share.KeyLetterCopy, "true", optionalKey}}
 	}
 
 	// share.KeyLettersFrom lists the topics that the letters come from. The receiver that names the dead-letter topic
 	// lists its own topics, and later receivers add theirs. A group that has no list does not get one afterwards: its
 	// receivers may lack the right to set it.
-	out := []queueSetting{{share.KeyDeadLetters, topic, ""}}
+	out := []queueSetting{{share.KeyDeadLetters, topic, optionalKey}}
 	own := strings.Join(q.topics, ",")
 	if configs[share.KeyDeadLetters].Value != topic {
-		return append(out, queueSetting{share.KeyLettersFrom, own, ""})
+		return append(out, queueSetting{share.KeyLettersFrom, own, optionalKey})
 	}
 	listed := configs[share.KeyLettersFrom].Value
 	if joined := share.JoinSources(listed, own); listed != "" && joined != share.JoinSources(listed) {
-		return append(out, queueSetting{share.KeyLettersFrom, joined, ""})
+		return append(out, queueSetting{share.KeyLettersFrom, joined, optionalKey})
 	}
 	return out
 }
@@ -93,7 +95,7 @@ func (q *Queue) selectionSettings(configs configsByName) []queueSetting {
 	cfg := &q.cfg
 	requiredIf := func(isSet bool, field string) string {
 		if !isSet {
-			return ""
+			return optionalKey
 		}
 		return "QueueConfig." + field
 	}
@@ -113,8 +115,8 @@ func (c configsByName) changes(wanted []queueSetting) (out []ConfigChange, err e
 	for _, s := range wanted {
 		if e, known := c[s.key]; known && e.Value != s.value {
 			out = append(out, ConfigChange{Name: s.key, Value: s.value})
-		} else if !known && s.field != "" {
-			return nil, unsupported(s.field)
+		} else if !known && s.requiredFor != optionalKey {
+			return nil, unsupported(s.requiredFor)
 		}
 	}
 	return out, nil
@@ -141,34 +143,35 @@ func (q *Queue) declare(ctx context.Context, configs configsByName) (_ configsBy
 	if len(missing) == 0 && len(q.c.cluster.View().Brokers) == 1 { // configs came from the only broker
 		return configs, nil
 	}
-	if !configs.hasRegistry() || slices.ContainsFunc(missing, func(c ConfigChange) bool { return !everyQueueSets(c.Name) }) {
-		missing = nil // the other brokers may not know these keys, so they are asked first
-	}
 
+	// Other brokers may not know the missing keys, unless every queue needs those.
+	allKnowKeys := configs.hasRegistry() && !slices.ContainsFunc(missing, func(c ConfigChange) bool { return !everyQueueSets(c.Name) })
+	askFirst := len(missing) == 0 || !allKnowKeys
 	skipNonLeaders := configs.hasRegistry() // otherwise every broker must respond, however slow it is
+
 	// Every broker must have the settings before the first fetch, or it would start at the topic's end or not filter.
 	err = q.c.retry(ctx, func() (err error) {
+		if askFirst {
+			const asks = 1
+			configs, missing, err = q.missingSettings(ctx, asks, skipNonLeaders)
+			if err != nil || len(missing) == 0 {
+				return err
+			}
+		}
+		askFirst = true // in any further attempt
 		configs, err = q.storeSettings(ctx, missing, skipNonLeaders)
-		missing = nil // a further attempt asks the brokers what is still missing
 		return err
 	})
 	return configs, err
 }
 
-// storeSettings sends the missing settings to the controller, and fails unless the brokers then report them. If missing
-// is empty, it first asks the brokers what they lack. It returns the group's configuration.
-func (q *Queue) storeSettings(ctx context.Context, missing []ConfigChange, skipNonLeaders bool) (configs configsByName, err error) {
-	if len(missing) == 0 {
-		configs, missing, err = q.missingSettings(ctx, 1, skipNonLeaders)
-		if err != nil || len(missing) == 0 {
-			return configs, err
-		}
-	}
-	if err := q.c.AlterGroupConfigs(ctx, q.cfg.Name, missing...); err != nil {
+// storeSettings sends changes to the controller, and fails unless the brokers then report all wanted settings. It
+// returns the group's configuration.
+func (q *Queue) storeSettings(ctx context.Context, changes []ConfigChange, skipNonLeaders bool) (configsByName, error) {
+	if err := q.c.AlterGroupConfigs(ctx, q.cfg.Name, changes...); err != nil {
 		return nil, err
 	}
-
-	configs, missing, err = q.missingSettings(ctx, settingsAsksMax, skipNonLeaders)
+	configs, missing, err := q.missingSettings(ctx, settingsAsksMax, skipNonLeaders)
 	if err != nil || len(missing) == 0 {
 		return configs, err
 	}
@@ -195,15 +198,15 @@ func (q *Queue) missingSettings(ctx context.Context, asks int, skipNonLeaders bo
 	if err != nil {
 		return nil, nil, err
 	}
-	all := make([]configsByName, len(brokers))
-	lacks := make([][]ConfigChange, len(brokers))
+	configsByBroker := make([]configsByName, len(brokers))
+	missingByBroker := make([][]ConfigChange, len(brokers))
 	var asking errgroup.Group
 	skipper := q.c.newBrokerSkipper(ctx, q.topics, skipNonLeaders)
 	for i, id := range brokers {
 		asking.Go(func() (err error) {
 			ctx, end := skipper.ask(ctx, id)
-			all[i], lacks[i], err = q.missingSettingsAt(ctx, id, asks)
-			responded := all[i] != nil
+			configsByBroker[i], missingByBroker[i], err = q.missingSettingsAt(ctx, id, asks)
+			responded := configsByBroker[i] != nil
 			return end(err, responded)
 		})
 	}
@@ -212,13 +215,13 @@ func (q *Queue) missingSettings(ctx context.Context, asks int, skipNonLeaders bo
 		return nil, nil, err
 	}
 	allKnowLettersFrom := true // a broker of an earlier release would refuse the key
-	for i := range all {
-		if all[i] == nil {
+	for i := range configsByBroker {
+		if configsByBroker[i] == nil { // the broker was skipped
 			continue
 		}
-		configs = all[i]
-		if len(lacks[i]) > 0 {
-			missing = lacks[i]
+		configs = configsByBroker[i]
+		if len(missingByBroker[i]) > 0 {
+			missing = missingByBroker[i]
 		}
 		allKnowLettersFrom = allKnowLettersFrom && configs[share.KeyLettersFrom].Name != ""
 	}
@@ -292,7 +295,7 @@ func (q *Queue) limitSettings(configs configsByName) (out []queueSetting) {
 		if l.wide() && hasWideKey && configs[l.kafkaKey].Value != value {
 			out = append(out, queueSetting{l.wideKey, value, l.field})
 		} else {
-			out = append(out, queueSetting{l.kafkaKey, value, l.field}, queueSetting{l.wideKey, "0", ""})
+			out = append(out, queueSetting{l.kafkaKey, value, l.field}, queueSetting{l.wideKey, "0", optionalKey})
 		}
 	}
 	return out

@@ -21,6 +21,11 @@ import (
 // if a topic is deleted while messages or receivers need it. The topics that it creates are "owned": they have a
 // setting that lets Queue.Delete delete them.
 
+const (
+	withoutCreating = false // for Cluster.Track: its refreshes do not ask the brokers to create missing topics
+	onlyTheseTopics = false // for Cluster.Metadata: not all topics of the cluster
+)
+
 // checkNames returns an error that names the field if a broker would refuse the queue's name or one of its topics.
 func (cfg QueueConfig) checkNames() error {
 	if len(cfg.Name) > backend.GroupNameMax {

@@ -86,6 +86,7 @@ func hasRenewal(verdicts []verdict) bool {
 // others.
 func (l *lease) settle(failure error, result chan<- error) {
 	r := l.member.r
+	settleWaits := result != nil
 	v := l.verdictOf(failure)
 	v.result = result
 	v.ctx = &l.ctx
@@ -99,25 +100,28 @@ func (l *lease) settle(failure error, result chan<- error) {
 	case l.state == leaseLost:
 		r.loseVerdict(&v, nil)
 	case l.state != leaseHandedOut:
-		if result != nil {
+		if settleWaits {
 			result <- errors.New("mq: the message has its verdict already")
 		}
 	case failure != nil:
 		l.failLocked(v, postponed(failure))
 	default:
-		v.mayWait = l.acceptMayWait && result == nil
+		v.mayWait = l.acceptMayWait && !settleWaits
 		l.queueVerdictLocked(v)
 	}
 
-	if result != nil || failure != nil {
+	if settleWaits || failure != nil {
 		l.session.endLingerLocked()
 	}
-	if result != nil {
+	if settleWaits {
 		l.session.sendLocked()
 	} else if l.session.lingerTimer == nil && !l.session.holdsAcceptsLocked() {
 		wake.Up(l.session.wake) // the handler moves on to the next message, whose verdict may share the request
 	}
 }
+
+// settleAsync is settle for a caller that does not wait for the broker's response.
+func (l *lease) settleAsync(failure error) { l.settle(failure, nil) }
 
 // verdictOf turns a handler's result into a verdict.
 func (l *lease) verdictOf(failure error) verdict {
@@ -131,11 +135,7 @@ func (l *lease) verdictOf(failure error) verdict {
 		wait = q.jitter(wait)
 	}
 
-	// A stop of the receiver may have caused the failure, whatever its type, so the failure uses up no delivery. A
-	// Reject still counts, unless it wraps the error of the stop.
-	failedInStop := !reject && (r.interrupted() || r.stopped())
-	causedByStop := failedInStop || (r.interrupted() && r.wrapsStopError(failure))
-	if postponed(failure) || causedByStop {
+	if postponed(failure) || r.causedByStop(failure, reject) {
 		if !handlerChoseWait {
 			wait = 0
 		}
@@ -160,9 +160,17 @@ func (q *Queue) jitter(backoff time.Duration) time.Duration {
 	return backoff - time.Duration(q.c.random.int64N(int64(backoff/5)+1))
 }
 
-// wrapsStopError reports whether a failure wraps the error with which a stop ends contexts or calls.
-func (r *receiver) wrapsStopError(failure error) bool {
-	return slices.ContainsFunc([]error{context.Canceled, ErrClosed, r.callerCtx.Err(), context.Cause(r.callerCtx)}, func(stop error) bool { return errors.Is(failure, stop) })
+// causedByStop reports whether a stop of the receiver may have caused a failure, which then uses up no delivery. That
+// holds for any failure during a stop, but for a Reject only if it wraps the error that the stop has given the handler.
+func (r *receiver) causedByStop(failure error, reject bool) bool {
+	if !reject && (r.handlersCancelled() || r.stopped()) {
+		return true
+	}
+	if !r.handlersCancelled() {
+		return false
+	}
+	stopErrs := []error{context.Canceled, ErrClosed, r.callerCtx.Err(), context.Cause(r.callerCtx)}
+	return slices.ContainsFunc(stopErrs, func(stop error) bool { return errors.Is(failure, stop) })
 }
 
 // givenUp reports whether the verdict ends the message's deliveries: it rejects the message, or fails the last
@@ -198,7 +206,7 @@ func (l *lease) failLocked(v verdict, postponed bool) {
 		// Keep the lock during the wait, because the broker would redeliver a released message at once.
 		l.setStateLocked(leaseBackoff)
 		l.retryAt = l.member.r.q.c.running().Now().Add(v.waitDuration())
-		l.bodyReturned = false
+		l.bodyReturned = false // so that the session renews the lock
 		l.releaseUncounted = v.Untouched
 		v.finish(nil)
 		l.ctx.end(nil)
@@ -251,7 +259,7 @@ func (l *lease) queueVerdictLocked(v verdict) {
 type verdictBatching struct {
 	lingerTimer   *time.Timer   // nil unless the session lingers
 	acceptDelay   time.Duration // how long accepts may be held, as the broker said with the last messages
-	delaysAccepts bool          // verdicts were sent less than acceptDelay ago
+	inAcceptDelay bool          // verdicts were sent less than acceptDelay ago
 }
 
 // lingerLocked may begin to linger after a full fetch, whose duration is took. Suppose that a fetch of 100 messages
@@ -293,11 +301,11 @@ const heldVerdictsMax = 64
 // syncs. Only the broker knows whether other messages could wait for an accept, so it grants the delay with each fetch
 // (share.Partition.AcceptDelay). Any verdict that may not wait takes the others along.
 func (s *shareSession) holdsAcceptsLocked() bool {
-	if !s.delaysAccepts || len(s.verdicts) == 0 || len(s.verdicts) > heldVerdictsMax {
+	if !s.inAcceptDelay || len(s.verdicts) == 0 || len(s.verdicts) > heldVerdictsMax {
 		return false
 	}
 	r := s.r
-	keepsUp := s.backlogExpectedAt.IsZero() && r.prefetchLimitLocked() > 0
+	keepsUp := !s.expectsBacklog() && r.prefetchLimitLocked() > 0
 	// A crash repeats the messages whose accepts were held, and these receivers must keep such repeats few.
 	limitsRepeats := r.q.cfg.InFlightMax > 0 || r.q.cfg.IgnoreSuspects || r.isolation.active
 	if !keepsUp || limitsRepeats || r.stopped() {
@@ -306,17 +314,17 @@ func (s *shareSession) holdsAcceptsLocked() bool {
 	return !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return !v.mayWait })
 }
 
-// delayAcceptsLocked starts the period in which accepts are held back. It runs when verdicts are sent, so the first
-// accept after a quiet time is sent at once.
-func (s *shareSession) delayAcceptsLocked() {
-	if s.delaysAccepts || s.acceptDelay == 0 {
+// beginAcceptDelayLocked starts the period in which accepts are held back. It runs when verdicts are sent, so the
+// first accept after a quiet time is sent at once.
+func (s *shareSession) beginAcceptDelayLocked() {
+	if s.inAcceptDelay || s.acceptDelay == 0 {
 		return
 	}
-	s.delaysAccepts = true
+	s.inAcceptDelay = true
 	time.AfterFunc(s.acceptDelay, func() {
 		s.r.mu.Lock()
 		defer s.r.mu.Unlock()
-		s.delaysAccepts = false
+		s.inAcceptDelay = false
 		wake.Up(s.wake)
 	})
 }

@@ -38,7 +38,7 @@ func (w *workers) run() {
 	r.q.handlers.run(func() {
 		for l, _ := r.next(nil); l != nil; l, _ = r.next(l) {
 			if r.q.cfg.HandlerTimeout == 0 {
-				l.settle(w.call(l), nil)
+				l.settleAsync(w.call(l))
 				continue
 			}
 			replaced = w.handleTimed(l)
@@ -57,7 +57,7 @@ func (w *workers) call(l *lease) error {
 	returned := false
 	defer func() {
 		if !returned {
-			l.settle(errHandlerExited, nil)
+			l.settleAsync(errHandlerExited)
 			w.r.fail(errHandlerExited)
 		}
 	}()
@@ -78,7 +78,7 @@ func (w *workers) handleTimed(l *lease) bool {
 		}
 	})
 	defer overrun.Stop()
-	l.settle(w.call(l), nil)
+	l.settleAsync(w.call(l))
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
