@@ -15,7 +15,7 @@ import (
 //
 //	Accept, Gap  Done: the record is finished
 //	Release      Open: it is delivered again, at once or after Remark.Wait
-//	Reject       Rejected or Expired: like all fates above Done, these give it up, and may lead to a dead letter
+//	Reject       Rejected or Expired: it is given up, which may lead to a dead letter
 //	Renew        unchanged: the record stays locked
 //
 // A cancelled record is Done after any verdict but Renew.
@@ -156,7 +156,7 @@ func (p *Partition) refusal(h Holder, a *Ack) string {
 func (p *Partition) applyVerdict(now int64, e *entry, a *Ack) {
 	v := a.verdict(e.offset)
 	if e.cancelled {
-		p.unlock(e, Done, 0)
+		p.unlock(e, Done, noDue)
 		return
 	}
 	if v == Reject && a.Reason == Expired.Message() {
@@ -170,29 +170,29 @@ func (p *Partition) applyVerdict(now int64, e *entry, a *Ack) {
 	}
 	switch v {
 	case Reject:
-		p.unlock(e, Rejected, 0)
+		p.unlock(e, Rejected, noDue)
 	case Release:
 		p.release(now, e, a)
 	default:
-		p.unlock(e, Done, 0)
+		p.unlock(e, Done, noDue)
 	}
 
-	e.brokerFate = Open // the member knows of this fate, so the broker need not report it
-	if e.fate > Done && a.Reason != "" {
+	e.fateToReport = nothingToReport // the member knows of this fate
+	if e.fate.givesUp() && a.Reason != "" {
 		p.reasons[e.offset] = a.Reason
 	}
 }
 
 // release ends a delivery so that the record comes again: at once, or after the wait that the member has asked for.
 func (p *Partition) release(now int64, e *entry, a *Ack) {
-	due := int64(0)
+	due := int64(noDue)
 	if a.Wait > 0 {
 		due = now + a.Wait + 1 // now is rounded down
 	} else if a.Surplus && e.retry {
 		due = dueInThisRound
 	}
 	if !a.Surplus {
-		e.requeued = due == 0
+		e.requeued = due == noDue
 	}
 	if a.Untouched {
 		e.deliveries-- // unlock counts the delivery
@@ -203,8 +203,8 @@ func (p *Partition) release(now int64, e *entry, a *Ack) {
 // expireUnhandled gives up a record whose time to live has passed while its member had no handler for it.
 func (p *Partition) expireUnhandled(e *entry) {
 	p.lockCount--
-	p.setFate(e, Expired, 0)
-	e.brokerFate = Open // the member reports it
+	p.setFate(e, Expired, noDue)
+	e.fateToReport = nothingToReport // the member reports it
 }
 
 // unlock ends a delivery, and counts it.
@@ -232,7 +232,7 @@ func (p *Partition) Leave(h Holder, closed bool) {
 		}
 		awaitsReclaim := e.claimant != 0 && p.window.retired
 		if closed {
-			p.unlock(e, Open, 0)
+			p.unlock(e, Open, noDue)
 		} else if !awaitsReclaim {
 			p.endWithoutVerdict(e)
 		}

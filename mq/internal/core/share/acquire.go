@@ -95,7 +95,7 @@ func (p *Partition) NextReadOffset(f *Fetch) (int64, bool) {
 	if f.complete || !p.hasCapacity(f) || suspended {
 		return 0, false
 	}
-	if p.idsReadTo < p.firstUnread {
+	if p.rereadsIDs() {
 		return p.idsReadTo, true // a new leader first rereads the ids by which it detects duplicates
 	}
 	if p.backlogs.starvingCount > 0 {
@@ -136,7 +136,7 @@ func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 	if page.Only != nil && !p.readsRetries(f) { // only retries were decoded, but the partition now needs other records
 		return
 	}
-	if p.idsReadTo < p.firstUnread {
+	if p.rereadsIDs() {
 		p.rebuildIDs(now, page)
 		return
 	}
@@ -185,7 +185,7 @@ func (p *Partition) acquireListed(now int64, f *Fetch, page *Page, offsets []int
 		e := p.entryAt(offsets[i])
 		r := page.At(offsets[i])
 		if r == nil { // the log no longer has the record
-			p.setFate(e, Done, 0)
+			p.setFate(e, Done, noDue)
 			continue
 		}
 		if f.modeSkips(e) {
@@ -194,18 +194,24 @@ func (p *Partition) acquireListed(now int64, f *Fetch, page *Page, offsets []int
 		}
 		headers := queueHeadersOf(r, p.Topic)
 		if !p.memberWants(f, r, headers) {
-			if p.leaveOrDrop(f, e, r, headers) { // another member may want the record
+			staysFree := p.leaveOrDrop(f, e, r, headers) // for another member, if one wants it
+			if staysFree {
 				keep()
 			}
 			continue
 		}
 		if p.crashedTooOften(f, e) {
-			p.setFate(e, Exhausted, 0)
+			p.setFate(e, Exhausted, noDue)
 			continue
 		}
 
 		f.Suspects = e.runsAlone() && f.Mode == StopAtSuspect
-		f.complete = f.Suspects || !p.fits(f, r) || !p.throttle(f, e)
+		f.complete = f.Suspects || !p.fits(f, r)
+		if f.complete {
+			break
+		}
+		p.throttle(f, e)
+		f.complete = p.needsOwnFetch(e) && f.taken > 0
 		if f.complete {
 			break
 		}
@@ -237,20 +243,26 @@ func (p *Partition) acquireNew(now int64, f *Fetch, page *Page) {
 			break
 		}
 		headers := queueHeadersOf(r, p.Topic)
-		mine := p.filterOf(f).Matches(headers.subject, r.Headers)
-		key, ok := p.admits(now, r, headers, mine)
-		if !ok || p.addToBacklog(r, key) {
+		matchesMember := p.filterOf(f).Matches(headers.subject, r.Headers)
+		key, admitted := p.admit(now, r, headers, matchesMember)
+		if !admitted {
+			continue
+		}
+		if backlogged := p.addToBacklog(r, key); backlogged {
 			continue
 		}
 		e, firstOfKey := p.addEntry(entry{offset: r.Offset, key: key})
 		if !firstOfKey {
 			continue
 		}
-		switch {
 		// onlyForGroup is set in a record that is addressed to one group, such as a resent dead letter.
-		case mine || (headers.onlyForGroup != nil && p.memberWants(f, r, headers)):
-			p.deliver(now, f, e, r, headers, 0)
-		case p.leaveOrDrop(f, e, r, headers):
+		if matchesMember || (headers.onlyForGroup != nil && p.memberWants(f, r, headers)) {
+			const leftFree = 0 // it matters only for a record that was read earlier
+			p.deliver(now, f, e, r, headers, leftFree)
+			continue
+		}
+		staysFree := p.leaveOrDrop(f, e, r, headers)
+		if staysFree {
 			e.phase = free
 			p.freeOffsets = append(p.freeOffsets, e.offset)
 		}
@@ -278,36 +290,36 @@ func (p *Partition) fits(f *Fetch, r *Record) bool {
 	return withinBudget || finishesBatch()
 }
 
-// throttle reports whether the fetch may take the entry, and may set f.limit. A record that crashes its consumer also
+// throttle may set f.limit, for an entry that the fetch is about to take. A record that crashes its consumer also
 // costs every other record of the same fetch a delivery. So a record that has used half of its deliveries comes in ever
 // smaller fetches. With DeliveriesMax 10, and a first fetch of 100 records:
 //
 //	delivery               1 to 5   6    7    8    9   10
 //	records in the fetch   any      50   25   12   6   1
-//
-// It returns false only for a last delivery, if the fetch already has another record.
-func (p *Partition) throttle(f *Fetch, e *entry) bool {
-	most := p.settings.DeliveriesMax
-	if most > 2 && e.deliveries == most-1 {
+func (p *Partition) throttle(f *Fetch, e *entry) {
+	half := max(2, (p.settings.DeliveriesMax+1)/2)
+	if p.needsOwnFetch(e) {
 		f.limit = 1
-		return f.taken == 0
-	}
-	if half := max(2, (most+1)/2); e.deliveries >= half && f.limit == 0 {
+	} else if e.deliveries >= half && f.limit == 0 {
 		f.limit = max(1, int(e.firstFetchSize)>>(e.deliveries-half+1))
 	}
-	return true
 }
 
-// deliver locks a record and adds it to f.Got, or gives the record up if it has expired. left is the number of lower
-// entries that the fetch has left free. prepareForCrash needs that number to tell whether the next leader would suspect
-// this record. If not, the member must wait until a change is saved (f.Change).
-func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers queueHeaders, left int) {
+// needsOwnFetch reports whether an entry's next delivery is the last of more than two.
+func (p *Partition) needsOwnFetch(e *entry) bool {
+	return p.settings.DeliveriesMax > 2 && e.deliveries == p.settings.DeliveriesMax-1
+}
+
+// deliver locks a record and adds it to f.Got, or gives the record up if it has expired. leftFree is the number of
+// lower entries that the fetch has left free. prepareForCrash needs that number to tell whether the next leader would
+// suspect this record. If not, the member must wait until a change is saved (f.Change).
+func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers queueHeaders, leftFree int) {
 	e.expiresQuietly = headers.quiet
 	if p.expired(now, r, headers) {
-		p.setFate(e, Expired, 0)
+		p.setFate(e, Expired, noDue)
 		return
 	}
-	f.Change = max(f.Change, p.prepareForCrash(f, e, left))
+	f.Change = max(f.Change, p.prepareForCrash(f, e, leftFree))
 	if e.phase == free {
 		p.window.entriesTaken++
 	}

@@ -16,14 +16,15 @@ import (
 // the record was delayed. The duplicate window (recentIDs) holds the message ids that the group has seen lately.
 // Guarantees are what receivers ask for, such as order by key and the length of that window.
 
-// admits reports whether a record is for this group, and adds its id to the duplicate window. key is the hash that
-// orders the record, or 0. wanted says that the record is already known to match a running receiver's filter.
-func (p *Partition) admits(now int64, r *Record, headers queueHeaders, wanted bool) (key uint64, ok bool) {
+// admit decides whether a record is for this group, and adds its id to the duplicate window. key is the hash that
+// orders the record, or 0. knownToMatch says that a running receiver's filter has already matched the record.
+func (p *Partition) admit(now int64, r *Record, headers queueHeaders, knownToMatch bool) (key uint64, ok bool) {
 	if headers.onlyForGroup == nil && !p.settings.KeyPattern.matches(r) {
 		return 0, false
 	}
 
 	g := p.settings.guarantees()
+	wanted := knownToMatch
 	if !wanted {
 		g, wanted = p.settings.anyReceiverWants(r, headers)
 	}
@@ -39,7 +40,11 @@ func (p *Partition) admits(now int64, r *Record, headers queueHeaders, wanted bo
 		return 0, false
 	}
 	checksID := g.DuplicateWindow > 0 && len(headers.id) > 0
-	if checksID && p.recentIDs.addAndCheck(Date{now, p.Date.History}, r, headers, g) {
+	if !checksID {
+		return g.orderingKey(r), true
+	}
+	duplicate := p.recentIDs.addAndCheck(Date{now, p.Date.History}, r, headers, g)
+	if duplicate {
 		p.backlogs.noteDuplicate(r)
 		return 0, false
 	}
@@ -69,13 +74,14 @@ func keyOf(r *Record) uint64 {
 //
 // The records from provisional.From on were read without a fetch, for example to expire one, perhaps before any
 // receiver had asked for guarantees. provisional.Under identifies the guarantees of that time, or is 0 without such
-// records. If the present ones (judgingUnder) differ, rebuildIDs judges those records again.
+// records. If the present ones (currentRules) differ, rebuildIDs judges those records again.
 func (p *Partition) rebuildIDs(now int64, page *Page) {
 	records := page.Since(p.idsReadTo)
-	rejudges := p.provisional.Under != 0 && p.provisional.Under != p.judgingUnder
+	rejudges := p.provisional.Under != 0 && p.provisional.Under != p.currentRules
 	for i := 0; i < len(records) && records[i].Offset < p.firstUnread; i++ {
 		r := &records[i]
-		key, admitted := p.admits(now, r, queueHeadersOf(r, p.Topic), false)
+		const knownToMatch = false
+		key, admitted := p.admit(now, r, queueHeadersOf(r, p.Topic), knownToMatch)
 		if rejudges && r.Offset >= p.provisional.From {
 			p.rejudge(r, key, admitted)
 		}
@@ -87,7 +93,7 @@ func (p *Partition) rebuildIDs(now int64, page *Page) {
 
 	p.pruneFree()
 	if p.idsReadTo == p.firstUnread {
-		p.provisional.Under = p.judgingUnder
+		p.provisional.Under = p.currentRules
 		// Deliveries wait for this change: after a crash, the next leader must agree on which entries were free.
 		p.requeueChange = p.ForceChange()
 	}

@@ -36,7 +36,8 @@ func (p *Partition) Unsaved() bool {
 // Change returns the next change and its number, if Unsaved. The caller retries until it is stored, then calls Saved.
 func (p *Partition) Change() (State, int64) {
 	// Recall is the first offset whose message id still counts for the detection of duplicates.
-	s := State{Next: p.firstUnread, Recall: p.recentIDs.oldest(p.idsReadTo), Window: p.window.announce(p.firstUnread), Backlogged: p.backlogs.records}
+	s := State{Next: p.firstUnread, Recall: p.recentIDs.oldest(p.idsReadTo), Backlogged: p.backlogs.records}
+	s.Window = p.window.announce(p.firstUnread)
 	s.Dropped = p.stats.dropped
 	s.Provisional = p.provisional             // describes the records that were read without a fetch
 	s.Reclaimable = p.window.sent.reclaimable // members may ask the next leader for their locks in the window
@@ -72,16 +73,7 @@ func (p *Partition) Change() (State, int64) {
 	return s, p.sentChange
 }
 
-// savedForm returns what the Store keeps of an entry: a Run, or range of records, of length one. Only the next leader
-// will act on it, so a locked entry is saved as that leader should see it if this one crashes:
-//
-//	the lock                                 is saved with
-//	is durable (Settings.DurableLocks)       the counts after an interrupted delivery, and the lock's end as Due
-//	is of a member that isolates suspects    the counts after an interrupted delivery
-//	is of a gateway (Relaying)               at least one crash, which makes the record a suspect
-//	is of any other member                   the counts from before this delivery
-//
-// The next leader does not deliver a record before its Due. For an entry that waits, Due is the time of the retry.
+// savedForm returns what the Store keeps of an entry: a Run, or range of records, of length one.
 func (p *Partition) savedForm(e *entry) Run {
 	r := Run{First: e.offset, Last: e.offset, Fate: e.fate}
 	if e.fate == Done {
@@ -96,23 +88,35 @@ func (p *Partition) savedForm(e *entry) Run {
 	if p.settings.LongJobs { // a feature that brokers of earlier releases lack
 		r.LastError = p.stats.lastError(e.offset)
 	}
-	r.HasBacklog = p.backlogAfter(e) != nil                                  // later records of the same key wait, and have no entries
-	if e.phase == locked && (p.settings.DurableLocks || e.mode.isolates()) { // isolates: the member runs suspects alone
-		r.Count = p.deliveriesIfInterrupted(e)
-		r.Crashes = p.crashesIfInterrupted(e)
-	} else if e.phase == locked && e.mode == Relaying {
-		r.Crashes = max(e.crashes, 1) // any change of leader makes suspects of the records that a gateway holds
+	r.HasBacklog = p.backlogAfter(e) != nil // later records of the same key wait, and have no entries
+
+	if e.phase == locked {
+		p.addLockToRun(&r, e)
+		return r
 	}
-	if e.phase != locked || p.settings.DurableLocks {
-		r.Due = e.due
-	}
-	if r.Fate == Open && r.Due != 0 { // AsOf lets a later leader correct a Due that a wrong clock has chosen
-		r.AsOf = e.asOf
-		if e.phase == locked {
-			r.AsOf = p.Date.asOf()
-		}
+	r.Due = e.due // the time of a retry, or the batch id of a dead letter
+	if r.waits() {
+		r.AsOf = e.asOf // lets a later leader correct a Due that a wrong clock has chosen
 	}
 	return r
+}
+
+// addLockToRun makes a locked entry's run what the next leader should see if this one crashes. The lock of a Plain
+// member leaves no trace, unless it is durable.
+func (p *Partition) addLockToRun(r *Run, e *entry) {
+	if p.settings.DurableLocks || e.mode.isolates() { // isolates: the member runs suspects alone
+		r.Count = p.deliveriesIfInterrupted(e)
+		r.Crashes = p.crashesIfInterrupted(e)
+	} else if e.mode == Relaying {
+		r.Crashes = max(e.crashes, 1) // any change of leader makes suspects of the records that a gateway holds
+	}
+
+	if p.settings.DurableLocks {
+		r.Due = e.due // the next leader waits for the lock's end
+	}
+	if r.waits() {
+		r.AsOf = p.Date.asOf()
+	}
 }
 
 // Saved records that the Store has the last change, and lets the fates in that change take effect. It returns the
@@ -124,9 +128,9 @@ func (p *Partition) Saved(now int64) (unjudged []GivenUp) {
 	freeBefore := len(p.freeOffsets)
 	for _, offset := range p.beingSaved {
 		e := p.entryAt(offset)
-		if e.brokerFate != Open { // the broker has given the record up by itself
+		if e.fateToReport != nothingToReport {
 			unjudged = countGivenUp(unjudged, e)
-			e.brokerFate = Open
+			e.fateToReport = nothingToReport
 		}
 		p.enterPhase(now, e)
 	}

@@ -191,11 +191,12 @@ func (r *reader) state() (s State) {
 	for n := r.UpTo(space); n > 0 && r.Err() == nil; n-- {
 		// The bounds keep the run below Next, and all runs together within PendingMax records.
 		first := from + r.UpTo(s.Next-from-1)
-		from = first + r.UpTo(min(s.Next-first, space)-1) + 1
-		space -= from - first
+		last := first + r.UpTo(min(s.Next-first, space)-1)
 		s.Runs = append(s.Runs, Run{
-			First: first, Last: from - 1, Fate: Fate(r.UpTo(int64(Expired))), Count: int16(r.UpTo(math.MaxInt16 - 1)), Due: r.int64(), Key: r.Uvarint(),
+			First: first, Last: last, Fate: Fate(r.UpTo(int64(Expired))), Count: int16(r.UpTo(math.MaxInt16 - 1)), Due: r.int64(), Key: r.Uvarint(),
 		})
+		space -= last - first + 1
+		from = last + 1
 	}
 	return s
 }

@@ -33,7 +33,7 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 		switch {
 		case e.phase == gone, e.cancelled && e.phase != locked:
 			continue
-		case e.fate > Done: // given up: rejected, exhausted or expired
+		case e.fate.givesUp():
 			t.Dying++
 			continue
 		case e.phase == locked:

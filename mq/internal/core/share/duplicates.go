@@ -32,9 +32,9 @@ const (
 // dedupWindow holds the ids of recent records. It is a function of the log, so only an offset is saved and the next
 // leader rereads it. Delayed messages make the order of the log differ from the order of sending.
 type dedupWindow struct {
-	list   []dedupEntry       // by offset
-	first  int64              // the number of list[0]; entries are numbered consecutively
-	newest map[[16]byte]int64 // by the hash of an id, the number of its last entry that opens a window
+	list        []dedupEntry       // by offset
+	firstNumber int64              // the number of list[0]; entries are numbered consecutively
+	newest      map[[16]byte]int64 // by the hash of an id, the number of its last entry that opens a window
 	// horizon is what ForgetIDs was told and could not apply yet: no record from the offset end on was sent before the
 	// time sent. end is 0 if there is no horizon.
 	horizon struct{ end, sent int64 }
@@ -55,6 +55,9 @@ type dedupEntry struct {
 
 // opensNoWindow is the lastDuplicate of an entry that is itself a duplicate within a fixed window.
 const opensNoWindow = -1
+
+// sharesFixedWindow reports whether the entry is a duplicate within a fixed window, or the first copy of such a one.
+func (e *dedupEntry) sharesFixedWindow() bool { return e.lastDuplicate != 0 }
 
 // sentByPresentClock returns the time of sending, as if the clock had not been set back since.
 func (e *dedupEntry) sentByPresentClock() int64 { return e.sent - max(e.clockSetBack, 0) }
@@ -96,12 +99,12 @@ func (s *dedupWindow) oldest(fallback int64) int64 {
 // drop removes the first n entries.
 func (s *dedupWindow) drop(n int) {
 	for i := range s.list[:n] {
-		if id := s.list[i].id; s.newest[id] == s.first+int64(i) {
+		if id := s.list[i].id; s.newest[id] == s.firstNumber+int64(i) {
 			delete(s.newest, id)
 		}
 	}
 	s.list = s.list[n:]
-	s.first += int64(n)
+	s.firstNumber += int64(n)
 	if len(s.list) == 0 {
 		s.list = nil
 		s.newest = nil
@@ -119,7 +122,7 @@ func (s *dedupWindow) forget(upTo int64) (dropped int) {
 			break
 		}
 		lastDependent = max(lastDependent, e.lastDuplicate)
-		if lastDependent <= s.first+int64(i) {
+		if mayCutAfter := lastDependent <= s.firstNumber+int64(i); mayCutAfter {
 			dropped = i + 1
 		}
 	}
@@ -134,7 +137,7 @@ func (s *dedupWindow) addAndCheck(date Date, r *Record, headers queueHeaders, g 
 		s.drop(1)
 	}
 	sum := sha256.Sum256(headers.id)
-	number := s.first + int64(len(s.list))
+	number := s.firstNumber + int64(len(s.list))
 	e := dedupEntry{id: [16]byte(sum[:]), offset: r.Offset, sent: headers.sentAt(&r.Record), appended: headers.appendedAt(&r.Record), previous: -1}
 	e.correct(date)
 	e.clockSetBack = setBackSince(e.appended, date.Now)
@@ -162,8 +165,8 @@ func (s *dedupWindow) addAndCheck(date Date, r *Record, headers queueHeaders, g 
 // earlierCopy returns the newest entry with the id of e that was sent less than window before or after e, or nil.
 func (s *dedupWindow) earlierCopy(e *dedupEntry, window int64) *dedupEntry {
 	number := e.previous
-	for compared := 0; number >= s.first && compared < copiesMax; compared++ {
-		other := &s.list[number-s.first]
+	for compared := 0; number >= s.firstNumber && compared < copiesMax; compared++ {
+		other := &s.list[number-s.firstNumber]
 		if other.appended+2*SkewMax <= e.sent-window { // this copy is too old, and the remaining ones are older
 			return nil
 		}
@@ -178,7 +181,7 @@ func (s *dedupWindow) earlierCopy(e *dedupEntry, window int64) *dedupEntry {
 // ForgetIDsAt returns when the window of the oldest id ends, or Never. It returns 0 while ids are still to be reread.
 func (p *Partition) ForgetIDsAt() int64 {
 	switch {
-	case p.idsReadTo < p.firstUnread:
+	case p.rereadsIDs():
 		return 0
 	case len(p.recentIDs.list) == 0:
 		return Never

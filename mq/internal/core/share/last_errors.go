@@ -43,7 +43,7 @@ func (p *Partition) inheritLastError(e *entry, text string) {
 		return
 	}
 	p.stats.setLastError(e.offset, text)
-	if e.fate > Done { // rejected, exhausted or expired: the record awaits its dead letter
+	if e.fate.givesUp() { // the record awaits its dead letter
 		p.reasons[e.offset] = text
 	}
 }
@@ -68,7 +68,8 @@ type errorTable struct {
 func newErrorTable(runs []Run) errorTable {
 	for length := lastErrorBytesMax; ; length /= 2 {
 		t := errorTable{length: length}
-		if t.fill(runs) || length == 0 {
+		allFit := t.fill(runs)
+		if allFit || length == 0 {
 			return t
 		}
 	}

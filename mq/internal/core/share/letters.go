@@ -7,7 +7,7 @@ package share
 //  2. When that id is saved, Letters returns the same records with it, and the caller writes the batch.
 //  3. LettersWritten finishes the records. If the batch is refused, PostponeLetters lets others go first.
 //
-// A record's Fate says why it was given up. setFate stores a fate together with a batch id, or 0 for none. Once that is
+// A record's Fate says why it was given up. setFate stores a fate together with a batch id, or with noDue. Once that is
 // saved, a dying record appears in Partition.dyingWithBatchID if it has an id, and otherwise in Partition.dying.
 
 // Letter is a record whose dead letter is to be written.
@@ -29,9 +29,9 @@ type GivenUp struct {
 func countGivenUp(counts []GivenUp, e *entry) []GivenUp {
 	reason := "the last delivery ended without a verdict"
 	switch {
-	case e.brokerFate == Expired:
+	case e.fateToReport == Expired:
 		reason = ReasonExpired
-	case e.brokerFate == Rejected: // the broker rejects a record that no filter wants any more
+	case e.fateToReport == Rejected: // the broker rejects a record that no filter wants any more
 		reason = ReasonUnwanted
 	case e.suspect(): // the record may have been in flight during a crash
 		reason = ReasonCrashed
@@ -58,17 +58,20 @@ func (p *Partition) Letters(n int) (out []Letter, id BatchID) {
 	}
 	for _, offset := range offsets {
 		e := p.entryAt(offset)
-		l := Letter{offset, e.fate, int(e.deliveries), p.reasons[offset]}
-		if e.suspect() && e.fate == Exhausted {
-			l.Reason = ReasonCrashed
-		}
-		if e.fate == Expired {
-			l.Reason = p.stats.lastError(offset)
-		}
-		out = append(out, l)
+		out = append(out, Letter{offset, e.fate, int(e.deliveries), p.letterReason(e)})
 		id = BatchID(e.due) // a dying entry keeps its batch id in place of a due time
 	}
 	return out, id
+}
+
+func (p *Partition) letterReason(e *entry) string {
+	switch {
+	case e.fate == Exhausted && e.suspect():
+		return ReasonCrashed
+	case e.fate == Expired:
+		return p.stats.lastError(e.offset)
+	}
+	return p.reasons[e.offset]
 }
 
 // HasLetters reports whether Letters would return any. There are none while a batch id is being saved.
@@ -89,7 +92,7 @@ func (p *Partition) AssignBatchID(n int, id BatchID) {
 // LettersWritten records that the Letters with a batch id are written.
 func (p *Partition) LettersWritten() {
 	for _, offset := range p.dyingWithBatchID {
-		p.setFate(p.entryAt(offset), Done, 0)
+		p.setFate(p.entryAt(offset), Done, noDue)
 	}
 	p.dyingWithBatchID = nil
 }
@@ -102,7 +105,7 @@ func (p *Partition) PostponeLetters() {
 	}
 	for _, offset := range p.dyingWithBatchID {
 		e := p.entryAt(offset)
-		p.setFate(e, e.fate, 0)
+		p.setFate(e, e.fate, noDue)
 	}
 	p.dyingWithBatchID = nil
 }

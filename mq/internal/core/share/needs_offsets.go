@@ -123,23 +123,22 @@ func (p *Partition) IDNeeds(h Horizon) (IDNeeds, bool) {
 
 	// A fixed window counts from the first copy, and duplicates do not extend it. Say that it is 10 minutes, and an id
 	// is sent at 12:00, 12:08 and 12:12: only the second is a duplicate. If the first record were removed, a new leader
-	// would count from 12:08, and drop the third. So a first copy and its duplicates, which all have a lastDuplicate
-	// other than 0, stay for as long as any record with their id does.
+	// would count from 12:08, and drop the third. So a first copy and its duplicates stay for as long as any record
+	// with their id does.
 	list := p.recentIDs.list
-	keepsCopies := map[[16]byte]bool{}
+	idIsNeeded := map[[16]byte]bool{}
 	for i := range list {
 		e := &list[i]
-		// The id has a later duplicate, or an earlier record.
-		hasCopies := e.lastDuplicate != 0 || e.previous >= 0
-		if hasCopies && mayBeRepeated(e) {
-			keepsCopies[e.id] = true
+		hasEarlierCopy := e.previous >= 0
+		if (hasEarlierCopy || e.sharesFixedWindow()) && mayBeRepeated(e) {
+			idIsNeeded[e.id] = true
 		}
 	}
 
 	needs := IDNeeds{Below: h.End}
 	for i := range list {
 		e := &list[i]
-		if mayBeRepeated(e) || (e.lastDuplicate != 0 && keepsCopies[e.id]) {
+		if mayBeRepeated(e) || (e.sharesFixedWindow() && idIsNeeded[e.id]) {
 			needs.Offsets = needs.Offsets.Append(e.offset, e.offset+1)
 		}
 	}

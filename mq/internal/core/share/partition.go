@@ -8,7 +8,7 @@ import (
 
 // A Partition has an entry for each record that the group has read and not finished. An entry's fate says what is to
 // become of the record, and its phase says what the record waits for now. The fate is Open (to be delivered), Done, or
-// a reason for giving the record up (Rejected, Exhausted, Expired), all of which compare greater than Done.
+// a reason for giving the record up (Rejected, Exhausted, Expired).
 //
 // A new leader continues from what the Store, the share coordinator's state, has saved. So a fate takes effect only
 // once it is saved. When a member accepts a record, for example:
@@ -38,6 +38,13 @@ import (
 
 // Never is the time of an event that will not happen.
 const Never = math.MaxInt64
+
+const (
+	// noDue is the entry.due of a record that has neither a wait nor a batch id.
+	noDue = 0
+	// nothingToReport is the entry.fateToReport of a record that the broker has not given up by itself.
+	nothingToReport = Open
+)
 
 // Holder identifies a member's session with this broker.
 type Holder uint64
@@ -91,8 +98,8 @@ type entry struct {
 	retry            bool // locked: it was retryable
 	requeued         bool // a handler has released it without a wait; not saved
 	expiresQuietly   bool // the record is meant to expire (HeaderQuiet), so that is no loss; not saved
-	// brokerFate is the fate that is being saved, if it gives the record up without a member's verdict.
-	brokerFate Fate
+	// fateToReport is the fate that is being saved, if it gives the record up without a member's verdict.
+	fateToReport Fate
 }
 
 // Partition is one group's progress in one partition, while one broker leads the partition. Times are in milliseconds.
@@ -125,7 +132,7 @@ type Partition struct {
 	selection            selection
 	recentIDs            dedupWindow
 	provisional          Provisional // the records that were read without a fetch
-	judgingUnder         int64       // the Settings.readingRules that apply to provisional records
+	currentRules         int64       // the Settings.readingRules that apply to provisional records
 	idsReadTo            int64       // ids have been read up to here; below firstUnread only while they are reread
 	wakeAt               int64       // no lock or backoff ends earlier
 	nextScanAt           int64       // backoffs wake Tick no earlier; without clockLevel
@@ -160,7 +167,7 @@ func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 	}
 
 	p.provisional = s.Provisional
-	p.judgingUnder = s.Provisional.Under
+	p.currentRules = s.Provisional.Under
 	p.reviewProvisional()
 	return p
 }
@@ -190,6 +197,10 @@ func (p *Partition) Configure(set *Settings) {
 	p.settings = set
 	p.reviewProvisional()
 }
+
+// rereadsIDs reports whether the group must read earlier records again, from idsReadTo on, for the message ids by which
+// it detects duplicates.
+func (p *Partition) rereadsIDs() bool { return p.idsReadTo < p.firstUnread }
 
 // addEntry appends a blocked entry, and reports whether it is the first of its key.
 func (p *Partition) addEntry(e entry) (_ *entry, first bool) {
@@ -234,7 +245,7 @@ func (p *Partition) enterPhase(now int64, e *entry) {
 		p.enterOpenPhase(now, e)
 	case e.fate == Done:
 		p.removeEntry(now, e)
-	case e.due != 0: // it holds the batch id of the dead letter
+	case e.due != noDue: // it holds the batch id of the dead letter
 		e.phase = dying
 		p.dyingWithBatchID = append(p.dyingWithBatchID, e.offset)
 	default:
@@ -270,15 +281,15 @@ func (p *Partition) enterOpenPhase(now int64, e *entry) {
 		e.phase = waiting
 		p.wakeForRetry(e)
 	case e.cancelled && !p.mayBeRunning(now, e):
-		p.setFate(e, Done, 0)
+		p.setFate(e, Done, noDue)
 	case e.deferredFate != Open:
-		p.setFate(e, e.deferredFate, 0)
+		p.setFate(e, e.deferredFate, noDue)
 	case p.dueOf(e) > now:
 		e.phase = waiting
 		p.wakeForRetry(e)
 	case countedInAdvance && e.deliveries >= p.settings.DeliveriesMax:
-		p.setFate(e, Exhausted, 0)
-	case e.due != 0 && !e.suspect() && e.claimant == 0: // the wait before an ordinary retry is over
+		p.setFate(e, Exhausted, noDue)
+	case e.due != noDue && !e.suspect() && e.claimant == 0: // the wait before an ordinary retry is over
 		e.phase = retryable
 		p.retries.add(e)
 	default:
@@ -288,7 +299,7 @@ func (p *Partition) enterOpenPhase(now int64, e *entry) {
 }
 
 // setFate gives an entry a fate, which takes effect once it is saved. due is the time of the retry for the fate
-// Open, or the batch id for a dead letter; 0 means none.
+// Open, or the batch id for a dead letter.
 func (p *Partition) setFate(e *entry, fate Fate, due int64) {
 	if e.cancelled {
 		fate = Done
@@ -296,20 +307,21 @@ func (p *Partition) setFate(e *entry, fate Fate, due int64) {
 	}
 	if fate == Open && e.deliveries >= p.settings.DeliveriesMax {
 		fate = Exhausted
-		due = 0
+		due = noDue
 	}
-	givenUp := fate > Done && (fate != Expired || !e.expiresQuietly)
-	if givenUp && e.fate == Open {
-		e.brokerFate = fate
+	meantToExpire := fate == Expired && e.expiresQuietly
+	isLoss := fate.givesUp() && !meantToExpire
+	if isLoss && e.fate == Open {
+		e.fateToReport = fate // the caller resets this after a member's verdict
 	}
-	if givenUp && p.settings.DeadLetters == "" {
+	if isLoss && p.settings.DeadLetters == "" {
 		p.stats.dropped++
 	}
 
-	if fate != Open && p.settings.DeadLetters == "" {
+	if fate != Open && p.settings.DeadLetters == "" { // there is no dead letter to wait for
 		fate = Done
 	}
-	if fate == Open && (due == 0 || due == dueInThisRound) { // the record needs no wait once it is saved
+	if fate == Open && (due == noDue || due == dueInThisRound) { // the record needs no wait once it is saved
 		p.requeueChange = p.sentChange + 1
 	}
 	if e.phase == free {

@@ -10,8 +10,8 @@ package share
 //
 //  1. beginProvisional notes where it begins, and under which guarantees.
 //  2. When the settings change or a leader starts, reviewProvisional compares the guarantees. If they differ, it notes
-//     the new ones in Partition.judgingUnder, and has the records read again.
-//  3. rebuildIDs reads them, and calls rejudge for each. At the end it sets Provisional.Under to judgingUnder.
+//     the new ones in Partition.currentRules, and has the records read again.
+//  3. rebuildIDs reads them, and calls rejudge for each. At the end it sets Provisional.Under to currentRules.
 //  4. The next delivery clears Partition.provisional, and the judgements are final.
 
 // Provisional describes the records that were read without a fetch, since the last delivery. It is zero without any.
@@ -32,17 +32,17 @@ func (s *Settings) readingRules() int64 {
 func (p *Partition) beginProvisional(end int64) {
 	from := max(p.firstUnread, p.window.suspectsEnd)
 	if p.provisional.Under == 0 && from < end {
-		p.judgingUnder = p.settings.readingRules()
-		p.provisional = Provisional{From: from, Under: p.judgingUnder}
+		p.currentRules = p.settings.readingRules()
+		p.provisional = Provisional{From: from, Under: p.currentRules}
 	}
 }
 
 // reviewProvisional has rebuildIDs read the provisional records again if the guarantees have changed.
 func (p *Partition) reviewProvisional() {
-	if p.provisional.Under == 0 || p.judgingUnder == p.settings.readingRules() {
+	if p.provisional.Under == 0 || p.currentRules == p.settings.readingRules() {
 		return
 	}
-	p.judgingUnder = p.settings.readingRules()
+	p.currentRules = p.settings.readingRules()
 	// Forget all message ids, and which records were duplicates. rebuildIDs reads the log again from idsReadTo, which
 	// therefore goes back to the oldest forgotten id, or to the first provisional record if that is earlier.
 	p.idsReadTo = min(p.recentIDs.oldest(p.idsReadTo), p.provisional.From)
@@ -60,7 +60,7 @@ func (p *Partition) rejudge(r *Record, key uint64, admitted bool) {
 	if e == nil || !e.awaitsDelivery() || e.suspect() {
 		return
 	}
-	// Takes makes the same checks as admits, except the one for duplicates.
+	// Takes makes the same checks as admit, except the one for duplicates.
 	if duplicate := !admitted && p.settings.Takes(p.group, p.Topic, r); duplicate {
 		e.cancelled = true // a blocked entry is finished later, and only this mark tells the next leader
 		p.setFateWhenFree(e, Done)

@@ -32,7 +32,7 @@ func (p *Partition) Purge(end int64) (purged, unread int64) {
 		e.nextOfKey = 0
 		if e.phase == blocked { // finishing it must not free a later record of its key
 			e.key = 0
-			p.setFate(e, Done, 0)
+			p.setFate(e, Done, noDue)
 			if !e.cancelled {
 				purged++
 			}

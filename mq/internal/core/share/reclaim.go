@@ -73,7 +73,7 @@ func (p *Partition) reservationEnd(now int64) int64 {
 // reserveInherited reserves an entry that the last leader had locked. The end is saved, so that leaders that come and
 // go do not keep the record from everybody.
 func (p *Partition) reserveInherited(now int64, e *entry) {
-	if e.claimant != 0 && e.due == 0 && e.fate == Open { // no end is saved yet, and the record is still to be delivered
+	if e.claimant != 0 && e.due == noDue && e.fate == Open { // no end is saved yet
 		e.due = p.reservationEnd(now)
 		p.saveEntry(e)
 	}
@@ -92,23 +92,22 @@ func (p *Partition) claimantOf(f *Fetch) Claimant {
 // returns false if none is needed.
 func (p *Partition) ReclaimReadOffset(offset int64) (int64, bool) {
 	e := p.findEntry(offset)
-	// A record can be reclaimed only if it has an entry that could be locked. Two kinds need a read for that:
-	//   - An unread record in the last leader's window has no entry yet. It gets none while the group is AtLimit.
-	//   - A starved entry becomes free only when the next records of its key are read, from starvedAt on.
-	//
-	// Reading normally goes on at idsReadTo. If that is below firstUnread, the new leader is still rereading old
-	// message ids to detect duplicates, which goes before both kinds.
-	unread := offset >= p.firstUnread && offset < p.window.suspectsEnd && !p.AtLimit()
-	starving := e != nil && e.phase == starved
-	if starving && p.idsReadTo >= p.firstUnread {
+	isStarved := e != nil && e.phase == starved // it becomes free only when the next records of its key are read
+	switch {
+	case isStarved && p.rereadsIDs(): // the message ids for the detection of duplicates go before any other read
+		return p.idsReadTo, true
+	case isStarved:
 		return p.backlogs.starvedAt(), true
 	}
-	return p.idsReadTo, unread || starving
+
+	// An unread record in the last leader's window needs an entry, so the group reads on from where it is.
+	unreadInWindow := offset >= p.firstUnread && offset < p.window.suspectsEnd
+	return p.idsReadTo, unreadInWindow && !p.AtLimit()
 }
 
 // ReadForReclaim reads the page that ReclaimReadOffset has just asked for.
 func (p *Partition) ReadForReclaim(now, offset int64, page *Page) {
-	if offset < p.firstUnread && p.idsReadTo >= p.firstUnread { // the page is for a starved record
+	if offset < p.firstUnread && !p.rereadsIDs() { // the page is for a starved record
 		p.refillBacklogs(page)
 		return
 	}

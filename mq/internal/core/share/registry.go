@@ -65,6 +65,8 @@ type Listed struct {
 	Partial bool `json:"partial,omitempty"`
 }
 
+func (l *Listed) present() bool { return l.Away == 0 }
+
 // ParseRegistry reads a value of KeyReceivers. It returns nil for an empty one.
 func ParseRegistry(text string) (*Registry, error) {
 	if strings.TrimSpace(text) == "" {
@@ -116,14 +118,16 @@ func (r *Registry) overflow() *Listed {
 // overflowHas reports whether the overflow entry asks for all that a receiver config does.
 func (r *Registry) overflowHas(config *ReceiverConfig) bool {
 	overflow := r.overflow()
-	present := overflow != nil && overflow.Away == 0
-	return present && overflow.Filter.includes(&config.Filter) && overflow.with(config.Guarantees) == overflow.Guarantees
+	if overflow == nil || !overflow.present() {
+		return false
+	}
+	return overflow.Filter.includes(&config.Filter) && overflow.Guarantees.with(config.Guarantees) == overflow.Guarantees
 }
 
 // running returns the receiver configs that are not away.
 func (r *Registry) running() (out []ReceiverConfig) {
 	for _, l := range r.ReceiverConfigs {
-		if l.Away == 0 {
+		if l.present() {
 			out = append(out, l.ReceiverConfig)
 		}
 	}
@@ -200,7 +204,7 @@ func (s *Settings) Honors(config *ReceiverConfig) bool {
 func (r *Registry) Agreement(topic string, plain ReceiverConfig, letters string) (a Agreement) {
 	var receiverConfigs []ReceiverConfig
 	for _, config := range r.running() {
-		a.Limits = a.With(config.Limits)
+		a.Limits = a.Limits.With(config.Limits)
 		if config.DeadLetters == letters {
 			a.DeadLetters = letters
 		}
@@ -211,12 +215,12 @@ func (r *Registry) Agreement(topic string, plain ReceiverConfig, letters string)
 
 	if len(receiverConfigs) > 0 { // a declared guarantee that the receivers lack is a difference too
 		declared := receiverConfigs[0]
-		declared.Guarantees = declared.with(r.Declared)
+		declared.Guarantees = declared.Guarantees.with(r.Declared)
 		receiverConfigs = append(receiverConfigs, declared)
 	}
 
 	a.Plain = r.Plain
-	if r.Plain && r.SettleAt == 0 {
+	if plainMemberRuns := r.Plain && r.SettleAt == 0; plainMemberRuns {
 		receiverConfigs = append(receiverConfigs, plain)
 	}
 	a.Differences = differences(receiverConfigs)
@@ -234,7 +238,7 @@ func (s *Settings) For(topic string) *Settings {
 	g := s.Registry.Declared
 	for _, l := range out.receiverConfigs {
 		out.configsHash = out.configsHash*31 + l.ID()
-		if l.Away == 0 {
+		if l.present() {
 			g = g.with(l.Guarantees)
 		}
 	}

@@ -1,6 +1,9 @@
 package share
 
-import "slices"
+import (
+	"maps"
+	"slices"
+)
 
 // A queue skips the messages that none of its receivers wants. Say receiver A filters for "mail.*" and receiver B for
 // "sms.*". While B restarts, only A runs, yet the sms messages must wait for B. So the group's coordinator keeps a
@@ -16,7 +19,7 @@ import "slices"
 //  4. If the registry is too large to store, it merges the newest configs into one overflow entry, which is always the
 //     first. Partial marks the other entries whose topic may have a config in there.
 //
-// Each entry is a Listed. Its Away is the milliseconds of absence up to the time CountedAt, and begins at 1.
+// Each entry is a Listed. Its Away is the milliseconds of absence up to the time CountedAt.
 //
 //	the entry                                    is
 //	has a member (Away is 0)                     kept
@@ -39,6 +42,8 @@ const (
 	settleMillis = 10_000
 	// graceSteps is the number of writes in which the coordinator counts off a grace period.
 	graceSteps = 10
+	// justLeft is the first value of Listed.Away, since 0 means present.
+	justLeft = 1
 )
 
 // Membership is what a coordinator knows of a group's members.
@@ -120,6 +125,8 @@ func (r *Registry) notePlain(now int64, plain ReceiverConfig, members Membership
 		return
 	}
 
+	settling := r.SettleAt != 0
+	clockSetBack := r.SettleAt > now+settleMillis
 	switch {
 	case members.Plain:
 		r.Plain = true
@@ -127,7 +134,7 @@ func (r *Registry) notePlain(now int64, plain ReceiverConfig, members Membership
 	case declares && !members.Unknown:
 		r.Plain = false
 		r.SettleAt = 0
-	case changed || r.SettleAt == 0 || r.SettleAt > now+settleMillis: // the clock may have been set back
+	case changed || !settling || clockSetBack:
 		r.Plain = true
 		r.SettleAt = now + settleMillis
 	case now >= r.SettleAt && !members.Unknown:
@@ -135,7 +142,7 @@ func (r *Registry) notePlain(now int64, plain ReceiverConfig, members Membership
 		r.SettleAt = 0
 		for _, topic := range r.Topics() {
 			plain.Topic = topic
-			r.add(Listed{ReceiverConfig: plain, Away: 1, CountedAt: now})
+			r.add(Listed{ReceiverConfig: plain, Away: justLeft, CountedAt: now})
 		}
 	}
 }
@@ -160,7 +167,9 @@ func (r *Registry) noteAbsences(now int64, members Membership, grace int64) {
 		l := &r.ReceiverConfigs[i]
 		l.CountedAt = min(l.CountedAt, now) // the clock may have been set back
 		if hasMember[i] {
-			*l = Listed{ReceiverConfig: l.ReceiverConfig, Partial: l.Partial}
+			l.Away = 0
+			l.CountedAt = 0
+			l.Revoked = false
 		} else if topicIsRead[l.Topic] || l.Revoked {
 			l.countAbsence(now, members, grace)
 		}
@@ -174,8 +183,8 @@ func (l *Listed) countAbsence(now int64, members Membership, grace int64) {
 	}
 	elapsed := now - max(l.CountedAt, members.Since)
 	switch {
-	case l.Away == 0:
-		l.Away = 1
+	case l.present():
+		l.Away = justLeft
 		l.CountedAt = now
 	case l.Away > 0 && elapsed >= max(grace/graceSteps, 1):
 		l.Away += elapsed
@@ -197,7 +206,7 @@ func (r *Registry) dropAbsent(plainFilter *Filter, grace int64) (lapsed []Receiv
 	}
 
 	r.ReceiverConfigs = slices.DeleteFunc(r.ReceiverConfigs, func(l Listed) bool {
-		if l.Away == 0 {
+		if l.present() {
 			return false
 		}
 		if isCovered(&l) {
@@ -225,8 +234,8 @@ func (r *Registry) shrink() {
 		*overflow = Listed{ReceiverConfig: ReceiverConfig{
 			Topic:      overflowTopic,
 			Filter:     overflow.Filter.widened(&last.Filter),
-			Guarantees: overflow.with(last.Guarantees),
-			Limits:     overflow.With(last.Limits),
+			Guarantees: overflow.Guarantees.with(last.Guarantees),
+			Limits:     overflow.Limits.With(last.Limits),
 		}}
 		for i := range r.ReceiverConfigs {
 			r.ReceiverConfigs[i].Partial = r.ReceiverConfigs[i].Partial || r.ReceiverConfigs[i].Topic == last.Topic
@@ -249,8 +258,8 @@ func (r *Registry) combined() ReceiverConfig {
 			plain.Filter = l.Filter
 		}
 		plain.Filter = plain.Filter.widened(&l.Filter)
-		if l.Away == 0 {
-			plain.Guarantees = plain.with(l.Guarantees)
+		if l.present() {
+			plain.Guarantees = plain.Guarantees.with(l.Guarantees)
 		}
 	}
 	if len(plain.Filter.Subjects)+len(plain.Filter.Headers) == 0 {
@@ -282,9 +291,6 @@ func (s *Settings) RegistrySettled(members Membership) bool {
 	hasMember := map[uint64]bool{}
 	for _, id := range members.ReceiverConfigs {
 		hasMember[id] = true
-		if !listed[id] {
-			return false
-		}
 	}
-	return len(hasMember) == len(listed)
+	return maps.Equal(hasMember, listed)
 }

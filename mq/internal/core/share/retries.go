@@ -72,17 +72,21 @@ func (r *retries) add(e *entry) {
 // nextRetry returns the retry that a pass is to look at next. It returns false if there is none, or the pass takes new
 // records.
 func (p *Partition) nextRetry(f *Fetch) (offset int64, ok bool) {
-	f.RetriesLeft = len(p.retries.round)+len(p.retries.nextRound) > 0 && f.Mode != Alone // Alone takes only suspects of a crash
-	if !f.RetriesLeft {
+	hasRetries := len(p.retries.round)+len(p.retries.nextRound) > 0
+	f.RetriesLeft = hasRetries && f.Mode != Alone // Alone takes only suspects of a crash
+	switch {
+	case !f.RetriesLeft:
 		return 0, false
-	}
-	if f.taken > 0 && !f.takesRetries { // a pass stays with the kind of its first record
-		return 0, false
-	}
-	if f.taken > 0 {
+	case f.taken == 0:
+		return p.firstRetryOfPass(f)
+	case f.takesRetries: // a pass stays with the kind of its first record
 		return p.firstOfRound(f)
 	}
+	return 0, false
+}
 
+// firstRetryOfPass is nextRetry for a pass that has taken nothing yet. Only such a pass may begin a new round.
+func (p *Partition) firstRetryOfPass(f *Fetch) (offset int64, ok bool) {
 	retriesHaveTurn := f.Prefers == RetriesFirst || (f.Prefers == InTurn && !p.retries.hadTurn)
 	if !retriesHaveTurn || p.requeuedComesFirst(f) {
 		return 0, false
@@ -118,7 +122,7 @@ func (p *Partition) firstOfRound(f *Fetch) (offset int64, ok bool) {
 // nextRound, because the members that want them may not have finished their own round.
 func (p *Partition) beginRound(f *Fetch) {
 	r := &p.retries
-	bit := p.excludedBy(f) // marks the entries that the fetch's filter is known to exclude
+	bit := p.exclusionBit(f) // marks the entries that the fetch's filter is known to exclude
 	left := r.nextRound[:0]
 	for _, offset := range r.nextRound {
 		if bit != 0 && p.entryAt(offset).excludingFilters&bit != 0 {
@@ -146,11 +150,8 @@ func (p *Partition) RetriesToRead(f *Fetch, from int64) []int64 {
 	return slices.Clone(rest[:min(len(rest), retriesPerPage)])
 }
 
-// readsRetries reports whether the next page is read only for its retries. Two other uses of a page come first, and
-// need all its records:
-//
-//   - While idsReadTo is below firstUnread, the partition reads message ids again, to detect duplicates.
-//   - While a backlog is starving, an ordered group searches the log for the next records of a busy key.
+// readsRetries reports whether the next page is read only for its retries. Two other uses come first, and need all its
+// records: rereading message ids to detect duplicates, and refilling the backlog of a busy key.
 func (p *Partition) readsRetries(f *Fetch) bool {
-	return f.takesRetries && p.idsReadTo >= p.firstUnread && p.backlogs.starvingCount == 0
+	return f.takesRetries && !p.rereadsIDs() && p.backlogs.starvingCount == 0
 }

@@ -16,7 +16,7 @@ const ReasonUnwanted = "no receiver's filter matches the message any more"
 type selection struct {
 	settingsHash uint64    // Settings.configsHash when filters was last emptied
 	filters      []*Filter // bit i of entry.excludingFilters stands for filters[i]
-	used         bool      // a bit has been set since then
+	anyExcluded  bool      // a bit has been set since then
 }
 
 func (s *Settings) guarantees() Guarantees {
@@ -44,7 +44,7 @@ func (s *Settings) anyReceiverWants(r *Record, headers queueHeaders) (g Guarante
 		if !config.Filter.Matches(headers.subject, r.Headers) {
 			continue
 		}
-		if config.Away == 0 { // the receiver is present
+		if config.present() {
 			return s.guarantees(), true
 		}
 		g = g.with(config.Guarantees)
@@ -67,8 +67,8 @@ func (p *Partition) memberWants(f *Fetch, r *Record, headers queueHeaders) bool 
 	return (f.Filter == nil && p.settings.receiverConfigs == nil) || p.filterOf(f).Matches(headers.subject, r.Headers)
 }
 
-// bitOf returns the bit of entry.excludingFilters for a fetch's filter, and assigns a bit to a new filter.
-func (p *Partition) bitOf(f *Fetch) uint64 {
+// assignBit returns the bit of entry.excludingFilters for a fetch's filter. A new filter gets the next free bit.
+func (p *Partition) assignBit(f *Fetch) uint64 {
 	s := &p.selection
 	i := slices.IndexFunc(s.filters, p.filterOf(f).equal)
 	upToDate := s.settingsHash == p.settings.configsHash
@@ -94,17 +94,17 @@ func (p *Partition) forgetExclusions() {
 
 // exclude notes that a fetch's filter excludes a free entry.
 func (p *Partition) exclude(f *Fetch, e *entry) {
-	bit := p.bitOf(f)
+	bit := p.assignBit(f)
 	e.excludingFilters |= bit
-	p.selection.used = true
+	p.selection.anyExcluded = true
 }
 
-// excludedBy returns the bit that marks the entries which a fetch's filter excludes, or 0 if no entry is marked.
-func (p *Partition) excludedBy(f *Fetch) uint64 {
-	if !p.selection.used {
+// exclusionBit returns the bit that marks the entries which a fetch's filter excludes, or 0 if no entry is marked.
+func (p *Partition) exclusionBit(f *Fetch) uint64 {
+	if !p.selection.anyExcluded {
 		return 0
 	}
-	return p.bitOf(f)
+	return p.assignBit(f)
 }
 
 // firstFree returns the first free entry that a fetch has yet to look at.
@@ -119,16 +119,17 @@ func (p *Partition) firstWanted(f *Fetch, offsets []int64) (offset int64, ok boo
 	if len(offsets) == 0 {
 		return 0, false
 	}
-	bit := p.excludedBy(f)
-	i := 0
+	bit := p.exclusionBit(f)
+	guess := 0 // the index after the previous entry, which spares neighbours a search
 	for _, offset := range offsets {
-		if p.entries[i].offset != offset { // neighbours need no search
+		i := guess
+		if p.entries[i].offset != offset {
 			i = p.entryIndex(offset)
 		}
 		if e := &p.entries[i]; e.excludingFilters&bit == 0 && !f.modeSkips(e) {
 			return offset, true
 		}
-		i++
+		guess = i + 1
 	}
 	return 0, false
 }
@@ -143,13 +144,13 @@ func (p *Partition) leaveOrDrop(f *Fetch, e *entry, r *Record, headers queueHead
 		return true
 	case e.deliveries > 0 || headers.onlyForGroup != nil: // a redriven record is addressed to one group
 		p.reasons[e.offset] = ReasonUnwanted
-		p.setFate(e, Rejected, 0)
+		p.setFate(e, Rejected, noDue)
 	default:
-		p.setFate(e, Done, 0)
+		p.setFate(e, Done, noDue)
 	}
 	return false
 }
 
 // Selective reports whether some record has been left for another member. Then each waiting fetch has to be woken for
 // a record, since the first may not take it.
-func (p *Partition) Selective() bool { return p.selection.used }
+func (p *Partition) Selective() bool { return p.selection.anyExcluded }

@@ -58,6 +58,9 @@ const (
 	Expired               // its time to live has passed
 )
 
+// givesUp reports whether the fate is Rejected, Exhausted or Expired.
+func (f Fate) givesUp() bool { return f > Done }
+
 // Run is a range of records, from First to Last, that all have the same state.
 type Run struct {
 	First, Last int64
@@ -140,6 +143,9 @@ func (s *State) Limited(n int64) State {
 	return *s
 }
 
+// waits reports whether the run waits for a retry, or for the end of a lock.
+func (r *Run) waits() bool { return r.Fate == Open && r.Due != noDue }
+
 // attributes returns the run without its offsets.
 func (r Run) attributes() Run {
 	r.First = 0
@@ -163,34 +169,38 @@ func (s *State) add(r Run) {
 }
 
 // withChange returns the state after a change. It modifies neither.
-func (s *State) withChange(change *State) State { return s.overlaid(change, false) }
+func (s *State) withChange(change *State) State {
+	const keepDone = false // a whole state lists no finished records
+	return s.overlaid(change, keepDone)
+}
 
 // overlaid is like withChange. With keepDone it keeps the runs that are Done, so that the result can serve as a change.
 func (s *State) overlaid(change *State, keepDone bool) State {
 	out := *change
 	out.Runs = make([]Run, 0, len(s.Runs))
 	old := s.Runs
-	from := int64(0)
-	// keepBelow copies the parts of the old runs that lie in [from, end), between two runs of the change.
-	keepBelow := func(end int64) {
-		for ; len(old) > 0 && old[0].First < end; old = old[1:] {
-			r := old[0]
-			r.First = max(r.First, from)
-			r.Last = min(r.Last, end-1)
-			out.add(r)
-			if old[0].Last >= end {
-				return
-			}
-		}
-	}
-
+	gapFrom := int64(0) // the old runs stay only in the gaps between the runs of the change
 	for _, r := range change.Runs {
-		keepBelow(r.First)
+		old = out.addWithin(old, gapFrom, r.First)
 		if r.Fate != Done || keepDone {
 			out.add(r)
 		}
-		from = r.Last + 1
+		gapFrom = r.Last + 1
 	}
-	keepBelow(out.Next)
+	out.addWithin(old, gapFrom, out.Next)
 	return out
+}
+
+// addWithin adds the parts of runs that lie in [from, end). It returns the runs that have records from end on.
+func (s *State) addWithin(runs []Run, from, end int64) (rest []Run) {
+	for ; len(runs) > 0 && runs[0].First < end; runs = runs[1:] {
+		part := runs[0]
+		part.First = max(part.First, from)
+		part.Last = min(part.Last, end-1)
+		s.add(part)
+		if runs[0].Last >= end {
+			break
+		}
+	}
+	return runs
 }

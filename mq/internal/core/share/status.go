@@ -84,7 +84,7 @@ func (p *Partition) statusOfEntry(now int64, e *entry) Status {
 		return StatusFinished
 	case e.cancelled:
 		return StatusCancelled
-	case e.fate > Done: // given up, but the dead letter is not written yet
+	case e.fate.givesUp(): // the dead letter is not written yet
 		return StatusDying
 	case e.phase == locked || e.phase == saving || awaitsItsHolder:
 		return StatusRunning

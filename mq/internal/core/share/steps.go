@@ -28,7 +28,7 @@ import (
 // clock showed during the wait: entry.asOf and Run.AsOf, here 12:00. At most Due minus AsOf is then left to wait.
 //
 // An entry is an unfinished record in memory, and a Run is the stored form of entries. entry.due is the end of its lock
-// or of its wait, or 0 for neither. Partition.clockLevel is the sum of all steps. entry.since has two meanings: in a
+// or of its wait, or noDue. Partition.clockLevel is the sum of all steps. entry.since has two meanings: in a
 // locked entry the date when the lock began, and in a waiting one the clockLevel when the wait began.
 
 // AheadMax is by how many milliseconds a stored date may lie in the future before the clock counts as set back.
@@ -73,7 +73,7 @@ func (p *Partition) Step(by int64) {
 	for i := range p.entries {
 		e := &p.entries[i]
 		// An entry whose fate is not Open is finished or given up, and waits for nothing.
-		if e.fate != Open || e.due == 0 {
+		if e.fate != Open || e.due == noDue {
 			continue
 		}
 
@@ -124,10 +124,11 @@ func (p *Partition) stepWait(e *entry) {
 // dueOf returns an entry's due time, made earlier by as much as the clock was set back since that time was chosen. The
 // entry keeps its original due time, which applies again if the clock is set forward to where it was.
 func (p *Partition) dueOf(e *entry) int64 {
-	if e.phase == locked || e.fate != Open || e.due == 0 {
+	if e.phase == locked || e.fate != Open || e.due == noDue {
 		return e.due
 	}
-	return max(e.due+min(p.clockLevel-e.since, 0), 1)
+	setBack := max(e.since-p.clockLevel, 0)
+	return max(e.due-setBack, noDue+1)
 }
 
 // setBackSince returns by how much the clock was set back since it showed a stored date, at least.
@@ -153,7 +154,7 @@ func (s *State) withWaits(change func(*Run)) State {
 	out := *s
 	out.Runs = slices.Clone(s.Runs)
 	for i := range out.Runs {
-		if r := &out.Runs[i]; r.Fate == Open && r.Due != 0 {
+		if r := &out.Runs[i]; r.waits() {
 			change(r)
 		}
 	}

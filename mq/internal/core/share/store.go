@@ -75,7 +75,7 @@ type storedState struct {
 	changeNumber              int64
 	state                     history  // a base and the changes since; current merges them
 	formerOwners              []uint64 // the last owners that were replaced, whose claims may still arrive again
-	key                       []byte   // of slot 0, once that was written
+	snapshotKey               []byte   // cached by keyOf
 	slot, highestSlot         int      // the last slot written, and the highest that may have a record
 	snapshotRuns, changedRuns int      // the sizes of the last snapshot, and of all changes since
 	absent                    bool     // there is no snapshot, or its tombstone is in flight
@@ -355,15 +355,20 @@ func (s *Store) write(now int64, token fsm.Token, c *Call, stored *storedState, 
 	if c.Op == Claim {
 		reply = func(code kerr.Code) any { return Response{Code: code, State: state} }
 	}
-	key := stored.key
-	if key == nil || slot != snapshotSlot {
-		key = encodeKey(c.Group, c.Part, slot)
-		if slot == snapshotSlot {
-			stored.key = key
-		}
-	}
+	key := stored.keyOf(c.Group, c.Part, slot)
 	s.Send(&fsm.PendingWrite{Token: token, Deadline: now + responseWaitMax, Reply: reply},
 		fsm.Record{Key: key, Value: encodeValue(&recordValue{stored.leaderEpoch, stored.owner, stored.changeNumber, state})})
+}
+
+// keyOf returns the record key of a slot. It caches that of the snapshot.
+func (k *storedState) keyOf(group string, part Part, slot int) []byte {
+	if slot != snapshotSlot {
+		return encodeKey(group, part, slot)
+	}
+	if k.snapshotKey == nil {
+		k.snapshotKey = encodeKey(group, part, slot)
+	}
+	return k.snapshotKey
 }
 
 func codeResponse(code kerr.Code) any {
@@ -377,7 +382,7 @@ func codeResponse(code kerr.Code) any {
 var success any = Response{}
 
 // delete writes the tombstones of states, one write each, since one batch may not hold them all. The last write
-// responds for all, unless token is 0.
+// responds for all, unless token is fsm.NoToken.
 func (s *Store) delete(now int64, token fsm.Token, group string, selected func(Part) bool) {
 	var last *fsm.PendingWrite
 	failed := kerr.None
@@ -404,7 +409,7 @@ func (s *Store) delete(now int64, token fsm.Token, group string, selected func(P
 	if last != nil {
 		last.Token = token
 		last.Reply = func(code kerr.Code) any { return Response{Code: cmp.Or(code, failed)} }
-	} else if token != 0 {
+	} else if token != fsm.NoToken {
 		s.Respond(token, Response{})
 	}
 }
@@ -414,12 +419,17 @@ func (s *Store) delete(now int64, token fsm.Token, group string, selected func(P
 // sweep also erases outdated errors.
 func (s *Store) sweep(now int64) {
 	for _, group := range slices.Sorted(maps.Keys(s.groups)) {
-		s.delete(now, 0, group, func(p Part) bool {
-			stored := s.groups[group][p]
-			wasOrphan := stored.orphan
-			stored.orphan = !s.TopicExists(p.Topic)
-			return wasOrphan && stored.orphan
-		})
+		missingTwice := map[Part]bool{}
+		for _, part := range s.parts(group) {
+			stored := s.groups[group][part]
+			missing := !s.TopicExists(part.Topic)
+			if missing && stored.orphan {
+				missingTwice[part] = true
+			}
+			stored.orphan = missing
+		}
+		s.delete(now, fsm.NoToken, group, func(p Part) bool { return missingTwice[p] })
+
 		for _, part := range s.parts(group) {
 			if stored := s.groups[group][part]; stored.erasureDue(now) {
 				s.eraseErrors(now, group, part, stored)

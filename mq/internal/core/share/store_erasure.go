@@ -61,10 +61,11 @@ func (k *storedState) erasureDue(now int64) bool {
 		return false
 	}
 	state := k.state.current()
-	outdated := -state.errorCount()
+	inSlots := int64(0)
 	for _, n := range k.errorsInSlot {
-		outdated += n
+		inSlots += n
 	}
+	outdated := inSlots - state.errorCount()
 	cheap := outdated*runsPerErasedError >= int64(len(state.Runs))
 	return outdated > 0 && (cheap || now >= k.eraseErrorsAt)
 }

@@ -37,8 +37,8 @@ type suspectWindow struct {
 // announcement is what one change told the store (State.Next, Window and Reclaimable), and
 // suspectWindow.entriesTaken at that time.
 type announcement struct {
-	next, window, taken int64
-	reclaimable         bool
+	next, window, entriesTaken int64
+	reclaimable                bool
 }
 
 // Recover makes suspects of the records that the last leader may have handed out within its window. s is the state of
@@ -56,15 +56,16 @@ func (p *Partition) Recover(now int64, s State, end int64) {
 	}
 
 	// A leader hands out the lowest free offset first, so it cannot have reached an entry behind s.Window others.
-	ahead := int64(0)
-	for i := 0; i < len(p.entries) && ahead < s.Window; i++ {
+	freeSeen := int64(0)
+	for i := 0; i < len(p.entries) && freeSeen < s.Window; i++ {
 		e := &p.entries[i]
 		deliverable := e.phase == free || e.phase == starved
-		if e.suspect() || e.claimant != 0 || !deliverable {
+		alreadyMarked := e.suspect() || e.claimant != 0
+		if alreadyMarked || !deliverable {
 			continue
 		}
 		if e.phase == free {
-			ahead++
+			freeSeen++
 		}
 		p.suspectInWindow(e)
 		p.alsoToSave = append(p.alsoToSave, e.offset)
@@ -79,9 +80,9 @@ func (p *Partition) Recover(now int64, s State, end int64) {
 func (p *Partition) suspectInWindow(e *entry) {
 	e.crashes = 1
 	if p.settings.LongJobs { // all brokers support the reclaiming of locks
-		e.claimant = anyClaimant               // the state does not say which member has got the record
-		e.due = max(p.window.reservedUntil, 1) // with 0, the next leader would begin a reservation
-		e.since = p.clockLevel                 // so that due can follow later steps of the clock
+		e.claimant = anyClaimant                     // the state does not say which member has got the record
+		e.due = max(p.window.reservedUntil, noDue+1) // with noDue, the next leader would begin a reservation
+		e.since = p.clockLevel                       // so that due can follow later steps of the clock
 	}
 }
 
@@ -103,10 +104,10 @@ func (p *Partition) stepWindow(by int64) {
 	}
 }
 
-// prepareForCrash makes sure that the next leader would suspect a record whose delivery is about to begin. left is the
-// number of lower entries that the fetch has left free. It returns the change that has to be saved before the member
-// gets the record, or 0.
-func (p *Partition) prepareForCrash(f *Fetch, e *entry, left int) (change int64) {
+// prepareForCrash makes sure that the next leader would suspect a record whose delivery is about to begin. leftFree is
+// the number of lower entries that the fetch has left free. It returns the change that has to be saved before the
+// member gets the record, or 0.
+func (p *Partition) prepareForCrash(f *Fetch, e *entry, leftFree int) (change int64) {
 	// A Plain member knows nothing of suspects, and a durable lock is saved before the delivery anyway.
 	if f.Mode == Plain || p.settings.DurableLocks {
 		return 0
@@ -127,7 +128,7 @@ func (p *Partition) prepareForCrash(f *Fetch, e *entry, left int) (change int64)
 	w.demand = max(w.demand, int64(min(f.taken+f.Records, p.settings.LocksMax)))
 	// A crash now may leave either change in the store, so the record must lie within both windows.
 	for _, announced := range [...]announcement{w.saved, w.sent} {
-		position, skipped := p.positionInWindow(announced, e, left)
+		position, skipped := p.positionInWindow(announced, e, leftFree)
 		w.demand = max(w.demand, position)
 		beyondWindow := position+skipped > announced.window
 		wouldNotBeReserved := w.reclaimable && !announced.reclaimable
@@ -140,15 +141,15 @@ func (p *Partition) prepareForCrash(f *Fetch, e *entry, left int) (change int64)
 
 // positionInWindow returns an entry's position, counted from 1, among the records that were handed out since an
 // announcement. skipped is the number of other entries that Recover would count before it reaches this entry.
-func (p *Partition) positionInWindow(announced announcement, e *entry, left int) (position, skipped int64) {
+func (p *Partition) positionInWindow(announced announcement, e *entry, leftFree int) (position, skipped int64) {
 	if e.offset >= announced.next { // the record was unread then, so Recover goes by its offset
 		return e.offset - announced.next + 1, 0
 	}
-	position = p.window.entriesTaken - announced.taken + 1
+	position = p.window.entriesTaken - announced.entriesTaken + 1
 	if p.sentChange > p.savedChange {
 		position += int64(len(p.beingSaved)) // these entries may be free in the store already
 	}
-	return position, int64(left)
+	return position, int64(leftFree)
 }
 
 // announce returns the window for a change that is being sent. It follows a growing demand at once, and a falling one

@@ -158,7 +158,7 @@ func (p *Partition) endWithoutVerdict(e *entry) {
 	e.deliveries = p.deliveriesIfInterrupted(e)
 	e.crashes = p.crashesIfInterrupted(e)
 	p.lockCount--
-	p.setFate(e, Open, 0)
+	p.setFate(e, Open, noDue)
 }
 
 // HeldLock describes a lock to a broker that is about to stop.

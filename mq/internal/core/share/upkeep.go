@@ -16,7 +16,7 @@ import (
 //
 // A State is the compact form of a group's progress. With Next 10 and one run from 4 to 6, the unfinished records are
 // 4, 5, 6 and all from 10 on. A group that detects duplicates also remembers the message ids of the records from
-// State.Recall on. A new leader must reread those first, and idsReadTo is below firstUnread until it has.
+// State.Recall on. A new leader must reread those first (rereadsIDs). Afterwards idsReadTo equals firstUnread.
 
 // State returns the group's progress as it is in memory.
 func (p *Partition) State() State {
@@ -56,12 +56,12 @@ func (s *Settings) ExpiresAt(group, topic string, r *Record) int64 {
 // ReadAheadOffset returns the offset that the next page for ReadAhead must include, and false if the group has read the
 // records below end or can keep track of no more.
 func (p *Partition) ReadAheadOffset(end int64) (int64, bool) {
-	return p.idsReadTo, p.idsReadTo < p.firstUnread || (p.firstUnread < end && !p.AtLimit())
+	return p.idsReadTo, p.rereadsIDs() || (p.firstUnread < end && !p.AtLimit())
 }
 
 // ReadAhead reads the records of a page below end, and delivers none.
 func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
-	if p.idsReadTo < p.firstUnread {
+	if p.rereadsIDs() {
 		p.rebuildIDs(now, page)
 		return
 	}
@@ -77,30 +77,41 @@ func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
 			next = r.Offset
 			break
 		}
-		headers := queueHeadersOf(r, p.Topic)
-		const knownToMatch = false // no filter has been applied yet
-		// ok is false for a record that the group skips, such as a duplicate. key orders the record; 0 means no order.
-		key, ok := p.admits(now, r, headers, knownToMatch)
-		e := entry{offset: r.Offset, key: key, firstFetchSize: 1, expiresQuietly: headers.quiet}
-		if p.expired(now, r, headers) {
-			e.deferredFate = Expired
-			// The record must not begin a backlog: a range in which the records of a busy key wait without entries.
-			// There it would expire only at a fetch.
-			key = 0
-		}
-		if !ok || p.addToBacklog(r, key) {
-			continue
-		}
-		if e, first := p.addEntry(e); first {
-			if e.offset < p.window.suspectsEnd { // a leader that crashed may have delivered it
-				p.suspectInWindow(e)
-			}
-			p.enterPhase(now, e)
-		}
+		p.readAheadRecord(now, r)
 	}
 	p.firstUnread = next
 	p.idsReadTo = next
 	p.needsSave = true
+}
+
+// readAheadRecord gives an unread record an entry, unless the group skips the record, or it joins a backlog: a range in
+// which the records of a busy key wait without entries.
+func (p *Partition) readAheadRecord(now int64, r *Record) {
+	headers := queueHeadersOf(r, p.Topic)
+	const knownToMatch = false // no filter has been applied yet
+	orderingKey, admitted := p.admit(now, r, headers, knownToMatch)
+	if !admitted {
+		return
+	}
+
+	e := entry{offset: r.Offset, key: orderingKey, firstFetchSize: 1, expiresQuietly: headers.quiet}
+	backlogKey := orderingKey
+	if p.expired(now, r, headers) {
+		e.deferredFate = Expired
+		backlogKey = 0 // the record must not begin a backlog, where it would expire only at a fetch
+	}
+	if backlogged := p.addToBacklog(r, backlogKey); backlogged {
+		return
+	}
+
+	added, firstOfKey := p.addEntry(e)
+	if !firstOfKey {
+		return
+	}
+	if added.offset < p.window.suspectsEnd { // a leader that crashed may have delivered it
+		p.suspectInWindow(added)
+	}
+	p.enterPhase(now, added)
 }
 
 // NoteQuiet notes that a record is meant to expire (HeaderQuiet), so that its expiry is not reported. An entry from the
@@ -154,7 +165,7 @@ func (p *Partition) setFateWhenFree(e *entry, fate Fate) {
 	unheld := e.phase == free || e.phase == retryable || e.phase == waiting
 	mayBeRunning := fate == Expired && e.reserved() // a member may yet reclaim the lock that an earlier leader gave it
 	if unheld && !mayBeRunning {
-		p.setFate(e, fate, 0)
+		p.setFate(e, fate, noDue)
 	} else {
 		e.deferredFate = fate
 	}
