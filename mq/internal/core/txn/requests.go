@@ -273,24 +273,38 @@ func (m *Transactions) End(now int64, token fsm.Token, r End) {
 		return
 	}
 
-	isRetry := e.Bumps && e.precedesBump(r)
-	sameOutcome := r.Commit == (e.State == PrepareCommit || e.State == CompleteCommit)
-	completed := e.State == CompleteCommit || e.State == CompleteAbort
-	mayBeRetry := isRetry || !r.Bumps // without bumps, a retry looks like a first attempt
 	switch {
 	case e.State == Ongoing:
 		m.decide(e, token, r)
-	case e.State.awaitsMarkers() && sameOutcome:
+	case e.State.awaitsMarkers() && e.hasOutcomeOf(r):
 		m.Respond(token, refused(kerr.ConcurrentTransactions))
 	case e.State.awaitsMarkers():
 		m.Respond(token, refused(kerr.InvalidTxnState))
-	case completed && sameOutcome && mayBeRetry:
-		m.confirmEnded(e, token, r)
-	case r.Bumps && !r.Commit && !isRetry: // aborting a transaction without partitions still bumps the epoch
+	default:
+		m.endWithoutTransaction(e, token, r)
+	}
+}
+
+// endWithoutTransaction handles an End when the last transaction is complete, or there has been none.
+func (m *Transactions) endWithoutTransaction(e *entry, token fsm.Token, r End) {
+	// Only a bumping producer's epoch tells a new request from a retry.
+	isNew := r.Bumps && !e.wasBumpedBy(r)
+	switch {
+	case isNew && !r.Commit: // aborting a transaction without partitions still bumps the epoch
 		m.decide(e, token, r)
+	case !isNew && e.hasOutcomeOf(r):
+		m.confirmEnded(e, token, r)
 	default:
 		m.Respond(token, refused(kerr.InvalidTxnState))
 	}
+}
+
+// hasOutcomeOf reports whether the transaction is decided as an End requests.
+func (t *Transaction) hasOutcomeOf(r End) bool {
+	if r.Commit {
+		return t.State == PrepareCommit || t.State == CompleteCommit
+	}
+	return t.State == PrepareAbort || t.State == CompleteAbort
 }
 
 // confirmEnded responds to an End whose transaction has already ended as requested.
@@ -355,17 +369,20 @@ func (e *entry) checkEndSender(r End) kerr.Code {
 	}
 
 	decided := e.State != Empty && e.State != Ongoing
-	retriesDecision := decided && e.Bumps && e.precedesBump(r)
+	isRetry := decided && e.wasBumpedBy(r)
 	switch {
 	case e.Producer != r.Producer && !e.precedesBump(r):
 		return kerr.InvalidProducerIDMapping
-	case !isGrantable(r.Epoch), e.Epoch != r.Epoch && !retriesDecision:
+	case !isGrantable(r.Epoch), e.Epoch != r.Epoch && !isRetry:
 		return kerr.ProducerFenced
 	case writing:
 		return kerr.ConcurrentTransactions
 	}
 	return kerr.None
 }
+
+// wasBumpedBy reports whether the last bump counts as the effect of an End, which is then a retry.
+func (t *Transaction) wasBumpedBy(r End) bool { return t.Bumps && t.precedesBump(r) }
 
 // precedesBump reports whether an End of a bumping producer has the id and epoch from just before the current ones. A
 // retry does, because its first attempt bumped the epoch or, after LastEpoch, replaced the id.

@@ -208,12 +208,14 @@ func (m *Transactions) transition(e *entry, next Transaction, token fsm.Token, r
 		Token: token, Reply: reply, Deadline: m.now + writeTimeout,
 		Then: func(_ int64, code kerr.Code) {
 			e.stateInFlight = nil
-			if code == kerr.None {
-				e.Transaction = next
-				m.requestMarkers(e)
-			}
-			if code != kerr.None || !e.State.awaitsMarkers() {
+			if code != kerr.None {
 				m.unpark(e, code)
+				return
+			}
+			e.Transaction = next
+			m.requestMarkers(e)
+			if !e.State.awaitsMarkers() { // otherwise Marked unparks
+				m.unpark(e, kerr.None)
 			}
 		},
 	}, next.record())
