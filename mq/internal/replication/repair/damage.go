@@ -34,7 +34,11 @@ func (r *Repairer) Report(p *Replica, err error) bool {
 		return false
 	}
 	inUse := r.cfg.Find(p.Key) == p && !p.Dir().Vanished()
-	if !inUse || !r.noteDamage(&damage{topic: p.Topic, key: p.Key, dir: p.Dir(), cause: err}) {
+	if !inUse {
+		return true
+	}
+	isNew := r.noteDamage(&damage{topic: p.Topic, key: p.Key, dir: p.Dir(), cause: err})
+	if !isNew {
 		return true
 	}
 
@@ -180,7 +184,10 @@ func (r *Repairer) Fault(mp *metadata.Partition, key logdir.Key) string {
 func (r *Repairer) clearDamage(p *Replica, d *damage) {
 	_, mp := r.assigned(r.cfg.Image(), p.Key)
 	lastCopy := mp != nil && r.isLastCopy(mp)
-	if !lastCopy || p.salvaged.Load() || p.Log.Integrity.ClearDamage() != nil {
+	if !lastCopy || p.salvaged.Load() {
+		return
+	}
+	if err := p.Log.Integrity.ClearDamage(); err != nil {
 		return
 	}
 	if cause, err := p.Log.Integrity.Damage(); cause != nil || err != nil {

@@ -29,17 +29,17 @@ const patchBytesMax = 1 << 20
 type patches struct {
 	mu sync.Mutex
 	// The fetcher's request (step 1).
-	wanted  bool                  // the leader has responded with a storage error
-	refused replicastate.Position // where the log ended at that time
+	wanted   bool                  // the leader has responded with a storage error
+	wantedAt replicastate.Position // where the log ended at that time
 
 	// The result of Repairer.Run (step 2). Each position is tried only once, because the leader may tell the follower
 	// to truncate the patch.
 	hasTried bool
-	tried    replicastate.Position // valid if hasTried
-	records  []byte                // continue a log that ends at tried; empty if none were found, or after step 3
+	triedAt  replicastate.Position // valid if hasTried
+	records  []byte                // continue a log that ends at triedAt; empty if none were found, or after step 3
 
-	// appended says that the log ends in a patch (step 3), which the leader has not compared with its own log yet.
-	appended bool
+	// unconfirmed says that the log ends in a patch (step 3), which the leader has not compared with its own log yet.
+	unconfirmed bool
 }
 
 // Patched reports whether the log ends in a patch that the leader has yet to confirm.
@@ -50,7 +50,7 @@ func (p *Replica) Patched() bool {
 	}
 	c.patches.mu.Lock()
 	defer c.patches.mu.Unlock()
-	return c.patches.appended
+	return c.patches.unconfirmed
 }
 
 // Patch is called with each fetch response. If the leader cannot read and a patch is ready, it replaces the response
@@ -68,13 +68,13 @@ func (p *Replica) Patch(req replicastate.FetchRequest, rp *kmsg.FetchResponseTop
 	code := kerr.Code(rp.ErrorCode)
 	if code == kerr.None && rp.DivergingEpoch.Epoch < 0 { // the leader has confirmed the log, and can read on
 		ps.wanted = false
-		ps.appended = false
+		ps.unconfirmed = false
 	}
 	if code != kerr.KafkaStorageError {
 		return
 	}
-	if ready := ps.tried == at && len(ps.records) > 0; !ready {
-		ps.refused = at
+	if ready := ps.triedAt == at && len(ps.records) > 0; !ready {
+		ps.wantedAt = at
 		ps.wanted = true
 		return
 	}
@@ -84,7 +84,7 @@ func (p *Replica) Patch(req replicastate.FetchRequest, rp *kmsg.FetchResponseTop
 	rp.RecordBatches = ps.records
 	rp.LastStableOffset = math.MaxInt64 // stands for the leader's log end, so the copy does not count as caught up
 	ps.records = nil
-	ps.appended = true
+	ps.unconfirmed = true
 }
 
 // preparePatch looks in the old files for the batches that the leader cannot read, to fill that gap in this follower's
@@ -93,13 +93,14 @@ func (p *Replica) Patch(req replicastate.FetchRequest, rp *kmsg.FetchResponseTop
 func (c *newCopy) preparePatch(erased int64, log *slog.Logger) (more bool) {
 	ps := &c.patches
 	ps.mu.Lock()
-	at := ps.refused
-	due := ps.wanted && (!ps.hasTried || ps.tried != ps.refused)
+	at := ps.wantedAt
+	alreadyTried := ps.hasTried && ps.triedAt == at
+	due := ps.wanted && !alreadyTried
 	ps.mu.Unlock()
 	if !due || at.End < erased { // below that, old batches could bring back keys whose tombstones are gone
 		return false
 	}
-	if c.openOldFiles() != nil { // tried again in the next round
+	if err := c.openOldFiles(); err != nil { // tried again in the next round
 		return false
 	}
 
@@ -118,7 +119,7 @@ func (c *newCopy) preparePatch(erased int64, log *slog.Logger) (more bool) {
 
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	ps.tried = at
+	ps.triedAt = at
 	ps.hasTried = true
 	ps.records = records
 	if len(records) == 0 {

@@ -3,7 +3,6 @@ package repair
 import (
 	"errors"
 	"io"
-	"math"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -17,15 +16,15 @@ import (
 // rereadPauseMax bounds the pause between two attempts to read a log again. It begins at repairRetry, and doubles.
 const rereadPauseMax = time.Hour
 
-// reread is the progress of another attempt to read a log after an I/O error.
-type reread struct {
+// rereadProgress is the progress of another attempt to read a log after an I/O error.
+type rereadProgress struct {
 	attempts    int // how many have been scheduled
 	notBefore   time.Time
 	offset, end int64 // the attempt has read up to offset, of a log that ended at end when the attempt began
 }
 
 // scheduleNext schedules the next attempt, from the beginning.
-func (r *reread) scheduleNext() {
+func (r *rereadProgress) scheduleNext() {
 	r.attempts++
 	pause := retry.Backoff{First: repairRetry, Max: rereadPauseMax}.Delay(r.attempts)
 	r.notBefore = time.Now().Add(pause)
@@ -51,24 +50,26 @@ func (r *Repairer) reread(img *metadata.Image, d *damage) (more bool) {
 	}
 
 	done, err := progress.step(p)
-	if err == nil && !done {
+	if err != nil {
+		progress.scheduleNext()
+		return false
+	}
+	if !done {
 		return true
 	}
-	progress.scheduleNext()
-	if done {
-		r.clearDamage(p, d)
-	}
+	progress.scheduleNext() // in case the damage cannot be cleared
+	r.clearDamage(p, d)
 	return false
 }
 
 // step reads about repairStepBytes more of the log, and reports whether the whole log has been read.
-func (r *reread) step(p *Replica) (done bool, err error) {
+func (r *rereadProgress) step(p *Replica) (done bool, err error) {
 	if r.offset == 0 {
 		r.end = p.Log.LEO()
 	}
 	for read := int64(0); read < repairStepBytes; {
 		if r.offset >= r.end {
-			r.offset = math.MaxInt64 // skip the newer records, or fast producers would keep this going
+			r.offset = pastEnd // skip the newer records, or fast producers would keep this going
 		}
 		next, n, err := p.Log.Integrity.Scrub(r.offset, scrubPieceBytes)
 		if errors.Is(err, io.EOF) {

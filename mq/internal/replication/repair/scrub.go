@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io"
 	"log/slog"
-	"math"
 	"slices"
 	"time"
 
@@ -42,7 +41,8 @@ func (r *Repairer) Scrub(ctx context.Context, d *logdir.Dir, replicas func() []*
 		}
 
 		pause = r.cfg.Broker.LogScrubInterval
-		if s.pass(func(p *Replica, from int64) { r.scrubReplica(s, p, from) }) == nil {
+		err := s.pass(func(p *Replica, from int64) { r.scrubReplica(s, p, from) })
+		if err == nil {
 			r.scrubPasses.Add(1)
 		}
 	}
@@ -60,12 +60,14 @@ func (r *Repairer) scrubReplica(s *scrubber, p *Replica, from int64) {
 	}
 
 	err := r.readPaced(s, p, from)
-	switch {
-	case errors.Is(err, io.EOF):
+	if errors.Is(err, io.EOF) {
 		if knownDamage != nil && from == 0 { // a log that counts as damaged has been read from start to end
 			r.clearDamage(p, knownDamage)
 		}
-	case !r.Report(p, err) && p.Log.Err() == nil: // Report begins a repair, and returns true, if err means damage
+		return
+	}
+	isDamage := r.Report(p, err) // damage begins a repair
+	if !isDamage && p.Log.Err() == nil {
 		s.warn(err)
 	}
 }
@@ -79,7 +81,7 @@ func (r *Repairer) readPaced(s *scrubber, p *Replica, offset int64) error {
 	for {
 		s.savePosition(p.Key, offset)
 		if offset >= end {
-			offset = math.MaxInt64 // skip the newer records: producers may be faster than the scrub
+			offset = pastEnd // skip the newer records: producers may be faster than the scrub
 		}
 		next, read, err := p.Log.Integrity.Scrub(offset, int(min(scrubPieceBytes, s.bytesPerSecond)))
 		if err != nil {
@@ -113,13 +115,13 @@ func (s *scrubber) pass(verify func(p *Replica, from int64)) error {
 		return logdir.ErrVanished
 	}
 
-	saveWatermarks, err := s.dir.MendFiles()
+	mustSaveWatermarks, err := s.dir.MendFiles()
 	s.warn(err)
-	if saveWatermarks {
+	if mustSaveWatermarks {
 		s.warn(s.saveWatermarks(s.dir))
 	}
 
-	resumeKey, offset, resumed := s.dir.ScrubPosition()
+	resumeKey, resumeOffset, resumed := s.dir.ScrubPosition()
 	if !resumed {
 		journalDamage, err := s.dir.Journal().Scrub(s)
 		s.warn(err)
@@ -132,10 +134,11 @@ func (s *scrubber) pass(verify func(p *Replica, from int64)) error {
 	slices.SortFunc(all, func(p, q *Replica) int { return p.Key.Compare(q.Key) })
 	s.savedAt = time.Now()
 	for _, p := range all {
-		if p.Key != resumeKey {
-			offset = 0
+		from := int64(0)
+		if p.Key == resumeKey {
+			from = resumeOffset
 		}
-		verify(p, offset)
+		verify(p, from)
 		if s.ctx.Err() != nil || s.dir.Failure() != nil {
 			return errors.Join(s.ctx.Err(), s.dir.Failure())
 		}

@@ -36,11 +36,11 @@ type damage struct {
 	noSpace atomic.Bool
 
 	// Owned by Repairer.Run.
-	notBefore    time.Time // of the next attempt to begin the repair
-	claimedBytes int64     // the disk space that is set aside for its new copy, until notBefore
-	sealed       bool      // no other replica is in sync to copy from, so the log continues in a new segment
-	progress     progress  // for how long the repair has stood still
-	reread       reread    // how far another attempt to read the log has got, after an I/O error
+	notBefore    time.Time      // of the next attempt to begin the repair
+	claimedBytes int64          // the disk space that is set aside for its new copy, until notBefore
+	sealed       bool           // no other replica is in sync to copy from, so the log continues in a new segment
+	progress     progress       // for how long the repair has stood still
+	reread       rereadProgress // how far another attempt to read the log has got, after an I/O error
 }
 
 // newCopy is a replica that is copied anew, and has not been verified yet. Its damaged files are quarantined.
@@ -58,8 +58,7 @@ type newCopy struct {
 	progress  progress
 	// caughtUpEnd is where the log ended when it had caught up with the leader.
 	caughtUpEnd int64
-	// verifiedOffset is the offset below which the copy has been verified. It is math.MaxInt64 once it has passed
-	// caughtUpEnd.
+	// verifiedOffset is the offset below which the copy has been verified. Beyond caughtUpEnd it is pastEnd.
 	verifiedOffset int64
 	old            oldFiles // the quarantined files
 }
@@ -109,7 +108,7 @@ func (t *table) begin(c *newCopy) {
 	wake.Up(t.wake)
 }
 
-// drop forgets damage or a copy, unless something else has taken its place.
+// drop forgets d or c, of which the other is nil, unless something else has taken its place.
 func (t *table) drop(key logdir.Key, d *damage, c *newCopy) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

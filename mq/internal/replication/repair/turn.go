@@ -19,8 +19,7 @@ import (
 // its turn, and only if the disk has space for a second copy.
 //
 // A damage is a replica whose damaged files are still in place, and a newCopy one whose files are quarantined. In a
-// round, each repair takes one step. replicastate.BeginRepair writes nothing: it returns the next partition state, and
-// whether this broker has the turn.
+// round, each repair takes one step.
 
 // progress measures for how long a repair has stood still.
 type progress struct {
@@ -28,15 +27,17 @@ type progress struct {
 	since time.Time
 }
 
-// stuckAt records a repair's position. While the position does not change, it returns true once every stuckMax.
-func (s *progress) stuckAt(at int64) bool {
-	stuck := at == s.at && !s.since.IsZero()
-	if stuck && time.Since(s.since) < stuckMax {
+// note records a repair's position. While the position does not change, it reports stuck once every stuckMax.
+func (s *progress) note(at int64) (stuck bool) {
+	if s.since.IsZero() || at != s.at {
+		*s = progress{at: at, since: time.Now()}
 		return false
 	}
-	s.at = at
+	if time.Since(s.since) < stuckMax {
+		return false
+	}
 	s.since = time.Now()
-	return stuck
+	return true
 }
 
 // spaceClaims counts the disk space that new copies have yet to fill. Copies that do not fit together would fill the
@@ -83,6 +84,12 @@ func repairers(img *metadata.Image, mp *metadata.Partition) func(int32) bool {
 	}
 }
 
+// hasTurn reports whether the image, which may be stale, gives this broker the turn. It changes nothing.
+func (r *Repairer) hasTurn(img *metadata.Image, mp *metadata.Partition) bool {
+	_, turn := replicastate.BeginRepair(mp.State, r.self, repairers(img, mp))
+	return turn
+}
+
 // requestTurn tries to take a damaged replica's turn by a write to ZooKeeper, and queues the replica for
 // QuarantineGranted if that succeeds. The last replica in sync gets no turn: its log continues in a new segment.
 func (r *Repairer) requestTurn(rd *round, d *damage) {
@@ -96,11 +103,11 @@ func (r *Repairer) requestTurn(rd *round, d *damage) {
 		_ = p.Log.Integrity.SealDamage() // the log reports a lasting failure to its replica
 	}
 
-	if _, turn := replicastate.BeginRepair(mp.State, r.self, repairers(rd.img, mp)); !turn || d.dir.Failure() != nil {
+	if !r.hasTurn(rd.img, mp) || d.dir.Failure() != nil {
 		d.progress = progress{}
 		return
 	}
-	if d.progress.stuckAt(0) { // until the copy begins, its position stays 0
+	if stuck := d.progress.note(0); stuck { // until the copy begins, its position stays 0
 		r.passTurn(rd, t, d.key)
 	}
 	if !time.Now().Before(d.notBefore) {
@@ -112,8 +119,9 @@ func (r *Repairer) requestTurn(rd *round, d *damage) {
 func (r *Repairer) takeTurn(rd *round, t *metadata.Topic, mp *metadata.Partition, d *damage) {
 	bytes := d.dir.StoredBytes(d.key)
 	_, free := d.dir.Size()
-	d.noSpace.Store(!rd.space.claim(d.dir, free, bytes))
-	if d.noSpace.Load() {
+	fits := rd.space.claim(d.dir, free, bytes)
+	d.noSpace.Store(!fits)
+	if !fits {
 		d.claimedBytes = 0
 		d.notBefore = time.Now().Add(repairRetry)
 		return
@@ -157,7 +165,7 @@ func (r *Repairer) QuarantineGranted(img *metadata.Image, topics map[string]stru
 		if current, _ := r.table.of(d.key); current != d || mp == nil || img.Tombstones[d.key.Topic] != nil {
 			continue
 		}
-		if _, turn := replicastate.BeginRepair(mp.State, r.self, repairers(img, mp)); turn {
+		if r.hasTurn(img, mp) {
 			topics[d.topic] = struct{}{}
 			working.Go(func() { r.quarantine(d, closeReplica) })
 		}

@@ -27,6 +27,9 @@ import (
 // A patch consists of batches from the old files that the leader cannot read, and fills that gap in the new copy. The
 // damaged replicas of a partition are repaired in turn, and a copy that makes no progress passes its turn on.
 
+// pastEnd is an offset beyond the end of any log. A read position has it when nothing is left to read.
+const pastEnd = math.MaxInt64
+
 // advance takes the next step of a new copy, and reports whether it has more to read at once.
 func (r *Repairer) advance(rd *round, c *newCopy) (more bool) {
 	t, mp := r.assigned(rd.img, c.key)
@@ -36,32 +39,22 @@ func (r *Repairer) advance(rd *round, c *newCopy) (more bool) {
 		r.endRepair(c.key, nil, c)
 		return false
 	case !c.hasCaughtUp(p):
-		end := int64(0)
-		if p != nil {
-			end = p.Log.LEO()
-			more = c.preparePatch(p.Log.Erased(), r.log)
-		}
-		c.verifiedOffset = 0 // the log may yet be truncated
-		if c.progress.stuckAt(end) {
-			r.passTurn(rd, t, c.key)
-		}
-		return more
+		return r.helpCatchUp(rd, t, c, p)
 	case time.Now().Before(c.notBefore):
 		return false
 	}
 
 	done, err := r.verify(c, p, mp)
-	switch {
-	case err != nil:
+	if err != nil {
 		c.notBefore = time.Now().Add(repairRetry)
-		// If err means new damage, Report begins another repair. A replaced replica or a shutdown needs no warning
-		// either.
-		if !r.Report(p, err) && r.cfg.Find(c.key) == p && r.ctx.Err() == nil {
+		isDamage := r.Report(p, err)                                   // new damage begins another repair
+		if !isDamage && r.cfg.Find(c.key) == p && r.ctx.Err() == nil { // not for a replaced replica, or a shutdown
 			r.log.Warn("the repair of a replica cannot be completed yet", "topic", c.topic, "partition", c.key.Index, "err", err,
 				"cure", logdir.DiskCure)
 		}
 		return false
-	case !done:
+	}
+	if !done {
 		return true
 	}
 
@@ -72,6 +65,21 @@ func (r *Repairer) advance(rd *round, c *newCopy) (more bool) {
 	}
 	r.endRepair(c.key, nil, c)
 	return false
+}
+
+// helpCatchUp is advance for a copy that still fetches: it prepares a patch if one is wanted, and passes the turn on if
+// the log has stopped growing. p is nil if the replica is not open.
+func (r *Repairer) helpCatchUp(rd *round, t *metadata.Topic, c *newCopy, p *Replica) (more bool) {
+	end := int64(0)
+	if p != nil {
+		end = p.Log.LEO()
+		more = c.preparePatch(p.Log.Erased(), r.log)
+	}
+	c.verifiedOffset = 0 // the log may yet be truncated
+	if stuck := c.progress.note(end); stuck {
+		r.passTurn(rd, t, c.key)
+	}
+	return more
 }
 
 // hasCaughtUp reports whether p is the open replica of this copy, and its leader has confirmed the whole log.
@@ -100,7 +108,6 @@ func (r *Repairer) verify(c *newCopy, p *Replica, mp *metadata.Partition) (done 
 }
 
 // readBack verifies the next part of the new copy on the disk, and reports whether it has verified all of it.
-// c.verifiedOffset is 0 before the first part, and math.MaxInt64 after the last.
 func (c *newCopy) readBack(p *Replica) (done bool, err error) {
 	if c.verifiedOffset == 0 {
 		c.caughtUpEnd = p.Log.LEO()
@@ -108,7 +115,7 @@ func (c *newCopy) readBack(p *Replica) (done bool, err error) {
 			return false, err
 		}
 	}
-	for read := int64(0); c.verifiedOffset < math.MaxInt64; {
+	for read := int64(0); c.verifiedOffset < pastEnd; {
 		if read >= repairStepBytes {
 			return false, nil
 		}
@@ -119,7 +126,7 @@ func (c *newCopy) readBack(p *Replica) (done bool, err error) {
 			return false, err
 		}
 		if atEnd || c.verifiedOffset > c.caughtUpEnd {
-			c.verifiedOffset = math.MaxInt64
+			c.verifiedOffset = pastEnd
 		}
 		read += max(n, 1)
 	}
@@ -133,9 +140,9 @@ func (r *Repairer) compareOldFiles(c *newCopy, p *Replica) (done bool, err error
 		return false, err
 	}
 	old := &c.old
-	if old.comparedOffset < math.MaxInt64 { // MaxInt64 means that all batches have been compared
+	if old.comparedOffset < pastEnd {
 		old.comparedOffset, err = old.reader.Compare(p.Log, &old.missing, old.comparedOffset, repairStepBytes, p.Condition().Compacts)
-		if err != nil || old.comparedOffset < math.MaxInt64 {
+		if err != nil || old.comparedOffset < pastEnd {
 			return false, err
 		}
 	}
@@ -167,7 +174,8 @@ func (r *Repairer) saveMissing(c *newCopy, p *Replica, mp *metadata.Partition) e
 	leaderIncomplete := slices.Contains(mp.State.Damaged, mp.State.Leader) || old.missing.Gaps
 	mayBeAcknowledged := overruled || leaderIncomplete || old.missing.From < c.oldHighWatermark
 	nothingMissing := old.missing.End == 0
-	if nothingMissing || (!mayBeAcknowledged && !old.keep) {
+	mustSave := mayBeAcknowledged || old.keep // keep is left from an earlier call, which has failed half way
+	if nothingMissing || !mustSave {
 		return nil
 	}
 
