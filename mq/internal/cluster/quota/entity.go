@@ -70,12 +70,13 @@ func EntityOf(parts []kmsg.AlterClientQuotasRequestEntryEntity) (e Entity, err e
 		}
 	}
 
-	switch _, notIP := netip.ParseAddr(e.IP.Name); {
+	_, addressErr := netip.ParseAddr(e.IP.Name)
+	switch {
 	case len(parts) == 0:
 		return e, errors.New("the entity names no user, client id or address")
 	case e.IP.Given && len(parts) > 1:
 		return e, ErrMixed
-	case e.IP.Name != "" && notIP != nil:
+	case e.IP.Name != "" && addressErr != nil:
 		return e, fmt.Errorf("%.60q is no IP address", e.IP.Name)
 	}
 	return e, nil

@@ -85,20 +85,22 @@ func (t *Table) With(e Entity, config map[string]string) *Table {
 	if t != nil {
 		next = *t
 	}
-	address := e.IP.Name
-	if ip, err := netip.ParseAddr(address); err == nil {
-		e.IP.Name = ip.Unmap().WithZone("").String()
+	spelling := e.IP.Name
+	canonical := e
+	if ip, err := netip.ParseAddr(spelling); err == nil {
+		canonical.IP.Name = ip.Unmap().WithZone("").String()
 	}
 
 	for k := range Kind(len(Keys)) {
-		limits := slices.DeleteFunc(slices.Clone(hashtrie.Get(next[k], e)), func(s znodeLimit) bool { return s.address == address })
+		limits := slices.Clone(hashtrie.Get(next[k], canonical))
+		limits = slices.DeleteFunc(limits, func(old znodeLimit) bool { return old.address == spelling })
 		if limit, ok := k.In(config); ok {
-			limits = append(limits, znodeLimit{address, limit})
+			limits = append(limits, znodeLimit{spelling, limit})
 		}
 		if len(limits) > 0 {
-			next[k] = hashtrie.With(next[k], e, limits)
+			next[k] = hashtrie.With(next[k], canonical, limits)
 		} else {
-			next[k] = hashtrie.Without(next[k], e)
+			next[k] = hashtrie.Without(next[k], canonical)
 		}
 	}
 	if next == (Table{}) {
