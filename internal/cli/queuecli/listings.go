@@ -42,7 +42,7 @@ type queueJSON struct {
 }
 
 func (c *call) list() error {
-	infos, failure := c.client.Queues(c.ctx, c.operands...)
+	infos, failure := c.client.Queues(c.ctx, c.queueNames...)
 	if failure != nil && len(infos) == 0 {
 		return failure
 	}

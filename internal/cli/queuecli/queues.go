@@ -66,8 +66,9 @@ type call struct {
 	stdout io.Writer
 	warn   func(line string)
 	verb   verb
-	// operands are the names of queues for list, and otherwise the references after the queue's name.
-	operands []string
+
+	queueNames []string // the operands of list
+	refs       []string // the operands of any other verb, after the queue's name
 
 	server, commandConfig *string
 	secretFile            string
@@ -205,20 +206,21 @@ func (c *call) parse(args []string, stderr io.Writer) error {
 	}
 
 	c.verb = verbs[i]
-	c.operands = words[1:]
+	operands := words[1:]
 	if err := c.checkFlags(set); err != nil {
 		return err
 	}
 	if c.verb.name == "list" {
+		c.queueNames = operands
 		return nil
 	}
 
 	lacksTopic := c.verb.name == "declare" && c.queueConfig.Topic == ""
-	if len(c.operands) == 0 || lacksTopic || !c.hasValidSelection() {
+	if len(operands) == 0 || lacksTopic || !c.hasValidSelection(operands[1:]) {
 		return usagef("queues %s %s", c.verb.name, c.verb.synopsis)
 	}
-	c.queueConfig.Name = c.operands[0]
-	c.operands = c.operands[1:]
+	c.queueConfig.Name = operands[0]
+	c.refs = operands[1:]
 	return nil
 }
 
@@ -239,8 +241,8 @@ func (c *call) checkFlags(set *flag.FlagSet) (err error) {
 
 // hasValidSelection reports whether the command line selects messages as the verb requires: by exactly one of -id, -all
 // and references (the column REF of a listing), or not at all if the verb acts on the whole queue.
-func (c *call) hasValidSelection() bool {
-	hasRefs := len(c.operands) > 1 // the first operand is still the queue's name
+func (c *call) hasValidSelection(refs []string) bool {
+	hasRefs := len(refs) > 0
 	switch {
 	case c.id != "":
 		return !hasRefs && !c.all

@@ -75,7 +75,7 @@ func (c *call) delete(q *mq.Queue) error {
 // chosenRefs returns the message references on the command line or, with -all, the reference of every message in list.
 func (c *call) chosenRefs(list iter.Seq2[*mq.ListedMessage, error]) (refs []string, _ error) {
 	if !c.all {
-		return c.operands, nil
+		return c.refs, nil
 	}
 	for m, err := range list {
 		if err != nil {
@@ -90,7 +90,7 @@ func (c *call) chosenRefs(list iter.Seq2[*mq.ListedMessage, error]) (refs []stri
 // command line changed no message.
 func (c *call) printChanged(done string, n int, failure error) error {
 	named := map[string]bool{}
-	for _, ref := range c.operands {
+	for _, ref := range c.refs {
 		named[ref] = true
 	}
 	if err := c.printCount(done, int64(n), failure); err != nil || n >= len(named) {
@@ -131,7 +131,7 @@ func (c *call) retry(q *mq.Queue) error {
 		n, err := q.RetryAllNow(c.ctx)
 		return c.printCount("retried", int64(n), err)
 	}
-	n, err := q.RetryNow(c.ctx, c.operands...)
+	n, err := q.RetryNow(c.ctx, c.refs...)
 	return c.printChanged("retried", n, err)
 }
 
@@ -145,7 +145,7 @@ func (c *call) redrive(q *mq.Queue) error {
 		n, err := q.Redrive(c.ctx)
 		return c.printCount("redriven", int64(n), err)
 	}
-	n, err := q.RedriveLetters(c.ctx, c.operands...)
+	n, err := q.RedriveLetters(c.ctx, c.refs...)
 	return c.printChanged("redriven", n, err)
 }
 
