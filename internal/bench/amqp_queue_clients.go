@@ -34,11 +34,10 @@ type amqpQueues struct {
 	quorum bool // RabbitMQ replicates only quorum queues, whereas the gateway replicates every shared queue
 }
 
-func overAMQP(quorum bool) queueDialer {
-	return func(ctx context.Context, server *amqpServer) (queueClient, error) {
-		client, err := dialAMQP(ctx, server.addr)
-		return amqpQueues{client, quorum}, err
-	}
+// dial returns a copy of c with a new connection.
+func (c amqpQueues) dial(ctx context.Context, server *amqpServer) (queueClient, error) {
+	client, err := dialAMQP(ctx, server.addr)
+	return amqpQueues{client, c.quorum}, err
 }
 
 func (c amqpQueues) declare(queue string) error {

@@ -45,9 +45,11 @@ func amqpQueueRows() (rows []Row) {
 	}
 	for _, nodes := range []int{1, 3} {
 		for step := range queueSteps {
+			ours := amqpQueues{quorum: false}
+			rabbit := amqpQueues{quorum: nodes > 1}
 			subjects := []Subject{
-				{Name: "gateway", Start: costOfStep(step, fmt.Sprint("gateway ", nodes), ourNodes(nodes), overAMQP(false))},
-				{Name: "RabbitMQ", Role: Peer, Start: costOfStep(step, fmt.Sprint("RabbitMQ ", nodes), rabbitNodes(nodes), overAMQP(nodes > 1))},
+				{Name: "gateway", Start: costOfStep(step, fmt.Sprint("gateway ", nodes), ourNodes(nodes), ours.dial)},
+				{Name: "RabbitMQ", Role: Peer, Start: costOfStep(step, fmt.Sprint("RabbitMQ ", nodes), rabbitNodes(nodes), rabbit.dial)},
 			}
 			if nodes == 1 {
 				subjects = append(subjects, Subject{Name: "its broker alone", Role: Ceiling, Start: costOfStep(step, "broker", ourNodes(1), overKafka)})
@@ -164,17 +166,17 @@ func (l queueLoad) idleCost(ctx context.Context) (float64, error) {
 
 // processorTimeOf returns the processor time that all processes use while fn runs.
 func (ps *processes) processorTimeOf(fn func() error) (time.Duration, error) {
-	var errs []error
-	sum := func() (total time.Duration) {
-		for _, p := range ps.all {
-			used, err := p.processorTime()
-			total, errs = total+used, append(errs, err)
-		}
-		return total
-	}
+	before, beforeErr := totalProcessorTime(ps.all)
+	err := fn()
+	after, afterErr := totalProcessorTime(ps.all)
+	return max(after-before, time.Microsecond), errors.Join(beforeErr, err, afterErr)
+}
 
-	before := sum()
-	errs = append(errs, fn())
-	used := max(sum()-before, time.Microsecond)
-	return used, errors.Join(errs...)
+func totalProcessorTime(all []*process) (total time.Duration, err error) {
+	for _, p := range all {
+		used, readErr := p.processorTime()
+		total += used
+		err = errors.Join(err, readErr)
+	}
+	return total, err
 }

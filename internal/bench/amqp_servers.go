@@ -91,20 +91,25 @@ func rabbitNodes(n int) amqpStarter {
 		if errors.Is(err, rabbitmq.ErrUnavailable) {
 			return errors.Join(ErrMissing, err)
 		}
-		// Port 0 is for Erlang's port mapper, 1 to n are for AMQP, and the last n for the traffic between nodes.
 		addrs, portsErr := freePorts(1 + 2*n)
 		if err = errors.Join(err, portsErr); err != nil {
 			return err
 		}
-		port := func(i int) int { return int(netip.MustParseAddrPort(addrs[i]).Port()) }
+		mapperAddr := addrs[0] // of Erlang's port mapper
+		amqpAddrs, peerAddrs := addrs[1:1+n], addrs[1+n:]
+		port := func(addr string) int { return int(netip.MustParseAddrPort(addr).Port()) }
+
 		s.began = time.Now()
-		s.addr = addrs[1]
-		if err := ps.startListening(ctx, addrs[0], installation.Mapper(port(0))); err != nil {
+		s.addr = amqpAddrs[0]
+		if err := ps.startListening(ctx, mapperAddr, installation.Mapper(port(mapperAddr))); err != nil {
 			return err
 		}
 		var seed *rabbitmq.Node // the first node, whose cluster the others join
-		for i := 1; i <= n; i++ {
-			node := rabbitmq.Node{Dir: filepath.Join(ps.dir, fmt.Sprint("node-", i)), MapperPort: port(0), Port: port(i), DistributionPort: port(n + i), Seed: seed}
+		for i := range n {
+			node := rabbitmq.Node{
+				Dir: filepath.Join(ps.dir, fmt.Sprint("node-", i+1)), Seed: seed,
+				MapperPort: port(mapperAddr), Port: port(amqpAddrs[i]), DistributionPort: port(peerAddrs[i]),
+			}
 			if err := os.Mkdir(node.Dir, 0o700); err != nil {
 				return err
 			}
@@ -112,14 +117,14 @@ func rabbitNodes(n int) amqpStarter {
 			if err != nil {
 				return err
 			}
-			if err := ps.startListening(ctx, addrs[i], command); err != nil {
+			if err := ps.startListening(ctx, amqpAddrs[i], command); err != nil {
 				return err
 			}
 			if seed == nil {
 				seed = &node
 			}
 		}
-		return oneCluster(ctx, addrs[1:1+n])
+		return oneCluster(ctx, amqpAddrs)
 	})
 }
 
@@ -192,18 +197,18 @@ var amqpMessage = amqp091.Publishing{DeliveryMode: amqp091.Persistent, Body: pay
 // publish sends messages while more returns true, and leaves at most window of them unconfirmed. When all are
 // confirmed, it returns how many it has sent.
 func (c *amqpClient) publish(queue string, window int, more func(sent int) bool) (int, error) {
-	for sent, confirmed := 0, 0; ; {
-		switch {
-		case sent-confirmed < window && more(sent):
+	sent := 0
+	for confirmed := 0; ; confirmed++ {
+		for sent-confirmed < window && more(sent) {
 			if err := c.Publish("", queue, false, false, amqpMessage); err != nil {
 				return 0, err
 			}
 			sent++
-		case sent == confirmed:
+		}
+		if sent == confirmed {
 			return sent, nil
-		case (<-c.confirms).Ack: // nothing can be sent now, so wait for a confirm
-			confirmed++
-		default:
+		}
+		if confirm := <-c.confirms; !confirm.Ack {
 			return 0, errors.New("a publication was refused, or the channel closed")
 		}
 	}

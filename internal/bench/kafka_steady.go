@@ -25,18 +25,20 @@ import (
 
 // The steady load is so many records a second of so many bytes. Apache's producer sends them in batches of batchBytes.
 const (
-	steadyRate  = 20_000
-	steadyBytes = 1024
-	batchBytes  = 16 << 10
+	steadyRate    = 20_000
+	steadyBytes   = 1024
+	batchBytes    = 16 << 10
+	batchInterval = time.Second * batchBytes / (steadyRate * steadyBytes)
 )
 
 // steadyRows put the steady load on three brokers, with Apache's ProducerPerformance.
 func steadyRows() []Row {
+	const replicas, fsync = 3, true
 	var (
-		relaxed     = messageKind{name: "vivarium nodes, page cache, Java", start: startCommand(commandOf{rf: 3, disk: true, nodes: true})}
-		synced      = messageKind{name: "vivarium nodes, synced, Java", start: startCommand(commandOf{rf: 3, disk: true, fsync: true, nodes: true})}
-		kafka       = messageKind{name: "Kafka", role: Peer, start: startKafkaWarmedBy("the steady load", (*apacheKafka).warmSteadily, 3, false)}
-		kafkaSynced = messageKind{name: "Kafka synced", role: Peer, start: startKafkaWarmedBy("the steady load", (*apacheKafka).warmSteadily, 3, true)}
+		relaxed     = messageKind{name: "vivarium nodes, page cache, Java", start: startCommand(commandOf{rf: replicas, disk: true, nodes: true})}
+		synced      = messageKind{name: "vivarium nodes, synced, Java", start: startCommand(commandOf{rf: replicas, disk: true, fsync: true, nodes: true})}
+		kafka       = messageKind{name: "Kafka", role: Peer, start: startKafkaWarmedBy("the steady load", (*apacheKafka).warmSteadily, replicas, !fsync)}
+		kafkaSynced = messageKind{name: "Kafka synced", role: Peer, start: startKafkaWarmedBy("the steady load", (*apacheKafka).warmSteadily, replicas, fsync)}
 	)
 	cost := messageRow("kafka/steady-processor", "processor time of three brokers at 20,000 × 1 KiB a second, R3", "ms/s", processorTime,
 		relaxed, synced, kafka, kafkaSynced)
@@ -91,9 +93,11 @@ func produceSteadily(ctx context.Context, env *Env, k *kafka, warm, dur time.Dur
 // run is still a tenth cheaper than the last, it goes on, up to twice that time. On busy cores the JIT compiler needs
 // longer, and its work would count as Kafka's.
 func (a *apacheKafka) warmSteadily(ctx context.Context, env *Env) error {
-	last, falling := math.Inf(1), true
-	for begin := time.Now(); time.Since(begin) < env.Warm || falling && time.Since(begin) < 2*env.Warm; {
-		l, err := a.topic(ctx, 3, false)
+	const replicas, fsync = 3, false
+	lastCost := math.Inf(1)
+	limit := 2 * env.Warm
+	for begin := time.Now(); time.Since(begin) < limit; {
+		l, err := a.topic(ctx, replicas, fsync)
 		if err != nil {
 			return err
 		}
@@ -101,7 +105,11 @@ func (a *apacheKafka) warmSteadily(ctx context.Context, env *Env) error {
 		if err := errors.Join(err, l.Close()); err != nil {
 			return err
 		}
-		last, falling = cost, cost < 0.9*last
+		limit = env.Warm
+		if cost < 0.9*lastCost {
+			limit = 2 * env.Warm
+		}
+		lastCost = cost
 	}
 	return nil
 }
@@ -109,17 +117,9 @@ func (a *apacheKafka) warmSteadily(ctx context.Context, env *Env) error {
 // steadyCost returns the milliseconds of user and system time that the brokers' processes take for a second of the
 // steady load.
 func steadyCost(ctx context.Context, env *Env, k *kafka, dur time.Duration) (float64, error) {
-	used := func() (total time.Duration, err error) {
-		for _, b := range k.brokers {
-			d, readErr := b.processorTime()
-			total += d
-			err = errors.Join(err, readErr)
-		}
-		return total, err
-	}
-	before, beforeErr := used()
+	before, beforeErr := totalProcessorTime(k.brokers)
 	_, produceErr := produceSteadily(ctx, env, k, 0, dur)
-	after, afterErr := used()
+	after, afterErr := totalProcessorTime(k.brokers)
 	return (after - before).Seconds() * 1e3 / dur.Seconds(), errors.Join(beforeErr, produceErr, afterErr)
 }
 
@@ -135,33 +135,18 @@ func producerP99(_ context.Context, env *Env, l messageLog) (*Bench, error) {
 }
 
 // threeSteadyFiles appends the steady load to three files, and returns the 99th percentile of the milliseconds from
-// when a batch is due until all three have synced it. Each file takes all batches that are due with one write and one
-// sync.
+// when a batch is due until all three have synced it.
 func threeSteadyFiles(_ context.Context, env *Env) (*Bench, error) {
-	const interval = time.Second * batchBytes / (steadyRate * steadyBytes)
 	dir, remove, err := env.TempDir()
 	return &Bench{Close: remove, Run: func(context.Context) (float64, error) {
 		var g errgroup.Group
 		var took [3][]time.Duration // the latencies, by file and batch
-		batches := int(env.Dur/interval) + 1
+		batches := int(env.Dur/batchInterval) + 1
 		data := payload(64 * batchBytes)
 		begin := time.Now()
 		for i := range took {
-			g.Go(func() error {
-				f, err := os.Create(filepath.Join(dir, fmt.Sprint(i)))
-				if err != nil {
-					return err
-				}
-				defer f.Close()
-				for next := 0; next < batches && err == nil; {
-					<-time.After(time.Duration(next)*interval - time.Since(begin))
-					due := min(int(time.Since(begin)/interval)+1, batches, next+len(data)/batchBytes)
-					_, err = f.Write(data[:(due-next)*batchBytes])
-					err = errors.Join(err, unix.Fdatasync(int(f.Fd())))
-					for ; next < due; next++ {
-						took[i] = append(took[i], time.Since(begin)-time.Duration(next)*interval)
-					}
-				}
+			g.Go(func() (err error) {
+				took[i], err = appendSteadily(filepath.Join(dir, fmt.Sprint(i)), data, begin, batches)
 				return err
 			})
 		}
@@ -175,4 +160,30 @@ func threeSteadyFiles(_ context.Context, env *Env) (*Bench, error) {
 		slices.Sort(all)
 		return micros(all[len(all)*99/100]) / 1e3, nil
 	}}, err
+}
+
+// appendSteadily appends batches to a new file, and returns their latencies. One write and one sync take all batches
+// that are due, or as many as data holds.
+func appendSteadily(path string, data []byte, begin time.Time, batches int) (latencies []time.Duration, _ error) {
+	f, err := os.Create(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+
+	dueAt := func(batch int) time.Time { return begin.Add(time.Duration(batch) * batchInterval) }
+	for written := 0; written < batches; {
+		<-time.After(time.Until(dueAt(written)))
+		due := min(int(time.Since(begin)/batchInterval)+1, batches)
+		n := min(due-written, len(data)/batchBytes)
+		_, err := f.Write(data[:n*batchBytes])
+		if err := errors.Join(err, unix.Fdatasync(int(f.Fd()))); err != nil {
+			return nil, err
+		}
+		for i := range n {
+			latencies = append(latencies, time.Since(dueAt(written+i)))
+		}
+		written += n
+	}
+	return latencies, nil
 }

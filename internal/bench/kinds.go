@@ -28,17 +28,17 @@ type step func(ctx context.Context, cluster *mq.Cluster, c *mq.Client, n int) er
 
 // Kinds lists all that is measured. Quotas and ACLs are created and deleted with one request each.
 var Kinds = []Kind{
-	{Name: "quotas", N: 300, run: singly(func(ctx context.Context, c *mq.Client, name string) error {
+	{Name: "quotas", N: 300, run: forEachUser(func(ctx context.Context, c *mq.Client, name string) error {
 		return c.AlterQuotas(ctx, mq.QuotaEntity{User: name}, mq.ConfigChange{Name: "producer_byte_rate", Value: "1000000"})
 	})},
-	{Name: "acls", N: 300, run: singly(func(ctx context.Context, c *mq.Client, name string) error {
-		return c.CreateACLs(ctx, writer(name, name))
+	{Name: "acls", N: 300, run: forEachUser(func(ctx context.Context, c *mq.Client, name string) error {
+		return c.CreateACLs(ctx, writeACL(name, name))
 	})},
-	{Name: "acls-of-one-topic", N: 300, run: singly(func(ctx context.Context, c *mq.Client, name string) error {
-		return c.CreateACLs(ctx, writer(name, "t"))
+	{Name: "acls-of-one-topic", N: 300, run: forEachUser(func(ctx context.Context, c *mq.Client, name string) error {
+		return c.CreateACLs(ctx, writeACL(name, "t"))
 	})},
-	{Name: "acls-deleted", N: 300, prepare: createWriters, run: singly(func(ctx context.Context, c *mq.Client, name string) error {
-		deleted, err := c.DeleteACLs(ctx, mq.ACLFilter(writer(name, "t")))
+	{Name: "acls-deleted", N: 300, prepare: createWriters, run: forEachUser(func(ctx context.Context, c *mq.Client, name string) error {
+		deleted, err := c.DeleteACLs(ctx, mq.ACLFilter(writeACL(name, "t")))
 		if err != nil {
 			return err
 		}
@@ -51,17 +51,17 @@ var Kinds = []Kind{
 	{Name: "compacted-keys", N: 300_000, run: compactKeys},
 }
 
-// writer returns the ACL that lets a user write to a topic.
-func writer(user, topic string) mq.ACL {
+// writeACL returns the ACL that lets a user write to a topic.
+func writeACL(user, topic string) mq.ACL {
 	return mq.ACL{Principal: "User:" + user, Operation: mq.ACLWrite, Resource: mq.ACLTopic, Name: topic}
 }
 
-// createWriters lets the n users of singly write to the topic. It shuffles the ACLs, so that they are not deleted in
+// createWriters lets forEachUser's users write to the topic. It shuffles the ACLs, so that they are not deleted in
 // the order of their creation.
 func createWriters(ctx context.Context, _ *mq.Cluster, c *mq.Client, n int) error {
 	var all []mq.ACL
 	for _, i := range rand.New(rand.NewPCG(1, 1)).Perm(n) {
-		all = append(all, writer(fmt.Sprint("u", i), "t"))
+		all = append(all, writeACL(fmt.Sprint("u", i), "t"))
 	}
 	return c.CreateACLs(ctx, all...)
 }
@@ -94,8 +94,8 @@ func (k Kind) Seconds(ctx context.Context, n int) (float64, error) {
 	return ownSeconds() - began, err
 }
 
-// singly returns a step that calls change for n users, one after the other. Their names are u0, u1 and so on.
-func singly(change func(ctx context.Context, c *mq.Client, name string) error) step {
+// forEachUser returns a step that calls change for n users, one after the other. Their names are u0, u1 and so on.
+func forEachUser(change func(ctx context.Context, c *mq.Client, name string) error) step {
 	return func(ctx context.Context, _ *mq.Cluster, c *mq.Client, n int) (err error) {
 		for i := 0; i < n && err == nil; i++ {
 			err = change(ctx, c, fmt.Sprint("u", i))

@@ -43,8 +43,8 @@ func mqttRows() []Row {
 	return []Row{
 		{Name: "mqtt/publish", Title: "QoS 1 from 100 publishers, 1 in flight each", Unit: "messages/s", Subjects: withCeilings(publishRate(1))},
 		{Name: "mqtt/publish-16", Title: "QoS 1 from 100 publishers, 16 in flight each", Unit: "messages/s", Subjects: both(publishRate(16))},
-		{Name: "mqtt/fanout", Title: "one message to 1,000 subscribers, QoS 1", Unit: "µs", Lower: true, Subjects: both(fanoutTime(1))},
-		{Name: "mqtt/fanout-qos0", Title: "one message to 1,000 subscribers, QoS 0", Unit: "µs", Lower: true, Subjects: both(fanoutTime(0))},
+		{Name: "mqtt/fanout", Title: "one message to 1,000 subscribers, QoS 1", Unit: "µs", Lower: true, Subjects: both(fanoutTime(qos1))},
+		{Name: "mqtt/fanout-qos0", Title: "one message to 1,000 subscribers, QoS 0", Unit: "µs", Lower: true, Subjects: both(fanoutTime(qos0))},
 		{Name: "mqtt/idle", Title: "resident memory for each of 10,000 idle devices", Unit: "KB", Lower: true, Subjects: withCeilings(idleMemory)},
 		{Name: "mqtt/connect", Title: "the server's processor time for a connect and a disconnect, 50 at a time", Unit: "µs", Lower: true, Subjects: withCeilings(connectCost)},
 		{Name: "mqtt/fleet", Title: "the server's processor time for each sleeping device: two minutes, a kill and the return", Unit: "µs", Lower: true, Durs: 200, Subjects: []Subject{
@@ -72,15 +72,15 @@ func clientsFor(env *Env, n int) int {
 // Mosquitto discards the messages, and the gateway appends them to its log.
 func publishRate(inFlight int) mqttLoad {
 	return func(ctx context.Context, env *Env, s *mqttServer) (float64, error) {
-		if err := s.connect(ctx, clientsFor(env, 100), func(int) []string { return nil }, 0); err != nil {
+		if err := s.connectPublishers(ctx, clientsFor(env, 100)); err != nil {
 			return 0, err
 		}
 		rounds, err := together(ctx, env, len(s.clients), func(_ context.Context, i, _ int) error {
 			c := s.clients[i]
-			if err := c.publish(c.id, 1, inFlight); err != nil {
+			if err := c.publish(c.id, qos1, inFlight); err != nil {
 				return err
 			}
-			return c.await(inFlight, 0) // inFlight acknowledgements, and no message
+			return c.await(packetCounts{acks: inFlight})
 		})
 		return rounds * float64(inFlight), err
 	}
@@ -98,7 +98,7 @@ func fanoutTime(qos byte) mqttLoad {
 		for _, c := range s.clients {
 			s.readers.Go(func() {
 				for {
-					if err := c.await(0, 1); err != nil { // no acknowledgement, and one message
+					if err := c.await(packetCounts{messages: 1}); err != nil {
 						done <- err
 						return
 					}
@@ -108,7 +108,7 @@ func fanoutTime(qos byte) mqttLoad {
 				}
 			})
 		}
-		if err := s.connect(ctx, 1, func(int) []string { return nil }, 0); err != nil {
+		if err := s.connectPublishers(ctx, 1); err != nil {
 			return 0, err
 		}
 		publisher := s.clients[n]
@@ -116,7 +116,7 @@ func fanoutTime(qos byte) mqttLoad {
 			if err := publisher.publish("news", qos, 1); err != nil {
 				return err
 			}
-			return errors.Join(<-done, publisher.await(int(qos), 0)) // QoS 1 gets one acknowledgement, and QoS 0 none
+			return errors.Join(<-done, publisher.await(packetCounts{acks: int(qos)})) // QoS 1 gets one acknowledgement, and QoS 0 none
 		})
 	}
 }
@@ -128,7 +128,7 @@ func idleMemory(ctx context.Context, env *Env, s *mqttServer) (float64, error) {
 		return 0, err
 	}
 	n := clientsFor(env, 10_000)
-	if err := s.connect(ctx, n, func(i int) []string { return []string{fmt.Sprint("devices/", i, "/commands/#")} }, 1); err != nil {
+	if err := s.connect(ctx, n, func(i int) []string { return []string{fmt.Sprint("devices/", i, "/commands/#")} }, qos1); err != nil {
 		return 0, err
 	}
 	if err := retry.Sleep(ctx, env.Dur); err != nil {
@@ -151,7 +151,7 @@ func connectCost(ctx context.Context, env *Env, s *mqttServer) (float64, error) 
 	devices.SetLimit(50)
 	for i := range n {
 		devices.Go(func() error {
-			c, err := dialMQTT(ctx, s.addr, fmt.Sprint("device-", i), nil, 0)
+			c, err := dialMQTT(ctx, s.addr, fmt.Sprint("device-", i), nil, qos0)
 			if err != nil {
 				return err
 			}
@@ -174,7 +174,7 @@ func matchingCost(filters int) mqttLoad {
 				list = append(list, fmt.Sprint("devices/", i, "/+/", f))
 			}
 			return list
-		}, 1)
+		}, qos1)
 		if err != nil {
 			return 0, err
 		}
@@ -185,10 +185,10 @@ func matchingCost(filters int) mqttLoad {
 		var messages atomic.Int64
 		_, err = together(ctx, env, max(len(s.clients)/10, 1), func(_ context.Context, i, call int) error {
 			messages.Add(1)
-			if err := s.clients[i].publish(fmt.Sprint("devices/", i, "/sensor/", call%filters), 1, 1); err != nil {
+			if err := s.clients[i].publish(fmt.Sprint("devices/", i, "/sensor/", call%filters), qos1, 1); err != nil {
 				return err
 			}
-			return s.clients[i].await(1, 1)
+			return s.clients[i].await(packetCounts{acks: 1, messages: 1})
 		})
 		after, clockErr := s.process.processorTime()
 		return micros(after-before) / float64(messages.Load()), errors.Join(err, clockErr)

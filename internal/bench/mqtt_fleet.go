@@ -29,7 +29,7 @@ type deviceFleet struct {
 func fleetCost(devices int, stop os.Signal) mqttLoad {
 	return func(ctx context.Context, env *Env, s *mqttServer) (float64, error) {
 		f := &deviceFleet{server: s, devices: clientsFor(env, devices), controllers: make(chan *mqttClient, 16)}
-		if err := s.connect(ctx, cap(f.controllers), func(int) []string { return nil }, 0); err != nil {
+		if err := s.connectPublishers(ctx, cap(f.controllers)); err != nil {
 			return 0, err
 		}
 		for _, c := range s.clients {
@@ -39,25 +39,21 @@ func fleetCost(devices int, stop os.Signal) mqttLoad {
 			return 0, err
 		}
 
-		before, err := s.process.processorTime()
-		for round := 0; round < fleetRounds && err == nil; round++ {
-			err = f.each(ctx, 60*env.Dur, func(i int) error {
-				c, err := f.wake(ctx, i, round)
-				if err != nil {
-					return err
-				}
-				return f.sleep(c, round+1)
-			})
-		}
+		enrollment, err := s.process.processorTime()
 		if err != nil {
 			return 0, err
 		}
+		for round := range fleetRounds {
+			if err := f.each(ctx, 60*env.Dur, func(i int) error { return f.wakeAndSleep(ctx, i, round) }); err != nil {
+				return 0, err
+			}
+		}
 
-		first := s.process
-		if err := first.cmd.Process.Signal(stop); err != nil {
+		old := s.process
+		if err := old.cmd.Process.Signal(stop); err != nil {
 			return 0, err
 		}
-		<-first.ended
+		<-old.ended
 		if err := s.start(ctx, env); err != nil {
 			return 0, err
 		}
@@ -68,11 +64,19 @@ func fleetCost(devices int, stop os.Signal) mqttLoad {
 		})
 		s.clients = append(s.clients, returned...)
 
-		// Add up both processes' time, without that of the enrollment.
-		second, clockErr := s.process.processorTime()
-		used := first.cmd.ProcessState.UserTime() + first.cmd.ProcessState.SystemTime() - before + second
-		return micros(used) / float64(f.devices), errors.Join(err, clockErr)
+		afterRestart, clockErr := s.process.processorTime()
+		beforeRestart := old.cmd.ProcessState.UserTime() + old.cmd.ProcessState.SystemTime() - enrollment
+		return micros(beforeRestart+afterRestart) / float64(f.devices), errors.Join(err, clockErr)
 	}
+}
+
+// wakeAndSleep has a device take this round's command, and sends it the next round's once it sleeps again.
+func (f *deviceFleet) wakeAndSleep(ctx context.Context, device, round int) error {
+	c, err := f.wake(ctx, device, round)
+	if err != nil {
+		return err
+	}
+	return f.sleep(c, round+1)
 }
 
 // each calls do for every device, spread evenly over a period.
@@ -96,7 +100,7 @@ func sleeperHello(device int) *packet.Connect {
 // enroll creates a device's session.
 func (f *deviceFleet) enroll(ctx context.Context, device int) error {
 	hello := sleeperHello(device)
-	c, err := dialSession(ctx, f.server.addr, hello, []string{"commands/" + hello.ClientID + "/#"}, 1)
+	c, err := dialSession(ctx, f.server.addr, hello, []string{"commands/" + hello.ClientID + "/#"}, qos1)
 	if err != nil {
 		return err
 	}
@@ -105,13 +109,13 @@ func (f *deviceFleet) enroll(ctx context.Context, device int) error {
 
 // wake connects a device, publishes a reading, and takes the commands up to the given number.
 func (f *deviceFleet) wake(ctx context.Context, device, command int) (*mqttClient, error) {
-	c, err := dialSession(ctx, f.server.addr, sleeperHello(device), nil, 0)
+	c, err := dialSession(ctx, f.server.addr, sleeperHello(device), nil, qos0)
 	if err != nil {
 		return nil, err
 	}
 
 	acknowledged, commanded := false, false
-	err = c.publish("readings/"+c.id, 1, 1) // one message at QoS 1
+	err = c.publish("readings/"+c.id, qos1, 1)
 	for err == nil && (!acknowledged || !commanded) {
 		var p packet.Packet
 		p, err = c.reader.Read()
@@ -137,8 +141,7 @@ func (f *deviceFleet) sleep(c *mqttClient, command int) error {
 
 	controller := <-f.controllers
 	defer func() { f.controllers <- controller }()
-	// Publish one message at QoS 1, and await its acknowledgement.
-	return errors.Join(controller.publish(commandTopic(c.id, command), 1, 1), controller.await(1, 0))
+	return errors.Join(controller.publish(commandTopic(c.id, command), qos1, 1), controller.await(packetCounts{acks: 1}))
 }
 
 func commandTopic(id string, command int) string { return fmt.Sprint("commands/", id, "/", command) }

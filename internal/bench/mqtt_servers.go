@@ -59,11 +59,11 @@ func (s *mqttServer) start(ctx context.Context, env *Env) error {
 		return err
 	}
 	return await(ctx, func() error {
-		c, err := dialMQTT(ctx, s.addr, "first", []string{"first"}, 1)
+		c, err := dialMQTT(ctx, s.addr, "first", []string{"first"}, qos1)
 		if err != nil {
 			return err
 		}
-		return errors.Join(c.publish("first", 1, 1), c.await(1, 1), c.conn.Close())
+		return errors.Join(c.publish("first", qos1, 1), c.await(packetCounts{acks: 1, messages: 1}), c.conn.Close())
 	})
 }
 
@@ -139,14 +139,24 @@ func startMosquitto(_ context.Context, _ *Env, s *mqttServer) error {
 	return err
 }
 
-// connect adds n clients, 50 at a time. Each subscribes to the filters for its index.
+// MQTT's levels of service: at most once, and at least once.
+const qos0, qos1 = 0, 1
+
+// connectPublishers adds n clients without subscriptions.
+func (s *mqttServer) connectPublishers(ctx context.Context, n int) error {
+	return s.connect(ctx, n, func(int) []string { return nil }, qos0)
+}
+
+// connect adds n clients. Each subscribes to the filters for its index.
 func (s *mqttServer) connect(ctx context.Context, n int, filters func(i int) []string, qos byte) error {
-	first, errs := len(s.clients), make([]error, 50)
+	const workers = 50
+	errs := make([]error, workers)
+	first := len(s.clients)
 	s.clients = append(s.clients, make([]*mqttClient, n)...)
 	var wg sync.WaitGroup
-	for w := range errs {
+	for w := range workers {
 		wg.Go(func() {
-			for i := first + w; i < first+n && errs[w] == nil; i += len(errs) {
+			for i := first + w; i < first+n && errs[w] == nil; i += workers {
 				s.clients[i], errs[w] = dialMQTT(ctx, s.addr, fmt.Sprint("device-", i), filters(i), qos)
 			}
 		})
@@ -212,7 +222,10 @@ func (c *mqttClient) finishHandshake(ctx context.Context, hello *packet.Connect,
 	for _, filter := range filters {
 		subscribe.Subscriptions = append(subscribe.Subscriptions, packet.Subscription{Filter: filter, QoS: qos})
 	}
-	return c.request(subscribe)
+	if _, err := c.conn.Write(packet.Append(nil, packet.V311, subscribe)); err != nil {
+		return err
+	}
+	return c.awaitGrant(subscribe)
 }
 
 // dialing bounds the connections that have yet to send their CONNECT. One process that dials thousands at once would
@@ -230,14 +243,6 @@ func dialAndSend(ctx context.Context, addr string, hello *packet.Connect) (net.C
 		return nil, errors.Join(err, conn.Close())
 	}
 	return conn, nil
-}
-
-// request sends a SUBSCRIBE, and fails unless all of it is granted.
-func (c *mqttClient) request(p packet.Packet) error {
-	if _, err := c.conn.Write(packet.Append(nil, packet.V311, p)); err != nil {
-		return err
-	}
-	return c.awaitGrant(p)
 }
 
 // awaitGrant reads the response to a CONNECT or a SUBSCRIBE.
@@ -279,15 +284,17 @@ func (c *mqttClient) publish(topic string, qos byte, n int) error {
 	return err
 }
 
-// await reads so many acknowledgements and messages, in any order, and acknowledges the messages.
-func (c *mqttClient) await(acks, messages int) error {
-	for acks > 0 || messages > 0 {
+type packetCounts struct{ acks, messages int }
+
+// await reads the missing packets, in any order, and acknowledges the messages.
+func (c *mqttClient) await(missing packetCounts) error {
+	for missing.acks > 0 || missing.messages > 0 {
 		p, err := c.reader.Read()
 		switch p := p.(type) {
 		case *packet.Puback:
-			acks--
+			missing.acks--
 		case *packet.Publish:
-			messages--
+			missing.messages--
 			if p.QoS > 0 {
 				c.out = packet.Append(c.out[:0], packet.V311, &packet.Puback{ID: p.ID})
 				_, err = c.conn.Write(c.out)
@@ -297,7 +304,7 @@ func (c *mqttClient) await(acks, messages int) error {
 			return err
 		}
 	}
-	if acks < 0 || messages < 0 {
+	if missing.acks < 0 || missing.messages < 0 {
 		return fmt.Errorf("%s has received a packet twice", c.id)
 	}
 	return nil

@@ -14,55 +14,62 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// manyQueueRows measures how the cost of a queue depends on the number of other queues. Each measurement gets n, the
-// number of queues: one for each millisecond of Env.Dur, up to the 1,000 that the titles assume.
+// fleetSetup says where the queues of a measurement live.
+type fleetSetup struct {
+	brokers  int
+	oneTopic bool // the queues filter a common topic instead of having one each
+}
+
+// A fleetMeasure takes one measurement. n is the number of queues: one for each millisecond of Env.Dur, up to the 1,000
+// that the titles assume.
+type fleetMeasure func(ctx context.Context, f *fleet, n int) (float64, error)
+
+// manyQueueRows measures how the cost of a queue depends on the number of other queues.
 func manyQueueRows() []Row {
-	type measure = func(ctx context.Context, f *fleet, n int) (float64, error)
-	subject := func(name string, role Role, of brokersOf, oneTopic bool, m measure) Subject {
-		return Subject{Name: name, Role: role, Start: func(ctx context.Context, env *Env) (*Bench, error) {
-			f, err := startFleet(ctx, env, of, oneTopic)
-			if err != nil {
-				return nil, err
-			}
-			n := int(min(max(env.Dur.Milliseconds(), 5), 1000))
-			return &Bench{Close: f.Close, Run: func(ctx context.Context) (float64, error) { return m(ctx, f, n) }}, nil
-		}}
+	ownTopics := fleetSetup{brokers: 1}
+	oneTopic := fleetSetup{brokers: 1, oneTopic: true}
+	threeBrokers := fleetSetup{brokers: 3}
+	row := func(name, title, unit string, subjects ...Subject) Row {
+		return Row{Name: "many/" + name, Title: title, Unit: unit, Lower: true, Subjects: subjects}
 	}
-	one := brokersOf{rf: 1}
-	// growth makes a row that compares the cost after many other queues with the cost of the first queues.
-	growth := func(name, title, unit, other string, oneTopic bool, m func(afterMany bool) measure) Row {
-		return Row{Name: "many/" + name, Title: title, Unit: unit, Lower: true, Subjects: []Subject{
-			subject(other, Ours, one, oneTopic, m(true)), subject("the first", Peer, one, oneTopic, m(false)),
-		}}
-	}
-	// each makes a row that takes one measurement in three setups.
-	each := func(name, title, unit string, m measure) Row {
-		return Row{Name: "many/" + name, Title: title, Unit: unit, Lower: true, Subjects: []Subject{
-			subject("a topic each", Ours, one, false, m), subject("one topic", Ours, one, true, m), subject("three brokers", Ours, brokersOf{rf: 3}, false, m),
-		}}
+	inAllSetups := func(m fleetMeasure) []Subject {
+		return []Subject{ownTopics.subject("a topic each", Ours, m), oneTopic.subject("one topic", Ours, m), threeBrokers.subject("three brokers", Ours, m)}
 	}
 	return []Row{
-		growth("open", "open a queue with its own topic, processor time", "µs", "with 800 open", false, openingCost),
-		growth("open-filtered", "open a queue with a filter on a common topic, processor time", "µs", "with 800 open", true, openingCost),
-		growth("deleted", "open, use and delete a queue, the client's traffic", "B", "after 280 were deleted", false, temporaryTraffic),
-		each("first-message", "from NewQueue to the first message, with 800 open", "µs", firstMessage),
-		each("idle", "1,000 idle queues", "% of a core", idleCost),
+		row("open", "open a queue with its own topic, processor time", "µs",
+			ownTopics.subject("with 800 open", Ours, crowdedOpeningCost), ownTopics.subject("the first", Peer, openingCost)),
+		row("open-filtered", "open a queue with a filter on a common topic, processor time", "µs",
+			oneTopic.subject("with 800 open", Ours, crowdedOpeningCost), oneTopic.subject("the first", Peer, openingCost)),
+		row("deleted", "open, use and delete a queue, the client's traffic", "B",
+			ownTopics.subject("after 280 were deleted", Ours, lateTemporaryTraffic), ownTopics.subject("the first", Peer, temporaryTraffic)),
+		row("first-message", "from NewQueue to the first message, with 800 open", "µs", inAllSetups(firstMessage)...),
+		row("idle", "1,000 idle queues", "% of a core", inAllSetups(idleCost)...),
 	}
 }
 
-// openingCost measures the processor time to open a queue, in microseconds, over a fifth of the n queues. If crowded is
-// set, the other four fifths are open already.
-func openingCost(crowded bool) func(context.Context, *fleet, int) (float64, error) {
-	return func(ctx context.Context, f *fleet, n int) (float64, error) {
-		if crowded {
-			if err := f.open(ctx, n*4/5); err != nil {
-				return 0, err
-			}
+func (s fleetSetup) subject(name string, role Role, measure fleetMeasure) Subject {
+	return Subject{Name: name, Role: role, Start: func(ctx context.Context, env *Env) (*Bench, error) {
+		f, err := startFleet(ctx, env, brokersOf{rf: s.brokers}, s.oneTopic)
+		if err != nil {
+			return nil, err
 		}
-		before := ownSeconds()
-		err := f.open(ctx, n/5)
-		return max(ownSeconds()-before, 1e-6) * 1e6 / float64(n/5), err
+		n := int(min(max(env.Dur.Milliseconds(), 5), 1000))
+		return &Bench{Close: f.Close, Run: func(ctx context.Context) (float64, error) { return measure(ctx, f, n) }}, nil
+	}}
+}
+
+// openingCost measures the processor time to open a queue, in microseconds, over a fifth of the n queues.
+func openingCost(ctx context.Context, f *fleet, n int) (float64, error) {
+	before := ownSeconds()
+	err := f.open(ctx, n/5)
+	return max(ownSeconds()-before, 1e-6) * 1e6 / float64(n/5), err
+}
+
+func crowdedOpeningCost(ctx context.Context, f *fleet, n int) (float64, error) {
+	if err := f.open(ctx, n*4/5); err != nil {
+		return 0, err
 	}
+	return openingCost(ctx, f, n)
 }
 
 func firstMessage(ctx context.Context, f *fleet, n int) (float64, error) {
@@ -97,28 +104,29 @@ func idleCost(ctx context.Context, f *fleet, n int) (float64, error) {
 }
 
 // temporaryTraffic measures the client's bytes to open, use and delete a queue. With n = 1,000 it averages over 20
-// queues, which follow 280 uncounted ones if late is set.
-func temporaryTraffic(late bool) func(context.Context, *fleet, int) (float64, error) {
-	return func(ctx context.Context, f *fleet, n int) (float64, error) {
-		skipped := 0
-		counted := max(n/50, 1)
-		before := int64(0)
-		if late {
-			skipped = 14 * counted
+// queues.
+func temporaryTraffic(ctx context.Context, f *fleet, n int) (float64, error) {
+	queues := max(n/50, 1)
+	before := f.traffic.Load()
+	for range queues {
+		if err := f.open(ctx, 1); err != nil {
+			return 0, err
 		}
-		for i := range skipped + counted {
-			if i == skipped {
-				before = f.traffic.Load()
-			}
-			if err := f.open(ctx, 1); err != nil {
-				return 0, err
-			}
-			if err := errors.Join(f.last.Close(), f.client.DeleteGroups(ctx, f.name()), f.client.DeleteTopics(ctx, f.name())); err != nil {
-				return 0, err
-			}
+		if err := errors.Join(f.last.Close(), f.client.DeleteGroups(ctx, f.name()), f.client.DeleteTopics(ctx, f.name())); err != nil {
+			return 0, err
 		}
-		return float64(f.traffic.Load()-before) / float64(counted), nil
 	}
+	return float64(f.traffic.Load()-before) / float64(queues), nil
+}
+
+// lateTemporaryTraffic is temporaryTraffic after 14 uncounted rounds of it, which delete 280 queues if n is 1,000.
+func lateTemporaryTraffic(ctx context.Context, f *fleet, n int) (float64, error) {
+	for range 14 {
+		if _, err := temporaryTraffic(ctx, f, n); err != nil {
+			return 0, err
+		}
+	}
+	return temporaryTraffic(ctx, f, n)
 }
 
 // fleet is a client with queues that each have a receiver.
