@@ -139,61 +139,58 @@ func (n *node[V]) filtersFor(name string, depth int, yield func(string, V) bool)
 		return true
 	}
 	level, rest, more := strings.Cut(name, "/")
-	next := [2]*node[V]{n.children.get(level)} // the children for this exact level, and for "+"
-	if depth > 0 || !isReserved(level) {       // no wildcard matches a first level that begins with "$"
-		next[1] = n.children.get("+")
-		if !n.children.get("#").visit(yield) {
-			return false
-		}
+	exact := n.children.get(level)
+	var plus, hash *node[V]
+	if wildcardMatches(level, depth) {
+		plus, hash = n.children.get("+"), n.children.get("#")
 	}
-	for _, child := range next {
+
+	descend := func(child *node[V]) bool {
 		if child == nil {
-			continue
+			return true
 		}
-		var goOn bool
 		if more {
-			goOn = child.filtersFor(rest, depth+1, yield)
-		} else { // the name ends here, and "a/#" matches "a" too
-			goOn = child.visit(yield) && child.children.get("#").visit(yield)
+			return child.filtersFor(rest, depth+1, yield)
 		}
-		if !goOn {
-			return false
-		}
+		return child.visit(yield) && child.children.get("#").visit(yield) // "a/#" matches "a" too
 	}
-	return true
+	return hash.visit(yield) && descend(exact) && descend(plus)
 }
+
+// wildcardMatches is false only for a first level that begins with "$".
+func wildcardMatches(level string, depth int) bool { return depth > 0 || !isReserved(level) }
 
 // namesFor yields the names at and below n that match the rest of a filter.
 func (n *node[V]) namesFor(filter string, depth int, yield func(string, V) bool) bool {
 	if filter == "#" && !n.visit(yield) { // "a/#" matches "a" too
 		return false
 	}
-	level, rest, more := strings.Cut(filter, "/")
-	if level == "#" { // it matches all deeper levels too
-		rest, more = "#", true
-	}
-	keys := []string{level}
-	wildcard := level == "+" || level == "#"
-	if wildcard || depth == depthMax {
-		keys = n.children.sortedKeys()
-	}
-	for _, key := range keys {
-		child := n.children.get(key)
-		hiddenFromWildcard := wildcard && depth == 0 && isReserved(key)
-		if child == nil || hiddenFromWildcard {
-			continue
+	if depth == depthMax {
+		for _, rest := range n.children.sortedKeys() {
+			if matchLevels(filter, rest) && !n.children.get(rest).visit(yield) {
+				return false
+			}
 		}
+		return true
+	}
 
-		var goOn bool
+	level, rest, more := strings.Cut(filter, "/")
+	descend := func(child *node[V]) bool {
 		switch {
-		case depth == depthMax:
-			goOn = !matchLevels(filter, key) || child.visit(yield)
+		case child == nil:
+			return true
+		case level == "#": // it matches all deeper levels too
+			return child.namesFor("#", depth+1, yield)
 		case more:
-			goOn = child.namesFor(rest, depth+1, yield)
-		default:
-			goOn = child.visit(yield)
+			return child.namesFor(rest, depth+1, yield)
 		}
-		if !goOn {
+		return child.visit(yield)
+	}
+	if level != "+" && level != "#" {
+		return descend(n.children.get(level))
+	}
+	for _, key := range n.children.sortedKeys() {
+		if wildcardMatches(key, depth) && !descend(n.children.get(key)) {
 			return false
 		}
 	}
