@@ -140,7 +140,8 @@ func EachZnode(payload []byte, fn func(*Znode) error) error {
 	for f.Len() > 0 {
 		z = Znode{Path: string(f.bytes(pathBytesMax)), Data: f.bytes(math.MaxInt32), ACL: z.ACL[:0]}
 		const aclEntryBytesMin = 3
-		for range f.within(0, int64(min(f.Len()/aclEntryBytesMin, aclEntriesMax))) {
+		aclEntries := f.within(0, int64(min(f.Len()/aclEntryBytesMin, aclEntriesMax)))
+		for range aclEntries {
 			z.ACL = append(z.ACL, ACL{f.int32(), string(f.bytes(math.MaxInt32)), string(f.bytes(math.MaxInt32))})
 		}
 		for _, n := range [...]*int64{&z.Czxid, &z.Mzxid, &z.Pzxid, &z.Ctime, &z.Mtime} {

@@ -27,11 +27,11 @@ type Reader struct {
 	// Header is that of the last frame of KindHeader.
 	Header Header
 
-	r      *bufio.Reader
-	offset int64
-	chain  uint32 // the running checksum of all frame headers so far
-	last   Kind
-	stored []byte // a buffer for a compressed payload
+	r          *bufio.Reader
+	offset     int64
+	chain      uint32 // the running checksum of all frame headers so far
+	last       Kind
+	compressed []byte // a buffer for a payload before its decompression
 }
 
 // NewReader returns a reader of a stream that ends where r does.
@@ -106,7 +106,7 @@ func (r *Reader) readFrame(buf []byte) (Kind, []byte, error) {
 		return 0, nil, err
 	}
 
-	field := func(at int) uint32 { return binary.BigEndian.Uint32(head[at:]) }
+	field := func(position int) uint32 { return binary.BigEndian.Uint32(head[position:]) }
 	r.chain = crc32.Update(r.chain, castagnoli, head[:chainAt])
 	if r.chain != field(chainAt) {
 		return 0, nil, Damaged("the checksum of the frame's header at byte %d is wrong", at)
@@ -128,25 +128,30 @@ func (r *Reader) readFrame(buf []byte) (Kind, []byte, error) {
 		return 0, nil, Damaged("the frame at byte %d has codec %d, and %d bytes for %d", at, codec, stored, length)
 	}
 
-	into := &buf
-	if compressed {
-		into = &r.stored
+	if plain {
+		payload, err := r.readStored(buf, int(stored), field(checksumAt), at)
+		return kind, payload, err
 	}
-	if *into, err = r.append((*into)[:0], int(stored)); err != nil {
+	if r.compressed, err = r.readStored(r.compressed, int(stored), field(checksumAt), at); err != nil {
 		return 0, nil, err
 	}
-	if crc32.Checksum(*into, castagnoli) != field(checksumAt) {
-		return 0, nil, Damaged("the checksum of the frame at byte %d is wrong", at)
-	}
-	if plain {
-		return kind, buf, nil
-	}
-
-	payload, ok := decompress(buf, r.stored, int(length))
+	payload, ok := decompress(buf, r.compressed, int(length))
 	if !ok {
 		return 0, nil, Damaged("the frame at byte %d cannot be decompressed", at)
 	}
 	return kind, payload, nil
+}
+
+// readStored reads the n stored bytes of a frame into buf, and verifies their checksum.
+func (r *Reader) readStored(buf []byte, n int, checksum uint32, frameAt int64) ([]byte, error) {
+	buf, err := r.append(buf[:0], n)
+	if err != nil {
+		return nil, err
+	}
+	if crc32.Checksum(buf, castagnoli) != checksum {
+		return nil, Damaged("the checksum of the frame at byte %d is wrong", frameAt)
+	}
+	return buf, nil
 }
 
 // decompress decodes a Snappy block into buf. It fails, before it allocates, if the block announces another length.

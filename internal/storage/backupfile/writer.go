@@ -34,7 +34,7 @@ type Writer struct {
 	err     error
 }
 
-// frame has the buffers of one frame. It goes round: add takes it from Writer.free, fills it and queues it; seal
+// frame has the buffers of one frame. It goes round: acquire takes it from Writer.free; submit queues it; seal
 // compresses it on a goroutine of its own; run waits for seal, writes the frame, and returns it to Writer.free.
 type frame struct {
 	head              [frameHeader]byte
@@ -123,48 +123,62 @@ func (w *Writer) flushZnodes() error {
 
 // Frame writes a frame. It does not keep payload.
 func (w *Writer) Frame(kind Kind, payload []byte) error {
-	return w.add(kind, len(payload), func(f *frame) { f.plain = append(f.plain[:0], payload...) })
+	f, err := w.acquire(kind, len(payload))
+	if f == nil {
+		return err
+	}
+	f.plain = append(f.plain[:0], payload...)
+	w.submit(f, kind)
+	return nil
 }
 
 // Take is Frame without a copy. It keeps payload, up to its capacity, and returns a buffer that it no longer needs.
 func (w *Writer) Take(kind Kind, payload []byte) (free []byte, err error) {
-	err = w.add(kind, len(payload), func(f *frame) {
-		free = f.plain[:0]
-		f.plain = payload
-	})
-	return free, err
+	f, err := w.acquire(kind, len(payload))
+	if f == nil {
+		return nil, err
+	}
+	free = f.plain[:0]
+	f.plain = payload
+	w.submit(f, kind)
+	return free, nil
 }
 
-// add writes a frame, to which fill gives a payload of that length.
-func (w *Writer) add(kind Kind, length int, fill func(*frame)) error {
+// acquire queues the pending znodes, and waits for an unused frame for a payload of that length. The frame is nil after
+// an error, or if the writer has ended.
+func (w *Writer) acquire(kind Kind, length int) (*frame, error) {
 	if err := w.flushZnodes(); err != nil {
-		return err
+		return nil, err
 	}
 	if int64(length) > kind.bytesMax() {
-		return fmt.Errorf("a frame of %d bytes, and a backup takes %d in one of kind %q", length, kind.bytesMax(), byte(kind))
+		return nil, fmt.Errorf("a frame of %d bytes, and a backup takes %d in one of kind %q", length, kind.bytesMax(), byte(kind))
 	}
-
-	frames := 1
 	if length > LargeBytes { // a large frame waits for all earlier ones, which bounds the memory
-		frames = framesAtOnce
+		return w.awaitFree(framesAtOnce)
 	}
+	return w.awaitFree(1)
+}
+
+// awaitFree waits until n frames are unused, and keeps only one of them.
+func (w *Writer) awaitFree(n int) (*frame, error) {
 	taken := make([]*frame, 0, framesAtOnce)
-	for range frames {
+	for range n {
 		select {
 		case f := <-w.free:
 			taken = append(taken, f)
 		case <-w.done:
-			return w.err
+			return nil, w.err
 		}
 	}
 	for _, f := range taken[1:] {
 		w.free <- f
 	}
+	return taken[0], nil
+}
 
-	fill(taken[0])
-	go taken[0].seal(kind)
-	w.queue <- taken[0]
-	return nil
+func (w *Writer) submit(f *frame, kind Kind) {
+	go f.seal(kind)
+	w.queue <- f
 }
 
 // seal compresses the payload if that pays, and fills in the header except for the chain.
