@@ -284,7 +284,7 @@ func (ch *channel) Cancel(consumer string) {
 func (ch *channel) Fail(e *exchange.Error) {
 	go ch.c.inTurn(func() {
 		if !ch.closing {
-			ch.c.refuse(ch.number, e, noMethod)
+			ch.c.failChannelOrConn(ch.number, e, noMethod)
 		}
 	})
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
 )
 
-// leaveTimeout is how long the end of a connection or channel waits for the cluster.
-const leaveTimeout = 30 * time.Second
+// releaseTimeout is how long the end of a connection or channel waits for the cluster.
+const releaseTimeout = 30 * time.Second
 
 // noMethod is the cause of an error that no method of the client has provoked.
 const noMethod frame.ID = 0
@@ -26,8 +26,8 @@ var (
 // conn is a client's connection after its handshake. One goroutine reads frames and turns them into calls of the model:
 // the exchanges and queues of package exchange. Another goroutine writes the outbox to the socket.
 //
-// An error closes only its channel if it can (refuse), and otherwise the connection (fail). The gateway then releases
-// the client's state in the model (leave), sends connection.close, and ignores frames until connection.close-ok.
+// An error closes only its channel if it can, and otherwise the connection. The gateway then releases the client's
+// state in the model, sends connection.close, and ignores frames until connection.close-ok.
 type conn struct {
 	peer   // what the handshake has found out about the client
 	g      *Gateway
@@ -86,7 +86,7 @@ func (c *conn) run() {
 	if !closeSent { // the socket has failed
 		c.noteTimeout(err, "missed heartbeats")
 		gateway.HangUp(c.socket)
-		c.leave()
+		c.releaseModel()
 	}
 	c.yieldTurn()
 
@@ -163,7 +163,7 @@ func (c *conn) handleFrames() error {
 			return err
 		}
 		if c.closing {
-			if c.handleClosing(f) {
+			if over := c.handleClosing(f); over {
 				return nil
 			}
 			continue
@@ -171,23 +171,25 @@ func (c *conn) handleFrames() error {
 
 		cause, err := c.handle(f)
 		if err != nil {
-			c.refuse(f.Channel, err, cause)
+			c.failChannelOrConn(f.Channel, err, cause)
 			continue
 		}
 		if err := c.out.awaitSpace(c.ctx); err != nil {
-			c.refuse(f.Channel, err, cause)
+			c.failChannelOrConn(f.Channel, err, cause)
 		}
 	}
 }
 
 // handle handles a frame. With an error it returns the method that has caused it, or noMethod.
 func (c *conn) handle(f frame.Frame) (frame.ID, error) {
-	ch := c.channels[f.Channel]
-	isContent := f.Type == frame.TypeHeader || f.Type == frame.TypeBody
-	switch {
-	case f.Type == frame.TypeHeartbeat && f.Channel == 0:
+	if f.Type == frame.TypeHeartbeat && f.Channel == 0 {
 		return noMethod, nil
-	case f.Type == frame.TypeHeartbeat, isContent && f.Channel == 0:
+	}
+	isContent := f.Type == frame.TypeHeader || f.Type == frame.TypeBody
+	onWrongChannel := f.Type == frame.TypeHeartbeat || (isContent && f.Channel == 0)
+	ch := c.channels[f.Channel]
+	switch {
+	case onWrongChannel:
 		return noMethod, unexpectedFrame("%v", f)
 	case isContent && ch != nil && ch.closing: // the rest of a message that is being discarded
 		return noMethod, nil
@@ -196,7 +198,11 @@ func (c *conn) handle(f frame.Frame) (frame.ID, error) {
 	case isContent:
 		return noMethod, unexpectedFrame("expected method frame, got non method frame instead")
 	}
+	return c.handleMethod(f, ch)
+}
 
+// handleMethod is handle for a method frame. ch is nil if the frame's channel is not open.
+func (c *conn) handleMethod(f frame.Frame, ch *channel) (frame.ID, error) {
 	m, err := c.reader.Method(f)
 	if e, ok := errors.AsType[*frame.Error](err); ok {
 		return e.Method, e
@@ -263,9 +269,9 @@ func (c *conn) openChannel(number uint16, m frame.Method) error {
 	return nil
 }
 
-// refuse closes the channel on which an error has happened. It closes the connection instead if the error is fatal or
-// the channel does not exist.
-func (c *conn) refuse(number uint16, err error, cause frame.ID) {
+// failChannelOrConn closes the channel on which an error has happened. It closes the connection instead if the error is
+// fatal or the channel does not exist.
+func (c *conn) failChannelOrConn(number uint16, err error, cause frame.ID) {
 	if c.ctx.Err() != nil {
 		err = context.Cause(c.ctx)
 		cause = noMethod
@@ -282,7 +288,8 @@ func (c *conn) fail(e *exchange.Error, cause frame.ID) {
 	if c.closing {
 		return
 	}
-	if context.Cause(c.ctx) != errClosed { // after a failed write, e is only a consequence
+	writeFailed := context.Cause(c.ctx) == errClosed // e is then only a consequence
+	if !writeFailed {
 		c.g.report(&c.peer, e)
 	}
 	c.close(closeMethod(e, cause))
@@ -291,13 +298,13 @@ func (c *conn) fail(e *exchange.Error, cause frame.ID) {
 // close ends the client's work before it sends the last method, so that the method follows all confirms. The client
 // then has a moment to respond or to hang up, because some clients report an error if the gateway hangs up first.
 func (c *conn) close(last frame.Method) {
-	c.leave()
+	c.releaseModel()
 	c.out.reply(0, last)
 	_ = c.socket.SetReadDeadline(time.Now().Add(gateway.FarewellTimeout)) // if it fails, so does the read
 }
 
-// leave gives back all that the connection has in the model.
-func (c *conn) leave() {
+// releaseModel gives back all that the connection has in the model.
+func (c *conn) releaseModel() {
 	c.closing = true
 	c.g.release(c.model)
 	c.cancel(errClosed)
@@ -309,7 +316,7 @@ func (c *conn) leave() {
 // release closes a connection or a channel of the model. That is worth waiting for although the client may be gone:
 // its last publications and acknowledgements are under way.
 func (g *Gateway) release(model interface{ Close(context.Context) }) {
-	ctx, cancel := context.WithTimeout(g.waiting, leaveTimeout)
+	ctx, cancel := context.WithTimeout(g.waiting, releaseTimeout)
 	defer cancel()
 	model.Close(ctx)
 }

@@ -113,27 +113,36 @@ func (h *handshake) run() error {
 	deadline, _ := h.pending.Context.Deadline()
 	ctx, cancel := context.WithDeadline(h.pending.Context, deadline.Add(-gateway.FarewellTimeout)) // leaves time to say why
 	defer cancel()
-	model, loginErr := h.g.shell.Login(ctx, from, credentials)
-	if loginErr == nil {
-		h.model = model
-	} else if refusal(loginErr).Code == exchange.AccessRefused {
-		return loginErr
+	model, err := h.g.shell.Login(ctx, from, credentials)
+	if err != nil {
+		return h.failLogin(err)
 	}
+	h.model = model
 
-	// Any other error of the login is reported only after connection.open. Clients take a failure before
-	// connection.tune for a wrong password, and then do not try again.
-	if err := h.tune(); err != nil {
-		return err
-	}
-
-	open, err := expect[*frame.Open](h, "opening")
+	open, err := h.tuneAndAwaitOpen()
 	if err != nil {
 		return err
 	}
-	if loginErr != nil {
+	return model.Open(ctx, open.VirtualHost, h.address, h.name)
+}
+
+// failLogin returns a refusal of the credentials at once, and any other error of the login only after connection.open.
+// Clients take a failure before connection.tune for a wrong password, and then do not try again.
+func (h *handshake) failLogin(loginErr error) error {
+	if refusal(loginErr).Code == exchange.AccessRefused {
 		return loginErr
 	}
-	return model.Open(ctx, open.VirtualHost, h.address, h.name)
+	if _, err := h.tuneAndAwaitOpen(); err != nil {
+		return err
+	}
+	return loginErr
+}
+
+func (h *handshake) tuneAndAwaitOpen() (*frame.Open, error) {
+	if err := h.tune(); err != nil {
+		return nil, err
+	}
+	return expect[*frame.Open](h, "opening")
 }
 
 // greet answers the protocol header.
