@@ -45,12 +45,12 @@ type Config struct {
 // Watch asks other brokers for their time. Fetch responses bring such reports too, but only from the brokers that this
 // one follows. A report is always part of a response, so only registered brokers can influence the clock.
 type Watch struct {
-	ctx  context.Context
-	cfg  Config
-	wake chan struct{}
-	// nonWitnesses maps the brokers that give no independent clock report to their sessions. They run in this process,
-	// or are of an earlier release.
-	nonWitnesses map[int32]int64
+	ctx            context.Context
+	cfg            Config
+	brokersChanged chan struct{}
+	// nonWitnessSession has, for each broker that has responded without an independent report, the session in which it
+	// did so.
+	nonWitnessSession map[int32]int64
 	// loggedAsWrong has the brokers whose clocks the log has named as wrong.
 	loggedAsWrong map[int32]bool
 	// compared is the image of the last finished comparison, and finished is signalled after each.
@@ -68,8 +68,8 @@ type Watch struct {
 // New returns a watch, which compares nothing until Run is called. ctx ends with the broker.
 func New(ctx context.Context, cfg Config) *Watch {
 	return &Watch{
-		ctx: ctx, cfg: cfg, wake: make(chan struct{}, 1), finished: make(chan struct{}, 1),
-		nonWitnesses: map[int32]int64{}, loggedAsWrong: map[int32]bool{}, recordsChanged: make(chan struct{}, 1),
+		ctx: ctx, cfg: cfg, brokersChanged: make(chan struct{}, 1), finished: make(chan struct{}, 1),
+		nonWitnessSession: map[int32]int64{}, loggedAsWrong: map[int32]bool{}, recordsChanged: make(chan struct{}, 1),
 	}
 }
 
@@ -92,9 +92,11 @@ func (w *Watch) AwaitComparison(ctx context.Context) {
 func (w *Watch) askedAll() bool {
 	compared := w.compared.Load()
 	for id, b := range w.cfg.Image().Brokers {
-		asked := compared != nil && compared.Brokers[id] != nil && compared.Brokers[id].Owner == b.Owner
-		needed := id != w.cfg.BrokerID || !w.cfg.Clock.Compared()
-		if needed && !asked {
+		if id == w.cfg.BrokerID && w.cfg.Clock.Compared() {
+			continue
+		}
+		included := compared != nil && compared.Brokers[id] != nil && compared.Brokers[id].Owner == b.Owner
+		if !included {
 			return false
 		}
 	}
@@ -105,7 +107,7 @@ func (w *Watch) askedAll() bool {
 func (w *Watch) ImageChanged(before, img *metadata.Image) {
 	if before.BrokersRevision() != img.BrokersRevision() {
 		w.mustReread.Store(true)
-		wake.Up(w.wake)
+		wake.Up(w.brokersChanged)
 	}
 }
 
@@ -116,29 +118,38 @@ func (w *Watch) Run() {
 	tick := w.cfg.Pace.New(clockPeriod)
 	defer tick.Stop()
 	for {
-		var ageMax time.Duration // 0, unless this is a periodic round: after an event, no earlier report is recent enough
 		select {
 		case <-tick.C:
 			tick.Again()
-			ageMax = clockPeriod * 3 / 4 // less than a period, so that the last round's reports are too old
-		case <-w.wake:
-		case <-w.recordsChanged:
-			w.syncRecords()
-			continue
+			w.runRound(sender, reuseRecent)
+		case <-w.brokersChanged:
+			w.runRound(sender, reuseNone)
 		case <-w.cfg.Clock.Stepped():
 			w.cfg.Stepped()
+			w.runRound(sender, reuseNone)
+		case <-w.recordsChanged:
+			w.syncRecords()
 		case <-w.ctx.Done():
 			return
 		}
-		img := w.cfg.Image()
-		if len(img.Brokers) > 0 {
-			w.compare(sender, img, ageMax)
-			w.logWrongClocks()
-		}
-		w.compared.Store(img)
-		wake.Up(w.finished)
-		w.syncRecords()
 	}
+}
+
+// These are the ages below which a round reuses a broker's report instead of asking again.
+const (
+	reuseNone   = 0
+	reuseRecent = clockPeriod * 3 / 4 // less than a period, so that the last round's reports are too old
+)
+
+func (w *Watch) runRound(sender *peer.Sender[*peer.Call], ageMax time.Duration) {
+	img := w.cfg.Image()
+	if len(img.Brokers) > 0 {
+		w.compare(sender, img, ageMax)
+		w.logWrongClocks()
+	}
+	w.compared.Store(img)
+	wake.Up(w.finished)
+	w.syncRecords()
 }
 
 // clockResponse is the outcome of asking one registration of a broker.
@@ -154,7 +165,7 @@ func (w *Watch) compare(sender *peer.Sender[*peer.Call], img *metadata.Image, ag
 	var asked []*clockResponse
 	var wg sync.WaitGroup
 	for id, b := range img.Brokers {
-		mayBeWitness := id != w.cfg.BrokerID && w.nonWitnesses[id] != b.Owner
+		mayBeWitness := id != w.cfg.BrokerID && w.nonWitnessSession[id] != b.Owner
 		if mayBeWitness && !w.cfg.Clock.HeardWithin(int64(id), ageMax) {
 			r := &clockResponse{broker: id, session: b.Owner}
 			asked = append(asked, r)
@@ -169,14 +180,15 @@ func (w *Watch) compare(sender *peer.Sender[*peer.Call], img *metadata.Image, ag
 		case !r.heard:
 			absent++
 		case r.witness:
-			delete(w.nonWitnesses, r.broker)
+			delete(w.nonWitnessSession, r.broker)
 		default:
-			w.nonWitnesses[r.broker] = r.session
+			w.nonWitnessSession[r.broker] = r.session
 		}
 	}
 	for id := range img.Features { // every broker that has ever registered
-		mayBeWitness := id != w.cfg.BrokerID && w.nonWitnesses[id] == 0
-		if mayBeWitness && img.Brokers[id] == nil {
+		down := id != w.cfg.BrokerID && img.Brokers[id] == nil
+		wasNonWitness := w.nonWitnessSession[id] != 0 // in whichever session
+		if down && !wasNonWitness {
 			absent++
 		}
 	}

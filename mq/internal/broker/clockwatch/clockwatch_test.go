@@ -16,9 +16,9 @@ func TestOnlyAChangeOfTheBrokersStartsAComparison(t *testing.T) {
 
 	c.AddTopic("t", 1, 1, 2)
 	w.ImageChanged(before, c.Image())
-	require.Empty(t, w.wake)
+	require.Empty(t, w.brokersChanged)
 
 	c.Remove(zklayout.BrokerPath(2))
 	w.ImageChanged(before, c.Image())
-	require.Len(t, w.wake, 1)
+	require.Len(t, w.brokersChanged, 1)
 }

@@ -85,11 +85,11 @@ func (w *Watch) Join(ctx context.Context, client *zk.Client, lastStart int64) er
 		own.Reached = lastStart
 	}
 	w.cfg.Clock.Resume(own)
-	w.learn(all)
+	w.learnFromPeers(all)
 
 	// Save the suspicion before the clock stamps any data. If that fails, as on a full disk, the broker still starts.
 	if w.cfg.Clock.History().Suspect() {
-		w.warnOfSave(w.save(ctx, client))
+		w.saveOrWarn(ctx, client)
 	}
 	w.client.Store(client)
 	w.rereadSoon()
@@ -102,7 +102,7 @@ func (w *Watch) Leave(ctx context.Context) {
 	defer cancel()
 
 	if client := w.client.Load(); client != nil && client.WhileConnected().Err() == nil {
-		w.warnOfSave(w.save(ctx, client))
+		w.saveOrWarn(ctx, client)
 	}
 }
 
@@ -130,10 +130,10 @@ func (w *Watch) syncRecords() {
 			w.mustReread.Store(true)
 			return
 		}
-		w.learn(all)
+		w.learnFromPeers(all)
 	}
 	if w.saveDue() {
-		w.warnOfSave(w.save(ctx, client))
+		w.saveOrWarn(ctx, client)
 	}
 }
 
@@ -151,8 +151,9 @@ func (w *Watch) saveDue() bool {
 	}
 }
 
-// warnOfSave logs a failed save if the clock is suspect, since a restart would then forget the suspicion.
-func (w *Watch) warnOfSave(err error) {
+// saveOrWarn saves the record. It logs a failure if the clock is suspect, since a restart would forget the suspicion.
+func (w *Watch) saveOrWarn(ctx context.Context, client *zk.Client) {
+	err := w.save(ctx, client)
 	if err != nil && w.ctx.Err() == nil && w.cfg.Clock.History().Suspect() {
 		w.cfg.Logger.Warn("the broker cannot save that its clock may be slow; after a restart, new waits may end early", "err", err,
 			"cure", "correct the clock, and check that a majority of the ZooKeeper servers runs")
@@ -179,8 +180,8 @@ func (w *Watch) read(ctx context.Context, client *zk.Client) (records, int32, er
 	return all, stat.Version, nil
 }
 
-// learn passes the other brokers' records to the clock, and returns this broker's.
-func (w *Watch) learn(all records) slowclock.Record {
+// learnFromPeers passes the other brokers' records to the clock. It returns the clock's own record as of now.
+func (w *Watch) learnFromPeers(all records) (own slowclock.Record) {
 	var peers []slowclock.Record
 	for id, r := range all {
 		if w.cfg.Image().Brokers[id] == nil {
@@ -202,9 +203,10 @@ func (w *Watch) save(ctx context.Context, client *zk.Client) error {
 		}
 
 		saved := &savedRecord{at: time.Now(), history: w.cfg.Clock.History()}
+		own := w.learnFromPeers(all)
 		next := records{}
 		maps.Copy(next, all)
-		next[w.cfg.BrokerID] = w.learn(all)
+		next[w.cfg.BrokerID] = own
 		data, err := json.Marshal(next)
 		if err != nil {
 			return err
