@@ -224,12 +224,14 @@ func (b *Builder) header(s Spec, c Codec) Header {
 // batch with header h, decompressed.
 func Retain(dst []byte, h *Header, section []byte, keep func(*Record) bool) (out []byte, count int32, latest int64, err error) {
 	r := NewReader(*h, section)
-	// r.d.b is what the reader has not consumed, and rest is the same before the current record.
-	for rest := section; r.Next(); rest = r.d.b {
+	unread := section
+	for r.Next() {
+		encoded := unread[:len(unread)-len(r.Rest())]
+		unread = r.Rest()
 		if !keep(&r.rec) {
 			continue
 		}
-		dst = append(dst, rest[:len(rest)-len(r.d.b)]...)
+		dst = append(dst, encoded...)
 		if count == 0 || r.rec.Timestamp > latest {
 			latest = r.rec.Timestamp
 		}

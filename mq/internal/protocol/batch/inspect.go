@@ -67,10 +67,9 @@ func Intact(buf []byte) bool {
 	if len(buf) < HeaderLen {
 		return false
 	}
-	// The header has the batch's length at byte 8, and its CRC at byte 17.
-	end := int64(int32(binary.BigEndian.Uint32(buf[8:]))) + prefixLen
+	end := int64(int32(binary.BigEndian.Uint32(buf[lengthAt:]))) + prefixLen
 	return end >= HeaderLen && end <= int64(len(buf)) &&
-		crc32.Checksum(buf[crcFrom:end], castagnoli) == binary.BigEndian.Uint32(buf[17:])
+		crc32.Checksum(buf[crcFrom:end], castagnoli) == binary.BigEndian.Uint32(buf[crcAt:])
 }
 
 // walk validates count records, which must fill b, and returns the lowest and highest timestamp delta. It takes a
@@ -153,12 +152,12 @@ func skipHeaders(b []byte, at int, n uint64) int {
 		return len(b) + 1
 	}
 	for range n / 2 {
-		key, p := longVarint(b, at)
-		if key == nullLength || p > len(b) {
+		keyLength, keyAt := longVarint(b, at)
+		if keyLength == nullLength || keyAt > len(b) {
 			return len(b) + 1
 		}
-		value, p := longVarint(b, skipBytes(b, p, key))
-		at = skipBytes(b, p, value)
+		valueLength, valueAt := longVarint(b, skipBytes(b, keyAt, keyLength))
+		at = skipBytes(b, valueAt, valueLength)
 	}
 	return at
 }

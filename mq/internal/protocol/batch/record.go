@@ -114,8 +114,8 @@ func (r *Reader) Record() Record { return r.rec }
 // Err returns what ended the iteration early, wrapping ErrCorrupt, or nil.
 func (r *Reader) Err() error { return r.err }
 
-// readShort is the fast path of read, for a record with no headers and only short varints. For any other record, or an
-// invalid one, it returns false and changes nothing.
+// readShort is the fast path of read, for a record without headers whose lengths and timestamp delta are short varints.
+// For any other record, or an invalid one, it returns false and changes nothing.
 func (r *Reader) readShort() bool {
 	b := r.d.b
 
@@ -133,9 +133,9 @@ func (r *Reader) readShort() bool {
 	valueLength, valueAt := shortVarint(b, keyEnd)
 	valueEnd := skipBytes(b, valueAt, valueLength)
 
-	shortLengths := bodyAt != notShort && keyAt != notShort && valueAt != notShort
+	allShort := bodyAt != notShort && keyAt != notShort && valueAt != notShort && offsetAt != notShort
 	negative := (length|timeDelta|offsetDelta)&1 != 0
-	if !shortLengths || offsetAt == notShort || negative {
+	if !allShort || negative {
 		return false
 	}
 	noHeaders := valueEnd < len(b) && b[valueEnd] == 0
@@ -144,10 +144,10 @@ func (r *Reader) readShort() bool {
 		return false
 	}
 
-	offset := int64(offsetDelta / 2)
+	delta := int64(offsetDelta / 2)
 	stamp := r.h.BaseTimestamp + int64(timeDelta/2)
 	// timeDelta is not negative, so a stamp below the base means an overflow.
-	if offset <= r.last || offset > int64(r.h.LastOffsetDelta) || stamp < r.h.BaseTimestamp {
+	if delta <= r.last || delta > int64(r.h.LastOffsetDelta) || stamp < r.h.BaseTimestamp {
 		return false
 	}
 	if r.h.IsLogAppendTime() {
@@ -155,7 +155,7 @@ func (r *Reader) readShort() bool {
 	}
 
 	rec := &r.rec
-	rec.Offset = r.h.BaseOffset + offset
+	rec.Offset = r.h.BaseOffset + delta
 	rec.Timestamp = stamp
 	rec.Key = nil
 	rec.Value = nil
@@ -166,7 +166,7 @@ func (r *Reader) readShort() bool {
 	if valueLength != nullLength {
 		rec.Value = b[valueAt:valueEnd:valueEnd]
 	}
-	r.last = offset
+	r.last = delta
 	r.d.b = b[recordEnd:]
 	return true
 }
