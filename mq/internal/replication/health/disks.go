@@ -52,8 +52,9 @@ func (w *diskWatch) check(now int) (changed bool) {
 	anyHung := false
 	for i := range w.all {
 		d := &w.all[i]
-		d.dir = w.dirs.All()[i]       // a directory that returns from being offline is a new Dir
-		if d.dir.Tick(w.stallTicks) { // a test write is due, which may block
+		d.dir = w.dirs.All()[i] // a directory that returns from being offline is a new Dir
+		testWriteDue := d.dir.Tick(w.stallTicks)
+		if testWriteDue {
 			w.spawn(d.dir.Test)
 		}
 
@@ -71,7 +72,11 @@ func (w *diskWatch) check(now int) (changed bool) {
 
 	applyingSince := int(w.applyingAt.Load())
 	applyStuck := anyHung && applyingSince > 0 && now-applyingSince >= stuckTicks
-	w.blocksAll = w.stalled() && (w.blocksAll || applyStuck)
+	if !w.stalled() {
+		w.blocksAll = false
+	} else if applyStuck {
+		w.blocksAll = true
+	}
 	return changed
 }
 
@@ -80,8 +85,8 @@ func (d *disk) dampedFault(now int) (fault zklayout.DiskFault) {
 	if d.dir.Failure() == nil { // an offline directory needs no report: its replicas have left their ISRs
 		fault = d.dir.Condition()
 	}
-	sick := d.damper.Observe(now, fault != "")
-	if sick && fault == "" {
+	keepReporting := d.damper.Observe(now, fault != "")
+	if keepReporting && fault == "" {
 		return d.fault
 	}
 	return fault

@@ -78,13 +78,15 @@ type link struct {
 	zklayout.Registration
 	probe    atomic.Int32 // a probeState
 	probedAt int
-	// probing says that the broker has not responded since the tick silentAt.
-	probing       bool
-	silentAt      int
-	unlisted      bool                // the other broker's metadata lacks this broker
-	damper        replicastate.Damper // delays the end of a cut that keeps coming back
-	unreached     bool                // this broker's report lists the other broker as unreached
-	reportedTicks int                 // for how long the other broker's report has listed this broker as unreached
+	// awaitingResponse says that the broker has not responded since the tick silentSince, and is therefore probed.
+	awaitingResponse bool
+	silentSince      int
+
+	damper    replicastate.Damper // delays the end of a cut that keeps coming back
+	unreached bool                // this broker's report lists the other broker as unreached
+
+	omitsSelf    bool // the other broker's metadata lacks this broker
+	accusedTicks int  // for how long the other broker's report has listed this broker as unreached
 }
 
 // check advances the probes, and reports whether a new round of them has begun.
@@ -109,14 +111,19 @@ func (w *linkWatch) check(now int, img *metadata.Image, fetchers []Fetcher, sess
 
 	accusers := img.Diagnosis.Accusers(w.self) // the brokers that report this one as unreached
 	for id, l := range peers {
-		if newRound && !l.probing {
-			l.probing = true
-			l.silentAt = now
+		if newRound && !l.awaitingResponse {
+			l.awaitingResponse = true
+			l.silentSince = now
 		}
-		w.advance(now, img, l, session)
-		l.reportedTicks++
-		if !slices.Contains(accusers, id) {
-			l.reportedTicks = 0
+		w.advanceProbe(now, img, l)
+		if session.unconfirmed == 0 { // a confirmed session proves that this broker is registered
+			l.omitsSelf = false
+		}
+		w.updateUnreached(now, img, l, session.lapsed)
+		if slices.Contains(accusers, id) {
+			l.accusedTicks++
+		} else {
+			l.accusedTicks = 0
 		}
 	}
 	return newRound
@@ -133,8 +140,8 @@ func (w *linkWatch) checkFetchers(now int, fetchers []Fetcher) (overdue bool) {
 		if f.RequestedAt > 0 && now-f.RequestedAt >= w.quietTicks {
 			overdue = true
 		}
-		if l.probing && f.RespondedAt > l.silentAt {
-			l.probing = false
+		if l.awaitingResponse && f.RespondedAt > l.silentSince {
+			l.awaitingResponse = false
 		}
 	}
 	return overdue
@@ -146,28 +153,31 @@ func (w *linkWatch) followersSilent(now int) bool {
 	return at > 0 && now-int(at) >= w.quietTicks && w.fetchedAt.CompareAndSwap(at, 0)
 }
 
-// advance takes the result of a link's probe, and starts the next one.
-func (w *linkWatch) advance(now int, img *metadata.Image, l *link, session sessionStatus) {
+// advanceProbe takes the result of a link's probe, or starts the next one.
+func (w *linkWatch) advanceProbe(now int, img *metadata.Image, l *link) {
 	switch state := l.probe.Load(); {
 	case state == probeAnswered || state == probeUnlisted:
-		l.probing = false
-		l.unlisted = state == probeUnlisted
+		l.awaitingResponse = false
+		l.omitsSelf = state == probeUnlisted
 		l.probe.Store(probeNone)
-	case state == probeNone && l.probing && now-l.probedAt >= probeTicks:
+	case state == probeNone && l.awaitingResponse && now-l.probedAt >= probeTicks:
 		l.probedAt = now
 		l.probe.Store(probeRunning)
 		w.spawn(func() { l.probe.Store(w.probe(img, l.Broker)) })
 	}
+}
 
-	l.unlisted = l.unlisted && session.unconfirmed > 0 // a confirmed session proves that this broker is registered
-	timedOut := l.probing && now-l.silentAt >= unreachedTicks
+// updateUnreached decides whether this broker's report lists the other broker.
+func (w *linkWatch) updateUnreached(now int, img *metadata.Image, l *link, sessionLapsed bool) {
+	timedOut := l.awaitingResponse && now-l.silentSince >= unreachedTicks
 	// A broker that the controller already suspects to be dead needs no report. But if this broker's session has
 	// lapsed, its metadata may be stale, so it does not rely on that suspicion.
-	silent := timedOut && (session.lapsed || !img.Suspected(l.Broker))
-	// The damper keeps a link that fails again and again listed for a while after it works. It sees only acknowledged
-	// cuts, so a report about a broker that was merely paused is withdrawn at once.
-	cut := l.damper.Observe(now, silent && img.Diagnosis.Cut(w.self, l.Broker))
-	l.unreached = silent || cut
+	needsReport := timedOut && (sessionLapsed || !img.Suspected(l.Broker))
+
+	// Only an acknowledged cut is prolonged, so a report about a broker that was merely paused is withdrawn at once.
+	acknowledged := needsReport && img.Diagnosis.Cut(w.self, l.Broker)
+	recentlyCut := l.damper.Observe(now, acknowledged)
+	l.unreached = needsReport || recentlyCut
 }
 
 // probe asks a broker, on a new connection, which brokers it knows.
@@ -197,7 +207,7 @@ func (w *linkWatch) findings() (unreached []zklayout.Registration, acknowledged 
 		if l.unreached {
 			unreached = append(unreached, l.Registration)
 		}
-		if l.reportedTicks >= acknowledgeTicks {
+		if l.accusedTicks >= acknowledgeTicks {
 			acknowledged = append(acknowledged, id)
 		}
 	}
@@ -212,7 +222,7 @@ func (w *linkWatch) findings() (unreached []zklayout.Registration, acknowledged 
 func (w *linkWatch) isolation() (unlisted, alone bool) {
 	alone = len(w.peers) > 0
 	for _, l := range w.peers {
-		unlisted = unlisted || l.unlisted
+		unlisted = unlisted || l.omitsSelf
 		alone = alone && l.unreached
 	}
 	return unlisted, alone

@@ -12,7 +12,7 @@ import (
 )
 
 // A broker that cannot reach the ensemble is not told when its session expires and other brokers take over. The
-// watchdog has to infer that, and calls checkSession on each tick. The session has "lapsed" while one of these holds:
+// watchdog has to infer that on each tick. The session has "lapsed" while one of these holds:
 //
 //   - It has been unconfirmed for longer than the session timeout.
 //   - It has been unconfirmed for stuckTicks (a second), and another broker's metadata no longer lists this broker.
@@ -74,23 +74,32 @@ func (s *sessionWatch) confirm(session *zksession.Session) {
 	_, _ = session.ZK.Exists(ctx, "/") // the next tick reads the outcome from the client's state
 }
 
-// checkSession counts one tick, and reports whether sessionStatus.lapsed has changed, in either direction. session is
-// nil unless the broker is registered. probing says that the watchdog has just begun to test its links to other
-// brokers, which is a sign of trouble.
-func (w *Watchdog) checkSession(img *metadata.Image, session *zksession.Session, probing bool) (changed bool) {
+// tickSession counts one tick, and has the session confirmed if a disk or a link is in trouble. session is nil unless
+// the broker is registered.
+func (w *Watchdog) tickSession(session *zksession.Session, linkTrouble bool) {
 	s := &w.session
 	if session == nil || session.ZK.State() != zk.StateConnected {
-		if w.reportedIn != nil { // nil before the first health report: the broker is starting, and leads nothing
+		everRegistered := w.reportSession != nil // a broker that is still starting leads nothing
+		if everRegistered {
 			s.tickDisconnected()
 		}
-	} else if s.tickConnected() {
-		s.timeout = session.ZK.SessionTimeout()
-		if probing || w.disks.stalled() {
-			s.confirming.Store(true)
-			w.cfg.Go(func() { s.confirm(session) })
-		}
+		return
 	}
 
+	confirmed := s.tickConnected()
+	if !confirmed { // the last read is still under way
+		return
+	}
+	s.timeout = session.ZK.SessionTimeout()
+	if linkTrouble || w.disks.stalled() {
+		s.confirming.Store(true)
+		w.cfg.Go(func() { s.confirm(session) })
+	}
+}
+
+// checkLapse updates sessionStatus.lapsed. It logs and reports a change in either direction.
+func (w *Watchdog) checkLapse(img *metadata.Image) (changed bool) {
+	s := &w.session
 	unlisted, _ := w.links.isolation()
 	changed = s.update(unlisted, w.isolatedByStall(img))
 	if changed && s.lapsed {

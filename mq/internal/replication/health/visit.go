@@ -36,21 +36,21 @@ func (w *Watchdog) ClientImage() (img *metadata.Image, dismiss bool) {
 func (w *Watchdog) visit() {
 	all := w.cfg.Replicas()
 	img := w.cfg.View.Image()
-	stalled := w.disks.stalled()
+	anyDiskStalled := w.disks.stalled()
 	suspended := map[zklayout.ID][]int32{}
-	led := 0        // the partitions that the broker still serves as their leader
-	servedHung := 0 // the replicas on stalled disks that still serve clients
+	led := 0              // the partitions that the broker still serves as their leader
+	servingOnStalled := 0 // the replicas on stalled disks that still serve clients
 
 	for _, p := range all {
-		diskStalled := w.disks.faultOf(p.Dir()) == zklayout.DiskStalled
+		onStalledDisk := w.disks.faultOf(p.Dir()) == zklayout.DiskStalled
 		p.WithCore(func(c *replicastate.Replica) {
 			if w.session.lapsed {
-				c.Lapse(w.session.unconfirmed, diskStalled)
+				c.Lapse(w.session.unconfirmed, onStalledDisk)
 			} else {
 				c.Renew()
 			}
-			if stalled {
-				foresee(c, p.Key(), img)
+			if anyDiskStalled {
+				showUnappliedState(c, p.Key(), img)
 			}
 
 			leads := c.Role().Kind == replicastate.Leader && !c.Suspended()
@@ -60,8 +60,8 @@ func (w *Watchdog) visit() {
 			if leads {
 				led++
 			}
-			if diskStalled && (leads || c.FollowsInSync()) {
-				servedHung++
+			if onStalledDisk && (leads || c.FollowsInSync()) {
+				servingOnStalled++
 			}
 		})
 	}
@@ -70,19 +70,25 @@ func (w *Watchdog) visit() {
 	w.publishClientView(img, suspended, led)
 	// If a replica on a stalled disk has just stopped serving, requests may still be blocked in calls of that disk.
 	// They can get no response, so closing the connections is the only way to send their clients elsewhere.
-	if stalled && servedHung < w.servedHung {
+	if anyDiskStalled && servingOnStalled < w.servingOnStalled {
 		w.cfg.Disconnect()
 	}
-	w.servedHung = servedHung
+	w.servingOnStalled = servingOnStalled
 }
 
-// foresee shows a core its partition's state in the image. A hung disk may keep the broker from applying that state.
-func foresee(c *replicastate.Replica, key logdir.Key, img *metadata.Image) {
-	t := img.TopicByID(key.Topic)
+// showUnappliedState shows a core its partition's state in the image, which a hung disk may keep the broker from
+// applying. A leader that has been replaced then suspends itself.
+func showUnappliedState(c *replicastate.Replica, key logdir.Key, img *metadata.Image) {
 	if img.Tombstones[key.Topic] != nil { // a deletion counts as a state that is newer than any other
 		c.Foresee(zklayout.PartitionState{LeaderEpoch: math.MaxInt32}, math.MaxInt32)
-	} else if t != nil && int(key.Index) < len(t.Partitions) && t.Partitions[key.Index].Version >= 0 { // negative: no state znode
-		c.Foresee(t.Partitions[key.Index].State, t.Partitions[key.Index].Version)
+		return
+	}
+	t := img.TopicByID(key.Topic)
+	if t == nil || int(key.Index) >= len(t.Partitions) {
+		return
+	}
+	if p := t.Partitions[key.Index]; p.Version >= 0 { // negative: no state znode
+		c.Foresee(p.State, p.Version)
 	}
 }
 
@@ -96,8 +102,9 @@ func (w *Watchdog) publishClientView(img *metadata.Image, suspended map[zklayout
 
 	// unlisted: another broker's metadata lacks this one. alone: none of the other brokers responds.
 	unlisted, alone := w.links.isolation()
-	v := &clientView{source: img, image: img.WithoutLeaders(suspended), dismiss: unlisted || alone || w.isolatedByStall(img)}
-	if unlisted || (v.dismiss && led == 0) {
+	othersKnowBetter := unlisted || alone || w.isolatedByStall(img)
+	v := &clientView{source: img, image: img.WithoutLeaders(suspended), dismiss: othersKnowBetter}
+	if unlisted || (othersKnowBetter && led == 0) {
 		v.image = v.image.WithoutBroker(w.self)
 	}
 	w.clients.Store(v)

@@ -89,13 +89,13 @@ type Watchdog struct {
 	stallDetector replicastate.SharedStallDetector
 	fetchers      []Fetcher // scratch
 
-	report     zklayout.Report     // the last one sent
-	reportedIn *zksession.Session  // the session in which report was sent; nil before the first report
-	diagnosis  *zklayout.Diagnosis // as of the last tick
-	troubled   bool                // something was wrong at the last visit
-	visitedAt  int                 // the tick of the last visit
-	// servedHung counts the replicas in stalled directories that served clients at the last visit.
-	servedHung int
+	report          zklayout.Report     // the last one sent
+	reportSession   *zksession.Session  // the session in which report was sent; nil before the first report
+	diagnosis       *zklayout.Diagnosis // as of the last tick
+	troubledAtVisit bool                // something was wrong at the last visit
+	visitedAt       int                 // the tick of the last visit
+	// servingOnStalled counts the replicas in stalled directories that served clients at the last visit.
+	servingOnStalled int
 
 	// Other goroutines use the remaining fields.
 	fetchRound   atomic.Int64 // see RepeatFetches
@@ -132,42 +132,49 @@ func (w *Watchdog) Check(now int) {
 	}
 
 	disksChanged := w.disks.check(now)
-	// A report is to be expected only if every live broker supports reports (Image.Resignations).
-	w.unreported.Store(w.disks.stalled() && img.Diagnosis.Disk(w.self) == "" && img.Resignations())
+	stallUndiagnosed := w.disks.stalled() && img.Diagnosis.Disk(w.self) == ""
+	w.unreported.Store(stallUndiagnosed && img.Resignations()) // no report comes unless all live brokers support reports
 	w.checkSharedStall(img, session)
 
 	w.fetchers = w.cfg.Fetchers(w.fetchers[:0])
-	probing := w.links.check(now, img, w.fetchers, w.session.sessionStatus)
-	sessionChanged := w.checkSession(img, session, probing)
+	linkTrouble := w.links.check(now, img, w.fetchers, w.session.sessionStatus)
+	w.tickSession(session, linkTrouble)
+	lapseChanged := w.checkLapse(img)
 
-	diagnosisChanged := w.diagnosis != &img.Diagnosis && !w.diagnosis.Equal(&img.Diagnosis)
+	sameImage := w.diagnosis == &img.Diagnosis
+	diagnosisChanged := !sameImage && !w.diagnosis.Equal(&img.Diagnosis)
 	w.diagnosis = &img.Diagnosis
-	changed := disksChanged || sessionChanged || diagnosisChanged
+	w.act(now, img, session, disksChanged || lapseChanged || diagnosisChanged)
+}
+
+// act sends the report. Before that it visits the replicas if a finding has changed, or every visitTicks from the start
+// of any trouble until a visit has seen its end.
+func (w *Watchdog) act(now int, img *metadata.Image, session *zksession.Session, changed bool) {
 	sessionInDoubt := w.session.lapsed || w.session.unconfirmed > 1
 	troubled := sessionInDoubt || w.disks.fault() != "" || !img.Diagnosis.Empty()
 	if troubled {
 		w.cfg.Pace.Wake()
 	}
 
-	repeat := (troubled || w.troubled) && now-w.visitedAt >= visitTicks
-	due := changed || repeat
-	if due {
-		w.troubled = troubled
-		w.visitedAt = now
-		w.visit()
+	const relist = true
+	revisit := (troubled || w.troubledAtVisit) && now-w.visitedAt >= visitTicks
+	if !changed && !revisit {
+		w.sendReport(session, !relist)
+		return
 	}
-	w.sendReport(session, due)
-	if due {
-		w.noteSickness(img)
-	}
+	w.troubledAtVisit = troubled
+	w.visitedAt = now
+	w.visit()
+	w.sendReport(session, relist)
+	w.noteSickness(img)
 }
 
 // Quiet reports whether the watchdog has nothing to time: as of the last Check the broker is healthy and the only one,
 // and its disks are not in use. If so, their next use signals activity. Only the caller of Check may call it.
 func (w *Watchdog) Quiet(activity chan<- struct{}) bool {
 	alone := len(w.links.peers) == 0
-	sessionConfirmed := w.reportedIn != nil && w.session.unconfirmed == 0
-	if !alone || !sessionConfirmed || w.troubled {
+	sessionConfirmed := w.reportSession != nil && w.session.unconfirmed == 0
+	if !alone || !sessionConfirmed || w.troubledAtVisit {
 		return false
 	}
 	return !slices.ContainsFunc(w.disks.all, func(d disk) bool { return !d.dir.Quiet(activity) })
@@ -183,7 +190,8 @@ func (w *Watchdog) checkSharedStall(img *metadata.Image, session *zksession.Sess
 
 	sharedStall := w.stallDetector.Tick(slow, w.disks.stalled(), others)
 	changed := w.sharedStall.Swap(sharedStall) != sharedStall
-	if session != nil && (changed || session != w.reportedIn) {
+	newSession := session != w.reportSession
+	if session != nil && (changed || newSession) {
 		session.Controller.TolerateStalls(sharedStall)
 	}
 }
@@ -201,18 +209,19 @@ func (w *Watchdog) sendReport(session *zksession.Session, relist bool) {
 		r.Partitions = w.affectedPartitions()
 	}
 
-	if session != w.reportedIn || !r.Equal(w.report) {
+	if session != w.reportSession || !r.Equal(w.report) {
 		w.report = r
-		w.reportedIn = session
+		w.reportSession = session
 		session.Controller.Report(r)
 	}
 }
 
 // affectedPartitions lists the partitions in directories with a fault. It returns nil if that is all or none of them.
 func (w *Watchdog) affectedPartitions() map[zklayout.ID][]int32 {
-	healthy := slices.ContainsFunc(w.disks.all, func(d disk) bool { return d.fault == "" && d.dir.Failure() == nil })
+	anyHealthy := slices.ContainsFunc(w.disks.all, func(d disk) bool { return d.fault == "" && d.dir.Failure() == nil })
 	// With blocksAll, a stalled directory holds up the metadata, and thereby the healthy directories too.
-	if w.disks.fault() == "" || !healthy || w.disks.blocksAll {
+	allAffected := !anyHealthy || w.disks.blocksAll
+	if w.disks.fault() == "" || allAffected {
 		return nil
 	}
 
