@@ -97,7 +97,7 @@ func (c *conn) findDelivery(f *frame.Frame) (*subscription, uint64, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := c.mu.subscriptions[key]
-	if s == nil || tag <= s.after { // tags up to s.after are of an earlier subscription with the same key
+	if s == nil || tag <= s.lastTagBefore { // such a tag is of an earlier subscription with the same key
 		return nil, 0, refusal("Subscription not found", "the subscription of message %.300q has ended", id)
 	}
 	if _, found := slices.BinarySearch(s.unsettled, tag); !found {
@@ -111,21 +111,24 @@ func (c *conn) findDelivery(f *frame.Frame) (*subscription, uint64, error) {
 func (c *conn) takeUnsettled(s *subscription, tag uint64) []uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	from, found := slices.BinarySearch(s.unsettled, tag)
-	to := from
-	if found {
-		to++
-	}
-
+	at, found := slices.BinarySearch(s.unsettled, tag)
 	if s.mode == ackCumulative {
-		from = 0
+		covered := at
+		if found {
+			covered++
+		}
+		tags := slices.Clone(s.unsettled[:covered])
+		s.unsettled = s.unsettled[covered:]
+		return tags
 	}
-	tags := slices.Clone(s.unsettled[from:to])
+	if !found {
+		return nil
+	}
 
 	// Close the gap by moving the older tags up, since there are usually few of them.
-	copy(s.unsettled[len(tags):], s.unsettled[:from])
-	s.unsettled = s.unsettled[len(tags):]
-	return tags
+	copy(s.unsettled[1:], s.unsettled[:at])
+	s.unsettled = s.unsettled[1:]
+	return []uint64{tag}
 }
 
 // settle acknowledges or rejects the deliveries that an acknowledgement covers.
@@ -144,21 +147,22 @@ func (c *conn) settle(a acknowledgement) (err error) {
 	return nil
 }
 
-// transactionOf returns the open transaction that a frame names, or nil.
-func (c *conn) transactionOf(f *frame.Frame) *transaction {
-	if name, found := f.Get("transaction"); found {
-		return c.transactions[name]
-	}
-	return nil
-}
-
-// namedTransaction is like transactionOf, but returns an error if the frame names a transaction that is not open.
+// namedTransaction returns the open transaction that a frame names, or nil if the frame names none.
 func (c *conn) namedTransaction(f *frame.Frame) (*transaction, error) {
-	tx := c.transactionOf(f)
-	if name, found := f.Get("transaction"); found && tx == nil {
+	name, found := f.Get("transaction")
+	if !found {
+		return nil, nil
+	}
+	tx := c.transactions[name]
+	if tx == nil {
 		return nil, refusal(badTransaction, "no transaction %.64q is open", name)
 	}
 	return tx, nil
+}
+
+func (c *conn) inOpenTransaction(f *frame.Frame) bool {
+	name, found := f.Get("transaction")
+	return found && c.transactions[name] != nil
 }
 
 func (c *conn) begin(f *frame.Frame) error {
@@ -223,18 +227,18 @@ func (c *conn) end(f *frame.Frame) error {
 
 // commit publishes before it acknowledges, so a failure between the two repeats a message and loses none.
 func (c *conn) commit(tx *transaction) error {
-	if err := c.sendReceipts(c.ctx); err != nil { // the publications outside the transaction come first
+	if err := c.flushAndSendReceipts(c.ctx); err != nil { // the publications outside the transaction come first
 		return err
 	}
 	if tx.channel != nil {
 		if err := tx.channel.Commit(c.ctx); err != nil {
 			return err
 		}
-		if err := c.sendReceipts(c.ctx); err != nil { // fails if a message has found its queue deleted
+		if err := c.flushAndSendReceipts(c.ctx); err != nil { // fails if a message has found its queue deleted
 			return err
 		}
 	}
-	c.deferred = tx.receipts // for the next sendReceipts; the call above has emptied the list
+	c.receiptsAfterFlush = tx.receipts // the flush has emptied the list
 	for _, a := range tx.acks {
 		if err := c.settle(a); err != nil {
 			return err

@@ -11,7 +11,7 @@ import (
 
 // A connection ends in up to three stages:
 //
-//  1. drain, only at the gateway's Shutdown, sets closing. Deliveries end, but the client can still acknowledge.
+//  1. drain, only at the gateway's Shutdown, sets deliveriesEnded. The client can still acknowledge.
 //  2. stop, which any goroutine may call, sets stopReason and interrupts the reading goroutine.
 //  3. finish runs on that goroutine when reading has ended for any reason. It queues the last frame and sets
 //     outputEnded, after which the writing goroutine returns too.
@@ -21,13 +21,13 @@ import (
 func (c *conn) drain() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.closing = true
+	c.mu.deliveriesEnded = true
 	c.stopIfDrainedLocked()
 	time.AfterFunc(drainTimeout, func() { c.stop(errShutdown) })
 }
 
 func (c *conn) stopIfDrainedLocked() {
-	if !c.mu.closing {
+	if !c.mu.deliveriesEnded {
 		return
 	}
 	for _, s := range c.mu.subscriptions {
@@ -48,7 +48,7 @@ func (c *conn) stop(reason error) {
 func (c *conn) stopLocked(reason error) {
 	if c.mu.stopReason == nil && !c.mu.outputEnded {
 		c.mu.stopReason = reason
-		c.mu.closing = true
+		c.mu.deliveriesEnded = true
 		_ = c.socket.SetReadDeadline(time.Now()) // if it fails, so does the read
 		time.AfterFunc(drainTimeout, c.cancel)   // interrupts a frame that is still being handled then
 	}
@@ -65,15 +65,16 @@ func (c *conn) stopped() error {
 // the frame that has ended the connection, or an empty frame.
 func (c *conn) finish(last *frame.Frame, reason error) {
 	c.mu.Lock()
-	c.mu.closing = true
-	if c.ctx.Err() != nil && c.mu.stopReason != nil { // the stop has interrupted the frame
+	c.mu.deliveriesEnded = true
+	interruptedByStop := c.ctx.Err() != nil && c.mu.stopReason != nil
+	if interruptedByStop {
 		reason = c.mu.stopReason
 	}
 	c.mu.Unlock()
 
 	ctx, cancel := context.WithTimeout(c.g.shell.Context, stepTimeout)
 	defer cancel()
-	if err := c.sendReceipts(ctx); err != nil && reason == errDisconnect {
+	if err := c.flushAndSendReceipts(ctx); err != nil && reason == errDisconnect {
 		reason = err // the DISCONNECT gets an ERROR instead of its receipt
 	}
 
@@ -109,5 +110,5 @@ func (c *conn) endOutput(last *frame.Frame, reason error) {
 	}
 	_ = c.socket.SetWriteDeadline(time.Now().Add(timeout)) // if it fails, so does the write
 	c.mu.outputEnded = true
-	wake.Up(c.writable)
+	wake.Up(c.outputQueued)
 }

@@ -20,7 +20,7 @@ import (
 // If an earlier frame has failed, its ERROR goes first, or no receipt is sent at all. A connection takes these steps:
 //
 //  1. read handles the buffered frames. The receipt of a SEND waits for Confirm, and most others are deferred.
-//  2. Before the next read of the socket, sendReceipts waits for the cluster and queues the deferred receipts.
+//  2. Before the next read of the socket, flushAndSendReceipts waits for the cluster and queues the deferred receipts.
 //  3. write sends the queued output. Deliveries and reading pause while too much of their output waits.
 //  4. finish sends the receipts that are due, requeues unacknowledged messages, and queues the last frame.
 
@@ -51,7 +51,7 @@ var (
 // the queues. Another goroutine writes (output.go). Package exchange calls back the methods of exchange.Handler, which
 // lock mu, so mu must not be held during an operation on the channel.
 //
-// A connection ends in up to three stages (close.go), each with a field in mu: closing, stopReason and outputEnded.
+// A connection ends in stages (close.go), each with a field in mu: deliveriesEnded, stopReason and outputEnded.
 type conn struct {
 	g               *Gateway
 	socket          net.Conn
@@ -64,19 +64,19 @@ type conn struct {
 	ctx             context.Context   // ends drainTimeout after a stop
 	cancel          context.CancelFunc
 	outputMemory    *gateway.Account // is charged for the output until it is written
-	writable        chan struct{}    // capacity 1: there is output
-	written         chan struct{}    // capacity 1: the writer has taken the output
+	outputQueued    chan struct{}    // capacity 1: wakes the writer
+	outputTaken     chan struct{}    // capacity 1: wakes the reader
 
 	// These belong to the reading goroutine.
-	reader         frame.Reader
-	intake         *exchange.Intake              // counts the memory of the frame that is being read
-	declaredMemory exchange.Holding              // counts the memory of declared
-	published      uint64                        // counts the channel's publications
-	deferred       []string                      // the ids of the receipts that wait for sendReceipts
-	declared       map[string]exchange.QueueSpec // caches the queues that the connection has declared
-	transactions   map[string]*transaction
-	pendingAcks    int              // of all transactions
-	txMemory       exchange.Holding // of all transactions, without their messages
+	reader             frame.Reader
+	intake             *exchange.Intake              // counts the memory of the frame that is being read
+	declaredMemory     exchange.Holding              // counts the memory of declared
+	published          uint64                        // counts the channel's publications
+	receiptsAfterFlush []string                      // the ids of the deferred receipts
+	declared           map[string]exchange.QueueSpec // caches the queues that the connection has declared
+	transactions       map[string]*transaction
+	pendingAcks        int              // of all transactions
+	txMemory           exchange.Holding // of all transactions, without their messages
 
 	mu struct {
 		sync.Mutex
@@ -84,17 +84,17 @@ type conn struct {
 		replyBytes int    // of out, without deliveries
 		paused     bool   // Deliver has returned false, so deliveries wait for the writer to resume them
 
-		confirmed     uint64    // counts the publications whose outcome is known
-		receipts      []receipt // of publications without a confirm, in order
-		receiptsEnded bool      // a frame's effect may be lost, so no receipt may follow
+		confirmed            uint64    // counts the publications whose outcome is known
+		receiptsAfterConfirm []receipt // of publications without a confirm, in order
+		receiptsEnded        bool      // a frame's effect may be lost, so no receipt may follow
 
 		subscriptions map[string]*subscription // by key
 		ended         []*subscription          // whose messages have not been requeued yet
 		delivered     uint64                   // the last delivery tag
 
-		closing     bool  // deliveries have ended
-		stopReason  error // not nil once reading must end
-		outputEnded bool  // out has the last frame
+		deliveriesEnded bool
+		stopReason      error // not nil once reading must end
+		outputEnded     bool  // out has the last frame
 	}
 }
 
@@ -106,7 +106,7 @@ type receipt struct {
 
 func newConn(g *Gateway, socket net.Conn) *conn {
 	c := &conn{
-		g: g, socket: socket, writable: make(chan struct{}, 1), written: make(chan struct{}, 1),
+		g: g, socket: socket, outputQueued: make(chan struct{}, 1), outputTaken: make(chan struct{}, 1),
 		declared: map[string]exchange.QueueSpec{}, transactions: map[string]*transaction{},
 	}
 	c.mu.subscriptions = map[string]*subscription{}
@@ -167,13 +167,13 @@ func (c *conn) handleOrRefuse(f *frame.Frame) error {
 	}
 
 	// A refusal within a transaction is fatal, or the client could commit the rest.
-	if e, ok := errors.AsType[*failure](err); ok && !e.fatal && c.transactionOf(f) == nil {
+	if e, ok := errors.AsType[*failure](err); ok && !e.fatal && !c.inOpenTransaction(f) {
 		return c.refuse(f, e)
 	}
 	return err
 }
 
-// handle executes a frame. Only a frame that succeeds gets a receipt.
+// handle executes a frame. Only a frame that succeeds gets a receipt; send and subscribe see to their own.
 func (c *conn) handle(f *frame.Frame) (err error) {
 	switch f.Command {
 	case "SEND":
@@ -197,7 +197,7 @@ func (c *conn) handle(f *frame.Frame) (err error) {
 	}
 
 	if id, found := f.Get("receipt"); found && err == nil {
-		c.deferred = append(c.deferred, id)
+		c.receiptsAfterFlush = append(c.receiptsAfterFlush, id)
 	}
 	return err
 }
@@ -205,7 +205,7 @@ func (c *conn) handle(f *frame.Frame) (err error) {
 // refuse sends the ERROR for a frame after the receipts of those before it.
 func (c *conn) refuse(f *frame.Frame, why *failure) error {
 	c.g.counts.refusedFrames.Add(1)
-	if err := c.sendReceipts(c.ctx); err != nil {
+	if err := c.flushAndSendReceipts(c.ctx); err != nil {
 		return err
 	}
 	c.reply(why.about(f).frame())
@@ -223,13 +223,13 @@ func (in input) Read(p []byte) (int, error) {
 		return c.socket.Read(p)
 	}
 
-	if len(c.deferred) > 0 {
-		if err := c.sendReceipts(c.ctx); err != nil {
+	if len(c.receiptsAfterFlush) > 0 {
+		if err := c.flushAndSendReceipts(c.ctx); err != nil {
 			return 0, err
 		}
 	}
 
-	if err := c.awaitWritten(); err != nil {
+	if err := c.awaitRepliesTaken(); err != nil {
 		return 0, err
 	}
 	silenceMax := 2*c.beatIn + heartbeatMin // two intervals, and some slack
@@ -252,8 +252,8 @@ func (in input) Read(p []byte) (int, error) {
 	return 0, errGone
 }
 
-// awaitWritten pauses reading while the client leaves many replies unread.
-func (c *conn) awaitWritten() error {
+// awaitRepliesTaken pauses reading while the client leaves many replies unread.
+func (c *conn) awaitRepliesTaken() error {
 	for {
 		c.mu.Lock()
 		waiting := c.mu.replyBytes
@@ -262,17 +262,17 @@ func (c *conn) awaitWritten() error {
 			return nil
 		}
 		select {
-		case <-c.written:
+		case <-c.outputTaken:
 		case <-c.ctx.Done():
 			return errGone
 		}
 	}
 }
 
-// sendReceipts waits until the cluster has all that the client has sent, and sends the deferred receipts.
-func (c *conn) sendReceipts(ctx context.Context) error {
-	ids := c.deferred
-	c.deferred = nil
+// flushAndSendReceipts waits until the cluster has all that the client has sent, and sends the deferred receipts.
+func (c *conn) flushAndSendReceipts(ctx context.Context) error {
+	ids := c.receiptsAfterFlush
+	c.receiptsAfterFlush = nil
 	err := errors.Join(c.channel.Flush(ctx), c.channel.Settle(ctx))
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -36,18 +36,27 @@ func (c *conn) declare(f *frame.Frame, name string) error {
 
 // remember caches a declaration. If the cache is full or memory is short, it first empties the cache.
 func (c *conn) remember(spec exchange.QueueSpec) {
-	c.forget(spec.Name)
-	if len(c.declared) >= declaredMax || c.declaredMemory.Grant(specBytes(spec)) != nil {
-		c.declared = map[string]exchange.QueueSpec{}
-		c.declaredMemory.Release(c.declaredMemory.Bytes())
-		if c.declaredMemory.Grant(specBytes(spec)) != nil {
-			return
-		}
+	c.forgetDeclaration(spec.Name)
+	if c.tryRemember(spec) {
+		return
 	}
-	c.declared[spec.Name] = spec
+	c.declared = map[string]exchange.QueueSpec{}
+	c.declaredMemory.Release(c.declaredMemory.Bytes())
+	c.tryRemember(spec)
 }
 
-func (c *conn) forget(queue string) {
+func (c *conn) tryRemember(spec exchange.QueueSpec) bool {
+	if len(c.declared) >= declaredMax {
+		return false
+	}
+	if err := c.declaredMemory.Grant(specBytes(spec)); err != nil {
+		return false
+	}
+	c.declared[spec.Name] = spec
+	return true
+}
+
+func (c *conn) forgetDeclaration(queue string) {
 	if spec, known := c.declared[queue]; known {
 		c.declaredMemory.Release(specBytes(spec))
 		delete(c.declared, queue)

@@ -52,27 +52,32 @@ func cutKind(text string) (_ kind, rest string, ok bool) {
 
 // parseDestination converts the header "destination" to an exchange and a routing key.
 func parseDestination(text string) (destination, error) {
-	k, name, ok := cutKind(text)
+	k, rest, ok := cutKind(text)
 	if !ok {
 		return destination{}, refusal("Unknown destination", "destination %.300q begins with none of %s", text, kinds)
 	}
 
-	d := destination{kind: k, key: name}
+	d := destination{kind: k}
+	var malformed bool
 	switch k {
+	case kindTemp, kindReply: // the name of a reply queue is taken literally
+		d.key = rest
+		malformed = rest == ""
+	case kindQueue, kindExisting:
+		d.key = unescapeName(rest)
+		malformed = rest == "" || strings.Contains(rest, "/")
 	case kindTopic:
 		d.exchange = topicExchange
+		d.key = unescapeName(rest)
+		malformed = rest == "" || strings.Contains(rest, "/")
 	case kindExchange:
-		name, d.key, _ = strings.Cut(name, "/")
-		d.exchange = unescapeName(name)
+		exchange, key, _ := strings.Cut(rest, "/")
+		d.exchange, d.key = unescapeName(exchange), unescapeName(key)
+		malformed = exchange == "" || strings.Contains(key, "/")
 	}
 
-	usesEscapes := k != kindTemp && k != kindReply // the name of a reply queue is taken literally
-	straySlash := usesEscapes && strings.Contains(d.key, "/")
-	if usesEscapes {
-		d.key = unescapeName(d.key)
-	}
 	switch {
-	case name == "" || straySlash:
+	case malformed:
 		return d, refusal("Invalid destination", "destination %.300q has an empty name, or a slash that is not written %%2F", text)
 	case max(len(d.exchange), len(d.key)) > amqpfield.ShortMax:
 		return d, refusal("Invalid destination", "destination %.300q has a name of more than %d bytes", text, amqpfield.ShortMax)

@@ -32,7 +32,7 @@ func (c *conn) outputLocked(f *frame.Frame) int {
 	c.mu.out = f.Append(c.mu.out, c.version)
 	size := len(c.mu.out) - before
 	c.outputMemory.Charge(size)
-	wake.Up(c.writable)
+	wake.Up(c.outputQueued)
 	return size
 }
 
@@ -56,7 +56,7 @@ func (c *conn) write() {
 	for last := false; !last; {
 		beat := false
 		select {
-		case <-c.writable:
+		case <-c.outputQueued:
 		case <-beats:
 			beat = true
 		}
@@ -87,13 +87,13 @@ func (c *conn) write() {
 // takeOutput returns the queued output, and reuses spare as the new queue. resume says that paused deliveries may go
 // on, and last that no output will follow.
 func (c *conn) takeOutput(spare []byte) (out []byte, resume, last bool) {
-	defer wake.Up(c.written)
+	defer wake.Up(c.outputTaken)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	out = c.mu.out
 	c.mu.out = spare[:0]
 	c.mu.replyBytes = 0
-	resume = c.mu.paused && !c.mu.closing
+	resume = c.mu.paused && !c.mu.deliveriesEnded
 	c.mu.paused = false
 	return out, resume, c.mu.outputEnded
 }

@@ -6,7 +6,7 @@ import (
 )
 
 // A SEND becomes a publication on the connection's channel of package exchange, which numbers publications from 1. Its
-// receipt waits in c.mu.receipts until Confirm reports that number. The receipts of other frames wait in c.deferred.
+// receipt waits until Confirm reports that number. The receipts of other frames wait for the next flush.
 
 func destinationOf(f *frame.Frame) (destination, error) {
 	text, err := required(f, "destination", "Missing destination")
@@ -60,8 +60,8 @@ func (c *conn) send(f *frame.Frame) error {
 		return c.publishIn(tx, m, mandatory)
 	}
 
-	if wantsReceipt && len(c.deferred) > 0 { // receipts keep the order of their frames
-		if err := c.sendReceipts(c.ctx); err != nil {
+	if wantsReceipt && len(c.receiptsAfterFlush) > 0 { // receipts keep the order of their frames
+		if err := c.flushAndSendReceipts(c.ctx); err != nil {
 			return err
 		}
 	}
@@ -69,7 +69,7 @@ func (c *conn) send(f *frame.Frame) error {
 	c.published++
 	if wantsReceipt {
 		c.mu.Lock()
-		c.mu.receipts = append(c.mu.receipts, receipt{c.published, id})
+		c.mu.receiptsAfterConfirm = append(c.mu.receiptsAfterConfirm, receipt{c.published, id})
 		c.mu.Unlock()
 	}
 	return c.channel.Publish(c.ctx, m, mandatory)
@@ -101,11 +101,11 @@ func (c *conn) Confirm(number uint64, _, ok bool) {
 
 // takeReceiptLocked removes and returns the id of the oldest waiting receipt, if that belongs to the publication.
 func (c *conn) takeReceiptLocked(publication uint64) (id string, found bool) {
-	waiting := c.mu.receipts
+	waiting := c.mu.receiptsAfterConfirm
 	if len(waiting) == 0 || waiting[0].publication != publication {
 		return "", false
 	}
-	c.mu.receipts = waiting[1:]
+	c.mu.receiptsAfterConfirm = waiting[1:]
 	return waiting[0].id, true
 }
 

@@ -25,9 +25,9 @@ const (
 	subscriptionsMax = 2047
 	// idBytesMax bounds the id of a subscription or a transaction.
 	idBytesMax = 1 << 10
-	// A subscription's key is keyOfID and its id or, without an id, keyOfDestination and its destination. The key is
+	// A subscription's key is idPrefix and its id or, without an id, destinationPrefix and its destination. The key is
 	// also the consumer's tag.
-	keyOfID, keyOfDestination = "T_", "Q_"
+	idPrefix, destinationPrefix = "T_", "Q_"
 	// idSeparator parts the key, the session and the delivery tag in a message-id.
 	idSeparator = "@@"
 )
@@ -43,14 +43,14 @@ const (
 
 // subscription is a consumer of the connection's channel.
 type subscription struct {
-	key         string
-	destination destination
-	queue       string
-	mode        ackMode
-	after       uint64   // the last delivery tag before its start; an earlier subscription may have had its key
-	unsettled   []uint64 // delivery tags, rising; guarded by the connection's mutex
-	deleted     bool     // the queue is gone; guarded likewise
-	pendingAcks int      // of open transactions; belongs to the reading goroutine
+	key           string
+	destination   destination
+	queue         string
+	mode          ackMode
+	lastTagBefore uint64   // the last delivery tag before its start; an earlier subscription may have had its key
+	unsettled     []uint64 // delivery tags, rising; guarded by the connection's mutex
+	deleted       bool     // the queue is gone; guarded likewise
+	pendingAcks   int      // of open transactions; belongs to the reading goroutine
 }
 
 // keyOf returns the key of the subscription that a SUBSCRIBE or an UNSUBSCRIBE names.
@@ -65,14 +65,17 @@ func keyOf(f *frame.Frame) (string, error) {
 	case strings.HasPrefix(id, string(kindTemp)+"/") || len(id) > idBytesMax:
 		return "", refusal("Invalid id", "id %.64q begins with %s/, or has more than %d bytes", id, kindTemp, idBytesMax)
 	case hasID:
-		return keyOfID + id, nil
+		return idPrefix + id, nil
 	case durable:
 		return "", refusal("Missing Header", "a durable subscription needs the header id")
 	case hasDestination:
-		return keyOfDestination + destination, nil
+		return destinationPrefix + destination, nil
 	}
 	return "", refusal("Missing destination or id", "%s needs the header id or destination", f.Command)
 }
+
+// nameInKey returns the id or the destination in a key. Both prefixes have the same length.
+func nameInKey(key string) string { return key[len(idPrefix):] }
 
 func (c *conn) subscription(key string) *subscription {
 	c.mu.Lock()
@@ -91,9 +94,9 @@ func (c *conn) subscribe(f *frame.Frame) error {
 		return err
 	}
 	if c.subscription(s.key) != nil {
-		return fatal("Duplicated subscription identifier", "the connection has a subscription %q already", s.key[len(keyOfID):])
+		return fatal("Duplicated subscription identifier", "the connection has a subscription %q already", nameInKey(s.key))
 	}
-	if err := c.checkSubscriptions(); err != nil {
+	if err := c.checkSubscriptionsMax(); err != nil {
 		return err
 	}
 
@@ -131,7 +134,7 @@ func (c *conn) prepareQueue(f *frame.Frame, s *subscription) (err error) {
 func (c *conn) startDeliveries(f *frame.Frame, s *subscription, prefetch int, arguments amqpfield.Table) error {
 	id, wantsReceipt := f.Get("receipt")
 	if wantsReceipt {
-		if err := c.sendReceipts(c.ctx); err != nil {
+		if err := c.flushAndSendReceipts(c.ctx); err != nil {
 			return err
 		}
 	}
@@ -200,7 +203,7 @@ func subscriptionOf(f *frame.Frame) (s *subscription, prefetch int, err error) {
 	return s, prefetch, nil
 }
 
-func (c *conn) checkSubscriptions() error {
+func (c *conn) checkSubscriptionsMax() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.mu.subscriptions) >= subscriptionsMax {
@@ -217,7 +220,7 @@ func (c *conn) consume(s *subscription, arguments amqpfield.Table, startedLocked
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.mu.subscriptions[s.key] = s
-		s.after = c.mu.delivered
+		s.lastTagBefore = c.mu.delivered
 		startedLocked()
 	})
 }
@@ -261,17 +264,17 @@ func (c *conn) resolveReplyTo(replyTo string) (string, error) {
 	if !strings.HasPrefix(replyTo, string(kindTemp)+"/") {
 		return replyTo, nil
 	}
-	if s := c.subscription(keyOfID + replyTo); s != nil {
+	if s := c.subscription(idPrefix + replyTo); s != nil {
 		return s.queue, nil
 	}
-	if err := c.checkSubscriptions(); err != nil {
+	if err := c.checkSubscriptionsMax(); err != nil {
 		return "", err
 	}
 	queue, err := c.channel.DeclareQueue(c.ctx, exchange.QueueSpec{Exclusive: true, AutoDelete: true})
 	if err != nil {
 		return "", err
 	}
-	err = c.consume(&subscription{key: keyOfID + replyTo, queue: queue.Name, mode: ackAuto}, nil, func() {})
+	err = c.consume(&subscription{key: idPrefix + replyTo, queue: queue.Name, mode: ackAuto}, nil, func() {})
 	if err != nil {
 		_ = c.deleteQueue(queue.Name) // the client is told the first error
 	}
@@ -286,7 +289,7 @@ func (c *conn) unsubscribe(f *frame.Frame) error {
 
 	s := c.subscription(key)
 	if s == nil {
-		return refusal("No subscription found", "the connection has no subscription %.300q", key[len(keyOfID):])
+		return refusal("No subscription found", "the connection has no subscription %.300q", nameInKey(key))
 	}
 	if err := c.channel.Cancel(c.ctx, key); err != nil {
 		return err
@@ -328,7 +331,7 @@ func (c *conn) Cancel(key string) {
 		c.endLocked(key)
 		c.replyLocked((&failure{
 			summary: "Server cancelled subscription", detail: "queue '" + s.queue + "' has been deleted",
-			headers: []frame.Header{{Name: "subscription", Value: key[len(keyOfID):]}},
+			headers: []frame.Header{{Name: "subscription", Value: nameInKey(key)}},
 		}).frame())
 	}
 }
@@ -338,15 +341,16 @@ func (c *conn) Cancel(key string) {
 func (c *conn) requeueEnded() error {
 	var tags []uint64
 	c.mu.Lock()
-	c.mu.ended = slices.DeleteFunc(c.mu.ended, func(s *subscription) bool {
+	canRequeue := func(s *subscription) bool { return s.pendingAcks == 0 }
+	for _, s := range c.mu.ended {
 		if s.deleted || c.declared[s.queue].AutoDelete {
-			c.forget(s.queue) // the next SEND must declare the queue again
+			c.forgetDeclaration(s.queue) // the next SEND must declare the queue again
 		}
-		if s.pendingAcks == 0 {
+		if canRequeue(s) {
 			tags = append(tags, s.unsettled...)
 		}
-		return s.pendingAcks == 0
-	})
+	}
+	c.mu.ended = slices.DeleteFunc(c.mu.ended, canRequeue)
 	c.mu.Unlock()
 
 	const multiple, requeue = false, true
@@ -364,12 +368,12 @@ func (c *conn) Deliver(d exchange.Delivery) (more bool) {
 	defer c.mu.Unlock()
 	s := c.mu.subscriptions[d.Consumer]
 	c.mu.delivered = d.Tag
-	if c.mu.closing && s.mode != ackAuto { // the end of the connection requeues it
+	if c.mu.deliveriesEnded && s.mode != ackAuto { // the end of the connection requeues it
 		return false
 	}
 
 	f := frame.Frame{Command: "MESSAGE", Headers: make([]frame.Header, 0, 8), Body: d.Body}
-	if id, hasID := strings.CutPrefix(s.key, keyOfID); hasID {
+	if id, hasID := strings.CutPrefix(s.key, idPrefix); hasID {
 		f.Add("subscription", id)
 	}
 
@@ -386,6 +390,6 @@ func (c *conn) Deliver(d exchange.Delivery) (more bool) {
 
 	addProperties(&f, d.Properties)
 	c.outputLocked(&f)
-	c.mu.paused = c.mu.closing || c.mu.paused || c.isBacklog(len(c.mu.out))
+	c.mu.paused = c.mu.deliveriesEnded || c.mu.paused || c.isBacklog(len(c.mu.out))
 	return !c.mu.paused
 }
