@@ -91,30 +91,35 @@ func (s *store) startReader(ctx context.Context) (*reader, error) {
 // run applies records until the reader stops.
 //
 // The consumer passes markers, aborted transactions and compacted records without yielding anything. Its position
-// reflects them, but also counts a record that is about to be applied. So run looks at positions only between two
-// loops, and a caller that waits for such an offset interrupts the loop.
+// reflects them, but also counts a record that is about to be applied. So run adopts the positions only while it
+// applies no records, and a caller that waits for such an offset calls interrupt.
 func (r *reader) run() {
 	defer r.consumer.Close()
 	for r.ctx.Err() == nil {
-		ctx, cancel := context.WithCancel(r.ctx)
-		r.store.mu.Lock()
-		r.interrupt = cancel
-		r.store.mu.Unlock()
-		for record, err := range r.consumer.Records(ctx) {
-			if err != nil {
-				r.noteError(err)
-				continue
-			}
-			r.apply(record)
-			r.warnOfMisplacedKey(record)
-		}
-		cancel()
+		r.applyUntilInterrupted()
 		for p := range int32(len(r.nextOffsets)) {
 			at := r.position(p)
 			r.store.mu.Lock()
-			r.advanceLocked(p, at, at)
+			r.skipToLocked(p, at)
 			r.store.mu.Unlock()
 		}
+	}
+}
+
+func (r *reader) applyUntilInterrupted() {
+	ctx, cancel := context.WithCancel(r.ctx)
+	defer cancel()
+	r.store.mu.Lock()
+	r.interrupt = cancel
+	r.store.mu.Unlock()
+
+	for record, err := range r.consumer.Records(ctx) {
+		if err != nil {
+			r.noteError(err)
+			continue
+		}
+		r.apply(record)
+		r.warnOfMisplacedKey(record)
 	}
 }
 
@@ -158,7 +163,8 @@ func (r *reader) apply(record *mq.Record) {
 			r.misplacedTombstoneAt = record.Timestamp
 		}
 	}
-	r.advanceLocked(record.Partition, record.Offset, record.Offset+1)
+	r.skipToLocked(record.Partition, record.Offset)
+	r.advanceLocked(record.Partition, record.Offset+1)
 }
 
 // warnOfMisplacedKey logs the table's first record that is in another partition than the table would write its key to.
@@ -194,12 +200,16 @@ func (r *reader) storeLocked(record *mq.Record) {
 	}
 }
 
-// advanceLocked advances a partition to next. The offsets between its old position and from had no record.
-func (r *reader) advanceLocked(p int32, from, next int64) {
-	if next <= r.nextOffsets[p] {
-		return
+// skipToLocked passes over the unread offsets below next, which have no record.
+func (r *reader) skipToLocked(p int32, next int64) {
+	if next > r.nextOffsets[p] {
+		r.skippedOffsets = true
+		r.advanceLocked(p, next)
 	}
-	r.skippedOffsets = r.skippedOffsets || from > r.nextOffsets[p]
+}
+
+// advanceLocked sets a partition's next offset, and wakes the callers that wait.
+func (r *reader) advanceLocked(p int32, next int64) {
 	r.nextOffsets[p] = next
 	if r.changed != nil {
 		close(r.changed)
@@ -221,7 +231,11 @@ func (r *reader) catchUp(ctx context.Context, list listEnds) error {
 	if err := r.await(ctx, ends); err != nil {
 		return err
 	}
-	return r.checkGaps(ctx, began)
+	if err := r.stopIfTombstoneMissed(ctx); err != nil {
+		return err
+	}
+	r.markComplete(began)
+	return nil
 }
 
 // compareWithTopic returns each partition's end offset. It stops the reader if the topic has gained a partition, was
@@ -257,32 +271,37 @@ func (r *reader) compareWithTopic(ctx context.Context, list listEnds) (map[int32
 	return ends, nil
 }
 
-// checkGaps advances completeAt to stable, the time at which the finished catch-up began. It stops a published reader
-// instead if that has skipped offsets, and was behind for long enough that one of them may have held a tombstone.
-func (r *reader) checkGaps(ctx context.Context, stable time.Time) error {
+// stopIfTombstoneMissed stops a published reader that has skipped offsets, and was behind for so long that compaction
+// may have removed a tombstone from one of them.
+func (r *reader) stopIfTombstoneMissed(ctx context.Context) error {
 	s := r.store
 	s.mu.Lock()
-	skipped := r.skippedOffsets && s.mu.reader == r
+	published := s.mu.reader == r
+	skipped := r.skippedOffsets
 	behind := time.Since(r.completeAt)
 	s.mu.Unlock()
-	if skipped && behind > retentionMin {
-		_, retention, err := s.describe(ctx)
-		if err != nil {
-			return err
-		}
-		if behind > retention {
-			r.stop(errOutdated)
-			return errOutdated
-		}
+	if !published || !skipped || behind <= retentionMin {
+		return nil
 	}
 
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	r.skippedOffsets = false
-	if stable.After(r.completeAt) {
-		r.completeAt = stable
+	_, retention, err := s.describe(ctx)
+	if err != nil {
+		return err
+	}
+	if behind > retention {
+		r.stop(errOutdated)
+		return errOutdated
 	}
 	return nil
+}
+
+func (r *reader) markComplete(at time.Time) {
+	r.store.mu.Lock()
+	defer r.store.mu.Unlock()
+	r.skippedOffsets = false
+	if at.After(r.completeAt) {
+		r.completeAt = at
+	}
 }
 
 // await waits until the rows have the records below the ends, and removes from ends the partitions that have caught up.
@@ -304,12 +323,12 @@ func (r *reader) await(ctx context.Context, ends map[int32]int64) error {
 		changed := r.changed
 		interrupt := r.interrupt
 		err := r.err
-		failing := r.errTime.Sub(began) > errorGrace
+		failedAfterGrace := r.errTime.Sub(began) > errorGrace
 		r.store.mu.Unlock()
 		switch {
 		case len(ends) == 0:
 			return nil
-		case failing:
+		case failedAfterGrace:
 			return err
 		}
 

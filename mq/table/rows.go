@@ -83,7 +83,9 @@ func (r row) withVersion(v version, n int) row {
 }
 
 // recordsToWrite returns the records that set the key's value, or delete the key if value is nil, in a topic of n
-// partitions. The first record must win, so it is dated after the key's other versions. It is also dated after
+// partitions. The first goes to the key's own partition. A deletion adds a tombstone for each value in another one.
+//
+// The first record must win, so it is dated after the key's other versions. It is also dated after
 // misplacedTombstoneAt, the latest time of the tombstones in other partitions that the table has already dropped.
 func (r row) recordsToWrite(topic string, n int, value []byte, misplacedTombstoneAt time.Time) []*mq.Record {
 	key := []byte(r.key)

@@ -234,10 +234,11 @@ func (s *store) reloadIfPartitionsAdded(ctx context.Context) error {
 func (s *store) write(ctx context.Context, key string, value []byte) error {
 	s.mu.Lock()
 	r := s.mu.reader
-	// The first of the records supersedes all versions of the key that the table knows.
 	known, _ := r.rows.Get(row{key: key})
-	records := row{key, known.versions}.recordsToWrite(s.topic, len(r.nextOffsets), value, r.misplacedTombstoneAt)
-	readUpTo := r.nextOffsets[records[0].Partition]
+	partitions := len(r.nextOffsets)
+	records := row{key, known.versions}.recordsToWrite(s.topic, partitions, value, r.misplacedTombstoneAt)
+	own := records[0] // for the key's own partition; the others delete misplaced values
+	readUpTo := r.nextOffsets[own.Partition]
 	s.mu.Unlock()
 	if s.ctx.Err() != nil {
 		return mq.ErrClosed
@@ -247,7 +248,7 @@ func (s *store) write(ctx context.Context, key string, value []byte) error {
 		s.reportDeletion(err)
 		return err
 	}
-	if records[0].Offset < readUpTo { // the log was truncated, or the topic created again
+	if own.Offset < readUpTo { // the log was truncated, or the topic created again
 		r.stop(errOutdated)
 	}
 
