@@ -83,7 +83,9 @@ func (s *shareSession) applyResponseLocked(call *shareCall, resp kmsg.Response, 
 	}
 	// The client times a lock from sentAt, so that it never overestimates how long the lock lasts. If the fetch has
 	// waited 5 s at the broker for a message, the lock began at least 5 s after that.
-	call.sentAt = call.sentAt.Add(min(result.waited, s.r.q.c.running().Since(call.sentAt)))
+	if result.waited > 0 {
+		call.sentAt = call.sentAt.Add(min(result.waited, s.r.q.c.running().Since(call.sentAt)))
+	}
 	return s.applyFetchLocked(call, result, fetched.AcquisitionLockTimeoutMillis)
 }
 

@@ -121,7 +121,7 @@ func (c *Clock) Running() *pause.Clock {
 // if a pause falls between the two measurements.
 func (c *Clock) ReadPaused() (_ Reading, paused int64) {
 	for {
-		before := c.Running().Paused()
+		before := c.Running().Noticed()
 		r := c.Read()
 		if c.Running().Paused() == before {
 			return r, before.Milliseconds()

@@ -166,6 +166,14 @@ func (c *Clock) Paused() time.Duration {
 	return paused
 }
 
+// Noticed is Paused without a look at the time, so it may lack a pause that has just ended.
+func (c *Clock) Noticed() time.Duration {
+	if c == nil {
+		return 0
+	}
+	return time.Duration(c.paused.Load())
+}
+
 // Now returns the running time. It is no date: compare it only with other results of Now.
 func (c *Clock) Now() time.Time {
 	if c == nil {

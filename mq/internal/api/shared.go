@@ -123,7 +123,7 @@ func (c *conn) advanceLocked(s *sessionCalls) {
 	}
 	c.mu.sessionCalls -= n
 	s.calls = slices.Delete(s.calls, 0, n)
-	if len(s.calls) == 0 {
+	if len(s.calls) == 0 && len(c.mu.sessions) > 1 { // a connection's only session keeps its list for the next request
 		delete(c.mu.sessions, s.sessionName)
 	}
 }

@@ -353,7 +353,8 @@ func (s *Store) write(now int64, token fsm.Token, c *Call, stored *storedState, 
 	stored.savedAt = s.Date(now)
 	reply := codeResponse
 	if c.Op == Claim {
-		reply = func(code kerr.Code) any { return Response{Code: code, State: state} }
+		claimed := state // only this copy moves to the heap
+		reply = func(code kerr.Code) any { return Response{Code: code, State: claimed} }
 	}
 	key := stored.keyOf(c.Group, c.Part, slot)
 	s.Send(&fsm.PendingWrite{Token: token, Deadline: now + responseWaitMax, Reply: reply},
