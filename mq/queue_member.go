@@ -209,7 +209,7 @@ func (m *shareMember) routeLocked() {
 
 	m.routeErr = nil
 	for _, p := range m.assigned {
-		leader, _, ok := view.Leader(m.topic, max(p.Index, 0)) // a negative index from a broker must not panic
+		leader, _, ok := view.Leader(m.topic, p.Index)
 		if !ok || view.Topics.Get(m.topic).ID != p.Topic {
 			m.routeErr = fmt.Errorf("%s: %w", TopicPartition{m.topic, p.Index}, ErrLeaderNotAvailable)
 			m.r.q.c.cluster.RefreshSoon(m.topic)

@@ -86,7 +86,7 @@ func (s *shareSession) followLeadersLocked() {
 		if !lock.Reclaimable() {
 			return false
 		}
-		_, epoch, _ := view.Leader(s.member.topic, max(part.Index, 0))
+		_, epoch, _ := view.Leader(s.member.topic, part.Index)
 		return epoch > lock.LeaderEpoch
 	}, ErrNotLeaderOrFollower)
 }

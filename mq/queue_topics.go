@@ -132,7 +132,7 @@ func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
 	for id := range q.c.cluster.View().Brokers {
 		requestCtx, end := skipper.ask(ctx, id)
 		configs, _ := q.configsAt(requestCtx, id, kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(id)), share.KeyLetterPrefix) // most clients lack the permission; the prefix is then empty
-		_ = end(nil, configs != nil)
+		_ = end(nil, true)
 		prefix := configs[share.KeyLetterPrefix]
 		enforced := !vivarium || !prefix.Default // vivarium's brokers insist only on a prefix that was configured
 		if enforced && !strings.HasPrefix(name, prefix.Value) {

@@ -53,7 +53,7 @@ type Partition struct {
 // Leader returns a partition's leader and leader epoch. ok is false if the partition is unknown or has no live leader.
 func (v *View) Leader(topic string, partition int32) (id, epoch int32, ok bool) {
 	t := v.Topics.Get(topic)
-	if t == nil || int(partition) >= len(t.Partitions) {
+	if t == nil || partition < 0 || int(partition) >= len(t.Partitions) {
 		return -1, -1, false
 	}
 	p := &t.Partitions[partition]

@@ -297,7 +297,7 @@ func (p *Partition) fits(f *Fetch, r *Record) bool {
 //	delivery               1 to 5   6    7    8    9   10
 //	records in the fetch   any      50   25   12   6   1
 func (p *Partition) throttle(f *Fetch, e *entry) {
-	half := max(2, (p.settings.DeliveriesMax+1)/2)
+	half := max(2, (p.settings.DeliveriesMax-1)/2+1) // rounds up, without an overflow at Unlimited
 	if p.needsOwnFetch(e) {
 		f.limit = 1
 	} else if e.deliveries >= half && f.limit == 0 {

@@ -22,6 +22,9 @@ func TestSendSequenced(t *testing.T) {
 		require.NoError(t, err)
 		record := func(value string) *mq.Record { return &mq.Record{Topic: "t", Value: []byte(value)} }
 		require.NoError(t, first.SendSequenced(ctx, record("a"), id, 0))
+		nowhere := record("a")
+		nowhere.Partition = -1
+		require.ErrorIs(t, first.SendSequenced(ctx, nowhere, id, 0), mq.ErrUnknownTopicOrPartition)
 
 		cluster.Network.PartitionOneWay(mqtest.Host(1), "")
 		brief, cancel := context.WithTimeout(ctx, time.Second)

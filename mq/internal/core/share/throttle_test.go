@@ -1,0 +1,16 @@
+package share
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestFetchesShrinkAfterHalfOfTheDeliveries(t *testing.T) {
+	for deliveriesMax, want := range map[int16]int{6: 1, 9: 50, 10: 50, 11: 0, Unlimited: 0} {
+		p := &Partition{settings: &Settings{DeliveriesMax: deliveriesMax}}
+		var f Fetch
+		p.throttle(&f, &entry{deliveries: 5, firstFetchSize: 100})
+		require.Equal(t, want, f.limit, "the sixth of %d deliveries", deliveriesMax)
+	}
+}
