@@ -212,10 +212,18 @@ func DecodeTopic(data []byte) (Topic, error) {
 	return t, nil
 }
 
+// nonNil makes an empty list encode as [], which is what Apache Kafka writes, instead of null.
+func nonNil(brokers []int32) []int32 {
+	if brokers == nil {
+		return []int32{}
+	}
+	return brokers
+}
+
 func encodeAssignment(replicas [][]int32) map[string][]int32 {
 	m := make(map[string][]int32, len(replicas))
 	for p, r := range replicas {
-		m[strconv.Itoa(p)] = slices.Concat([]int32{}, r)
+		m[strconv.Itoa(p)] = nonNil(r)
 	}
 	return m
 }
@@ -223,7 +231,7 @@ func encodeAssignment(replicas [][]int32) map[string][]int32 {
 func encodeReplicaMap(replicas map[int32][]int32) map[string][]int32 {
 	m := make(map[string][]int32, len(replicas))
 	for p, r := range replicas {
-		m[itoa(p)] = slices.Concat([]int32{}, r)
+		m[itoa(p)] = nonNil(r)
 	}
 	return m
 }

@@ -247,3 +247,17 @@ func again[T any](t *testing.T, b []byte, decode func([]byte) (T, error), encode
 	require.NoError(t, err, "%s", once)
 	require.Equal(t, string(once), string(encode(w)))
 }
+
+func TestEmptyListsAreNotNull(t *testing.T) {
+	topic := EncodeTopic(Topic{Replicas: [][]int32{nil}, Adding: map[int32][]int32{0: nil}})
+	require.NotContains(t, string(topic), "null")
+	state := string(EncodeState(PartitionState{}))
+	require.Contains(t, state, `"isr":[]`)
+
+	ofEarlierRelease := strings.Replace(state, "[]", "null", 1)
+	for _, stored := range []string{state, ofEarlierRelease} {
+		decoded, err := DecodeState([]byte(stored))
+		require.NoError(t, err)
+		require.Empty(t, decoded.ISR)
+	}
+}

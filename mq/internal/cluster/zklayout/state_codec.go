@@ -3,7 +3,6 @@ package zklayout
 import (
 	"bytes"
 	"math"
-	"slices"
 )
 
 // stateJSON is the stored form of a PartitionState. The fields up to ISR are Apache Kafka's, and the others are ours.
@@ -27,7 +26,7 @@ type stateJSON struct {
 func EncodeState(s PartitionState) []byte {
 	v := stateJSON{
 		Version: 1, ControllerEpoch: s.ControllerEpoch, Leader: &s.Leader, LeaderEpoch: s.LeaderEpoch,
-		ISR: slices.Concat([]int32{}, s.ISR), Untrusted: s.Untrusted, Offline: s.Offline,
+		ISR: nonNil(s.ISR), Untrusted: s.Untrusted, Offline: s.Offline,
 		Pending: s.Pending, Overruled: s.Overruled, Inherited: s.Inherited, LogStart: s.LogStart, Damaged: s.Damaged,
 	}
 	if s.LeaderIncarnation >= 0 {
