@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
@@ -148,7 +149,8 @@ func (be *backend) queueConfig(ctx context.Context, client *mq.Client, name stri
 		return none, err
 	}
 	hasVivariumLetters := valueOf(entries, share.KeyDeadLetters) != ""
-	kafkaLettersHaveMessages := valueOf(entries, share.KeyLetterCopy) == "true" // Kafka's leave the message out by default
+	// Kafka's dead letters leave the message out by default.
+	kafkaLettersHaveMessages := strings.EqualFold(valueOf(entries, share.KeyLetterCopy), "true")
 	if !hasVivariumLetters && !kafkaLettersHaveMessages {
 		return none, statusError(http.StatusConflict, "%s keeps no dead letters with their messages", name)
 	}

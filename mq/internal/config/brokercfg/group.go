@@ -96,6 +96,9 @@ func (g Group) ownValue(key string) (value string, ok bool) {
 	}
 	k := findGroupKey(key)
 	value = strings.TrimSpace(value)
+	if k.kind == kmsg.ConfigTypeBoolean {
+		value = strings.ToLower(value)
+	}
 	if n, err := strconv.ParseInt(value, 10, 32); err == nil && n > 0 && k.bounds != nil {
 		least, most := k.bounds(g.broker)
 		value = strconv.FormatInt(min(max(n, least), most), 10)

@@ -90,3 +90,12 @@ func TestStoredGroupConfigsAreListed(t *testing.T) {
 		require.Equal(t, strings.Contains(k.doc, "stored"), strings.Contains(list, "`"+name+"`"), k.name)
 	}
 }
+
+// Clients compare the described value with "true".
+func TestGroupBooleansAreDescribedInLowerCase(t *testing.T) {
+	described := map[string]string{}
+	for _, v := range defaults.Get().GroupWith(map[string]string{"queue.paused": " TRUE"}).Describe() {
+		described[v.Name] = v.Value
+	}
+	require.Equal(t, "true", described["queue.paused"])
+}
