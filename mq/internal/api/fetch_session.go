@@ -1,6 +1,7 @@
 package api
 
 import (
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -155,7 +156,7 @@ func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) (handled bool)
 	}
 
 	c.followerSession = f
-	f.epoch++
+	f.epoch = f.epoch%math.MaxInt32 + 1 // wraps around to 1
 	f.applyRequest(req)
 	f.proveFetching()
 	wait := min(time.Duration(max(req.MaxWaitMillis, 0))*time.Millisecond, fetchWaitMax)

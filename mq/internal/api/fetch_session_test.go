@@ -167,10 +167,30 @@ func TestFetchSession(t *testing.T) {
 
 	got, _ = f.ask(0, 0, n)
 	require.Equal(t, int16(kerr.UnknownTopicID), got[n].ErrorCode)
+
+	// The epoch after the greatest is 1.
+	f.ask(0, 9, 6)
+	reads() // the partition's mutex orders the next line after that request
+	setSessionEpochs(s, math.MaxInt32)
+	for _, epoch := range []int32{math.MaxInt32, 1} {
+		f.epoch = epoch
+		_, code = f.ask(0, 0)
+		require.Equal(t, kerr.None, code)
+	}
+
 	f.epoch++
 	_, code = f.ask(0, 0)
 	require.Equal(t, kerr.FetchSessionIDNotFound, code)
 	f.session, f.epoch = 0, math.MaxInt32
 	_, code = f.ask(0, 0)
 	require.Equal(t, kerr.FetchSessionIDNotFound, code)
+}
+
+// setSessionEpochs sets the epoch that each connection's follower session expects next.
+func setSessionEpochs(s *Server, epoch int32) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c := range s.mu.conns {
+		c.followerSession.epoch = epoch
+	}
 }

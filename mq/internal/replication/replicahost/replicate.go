@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"slices"
 	"time"
@@ -413,7 +414,7 @@ func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
 	switch {
 	case resp.SessionID != noSessionID:
 		f.sessionID = resp.SessionID
-		f.sessionEpoch++
+		f.sessionEpoch = f.sessionEpoch%math.MaxInt32 + 1 // wraps around to 1
 	case f.sessionEpoch == openingEpoch: // the leader has declined to open a session
 		f.sessionEpoch = sessionlessEpoch
 	}

@@ -1,6 +1,7 @@
 package replicahost
 
 import (
+	"math"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -57,4 +58,11 @@ func TestFollowerSoonRetriesATopicThatItsLeaderLacks(t *testing.T) {
 		}
 		require.Zero(t, pauses.failing[p].shortPauses, "many partitions fail")
 	})
+}
+
+func TestSessionEpochWrapsAround(t *testing.T) {
+	f := newFetchLoop(&fetcher{fetchConfig: &fetchConfig{env: env{cfg: &brokercfg.Config{}}, ticks: new(atomic.Int64)}})
+	f.sessionEpoch = math.MaxInt32
+	require.NoError(t, f.take(&kmsg.FetchResponse{SessionID: 7}))
+	require.EqualValues(t, 1, f.request().SessionEpoch)
 }
