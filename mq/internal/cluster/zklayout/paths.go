@@ -53,7 +53,7 @@ func BrokerPath(broker int32) string { return BrokerIDsPath + "/" + itoa(broker)
 // IncarnationPath is the persistent znode whose data version is the broker's incarnation.
 func IncarnationPath(broker int32) string { return IncarnationsPath + "/" + itoa(broker) }
 
-// LeavingPath exists while a node is being removed. Its broker gets no new replicas.
+// LeavingPath exists while a node is being removed. Its broker gets new replicas only if the others are too few.
 func LeavingPath(broker int32) string { return LeavingPrefix + itoa(broker) }
 
 // RemovedPath exists once a node has been removed, until a node without data takes its id.

@@ -17,7 +17,8 @@ import (
 
 // placeReplicas assigns partitions to the healthy available brokers. If these are too few it adds the brokers whose
 // disks or links fail, and then those that are down, so that a topic can be created or extended while a broker
-// restarts. It returns nil if there are still too few, or if none is available.
+// restarts. Brokers that are being removed come last; the default replication factor counts them until they are gone.
+// It returns nil if there are still too few, or if none is available.
 func (c *Controller) placeReplicas(spec placement.Spec) [][]int32 {
 	available := slices.DeleteFunc(c.availableBrokers(), c.isBeingRemoved)
 	preferred := slices.DeleteFunc(slices.Clone(available), c.diagnosis.Unfit)
@@ -26,6 +27,9 @@ func (c *Controller) placeReplicas(spec placement.Spec) [][]int32 {
 	}
 	fallback := without(available, preferred)
 	if spec.Replicas > len(available) {
+		fallback = slices.DeleteFunc(without(c.knownBrokers(), preferred), c.isBeingRemoved)
+	}
+	if spec.Replicas > len(preferred)+len(fallback) {
 		fallback = without(c.knownBrokers(), preferred)
 	}
 	if len(preferred) == 0 || spec.Replicas > len(preferred)+len(fallback) {
