@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
@@ -60,6 +61,7 @@ func MayVoteWithoutData(cfg *servercfg.Config, own *Info, peers map[zab.ServerID
 // history's sole voter. If no server has voted yet, as after an import, it is the peer with the oldest history. peers
 // must have the Info of every other configured server.
 func findHolder(cfg *servercfg.Config, peers map[zab.ServerID]*Info) *Info {
+	var first *Info  // among the peers with a history
 	var oldest *Info // among the peers for which HoldsAll is true
 	var namedVoters []zab.ServerID
 	for _, spec := range cfg.Servers {
@@ -67,8 +69,9 @@ func findHolder(cfg *servercfg.Config, peers map[zab.ServerID]*Info) *Info {
 		if spec.ID == cfg.ID || info.Has(InfoEmpty|InfoPartial) {
 			continue
 		}
+		first = cmp.Or(first, info)
 		mayHaveSeveralVoters := info.Has(InfoConfigured) || !info.Has(InfoVoters) || len(info.Voters) > 1
-		otherEnsemble := oldest != nil && oldest.Ensemble != info.Ensemble
+		otherEnsemble := first.Ensemble != info.Ensemble
 		if mayHaveSeveralVoters || otherEnsemble {
 			return nil
 		}

@@ -29,3 +29,16 @@ func TestMayVoteWithoutData(t *testing.T) {
 		require.Equal(t, c.want, got, "server 2 %s", name)
 	}
 }
+
+func TestNoExemptionBetweenTwoEnsembles(t *testing.T) {
+	cfg := &servercfg.Config{ID: 1, Servers: []membership.ServerSpec{{ID: 1}, {ID: 2}, {ID: 3}}}
+	for _, soleVoter := range []zab.ServerID{2, 3} {
+		second := Info{Flags: InfoVoters, Voters: []zab.ServerID{soleVoter}}
+		third := second
+		peers := map[zab.ServerID]*Info{2: &second, 3: &third}
+		require.Same(t, peers[soleVoter], findHolder(cfg, peers))
+
+		third.Ensemble[0]++
+		require.Nil(t, findHolder(cfg, peers), "sole voter %d", soleVoter)
+	}
+}
