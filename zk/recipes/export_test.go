@@ -6,3 +6,10 @@ func (m *Mutex) Watches() int {
 	defer m.waiters.deletionWatches.mu.Unlock()
 	return len(m.waiters.deletionWatches.m)
 }
+
+// Remembered is how many names the Membership keeps state for.
+func (m *Membership) Remembered() int {
+	m.ephemerals.mu.Lock()
+	defer m.ephemerals.mu.Unlock()
+	return len(m.ephemerals.paths)
+}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -16,7 +17,8 @@ type Grant struct {
 	c          *zk.Client
 	path       string
 	token      int64
-	sharedPath bool // later holders create their znodes at the same path
+	sharedPath bool        // later holders create their znodes at the same path
+	znodeGone  atomic.Bool // the znode is known to be deleted, which may be long after the grant's end
 
 	// A grant is held, in doubt or ended. It is in doubt while the client has no connection, since the session may have
 	// expired. The end of a connection puts it in doubt at once. The way back is lazy: Doubt and Context look for a new
@@ -146,6 +148,10 @@ func finalStateError(s zk.State) error {
 
 // end ends the grant with err. It returns false if the grant had ended already.
 func (g *Grant) end(err error) bool {
+	if errors.Is(err, errZnodeDeleted) {
+		g.znodeGone.Store(true)
+	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.mu.err != nil {
@@ -281,6 +287,9 @@ func (g *Grant) Release(ctx context.Context) error {
 		return nil
 	}
 	err := remove(ctx, g.c, ownZnode{path: g.path, czxid: g.token, sharedPath: g.sharedPath})
+	if err == nil {
+		g.znodeGone.Store(true)
+	}
 	if errors.Is(err, errZnodeDeleted) || errors.Is(err, zk.ErrSessionExpired) {
 		return g.lostError(err)
 	}

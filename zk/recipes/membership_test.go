@@ -346,3 +346,20 @@ func TestNamesOfMembers(t *testing.T) {
 		require.ErrorIs(t, err, zk.ErrBadArguments)
 	}
 }
+
+func TestMembershipForgetsNamesThatHaveLeft(t *testing.T) {
+	bubble(t, func(w *world) {
+		m := recipes.NewMembership(w.Connect(), "/group")
+		_, err := m.Join(w.ctx, "stays", nil)
+		require.NoError(t, err)
+		for i := range 20 {
+			g, err := m.Join(w.ctx, fmt.Sprint(i), nil)
+			require.NoError(t, err)
+			require.NoError(t, g.Release(w.ctx))
+		}
+
+		require.LessOrEqual(t, m.Remembered(), 2)
+		_, err = m.Join(w.ctx, "stays", nil)
+		require.ErrorIs(t, err, recipes.ErrTaken)
+	})
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"sync"
 
 	"github.com/vivarium-go/vivarium/zk"
@@ -16,8 +17,9 @@ type namedEphemerals struct {
 	log  *slog.Logger // nil: the client's
 	gone watches      // for the deletion of the znodes that are in the way
 
-	mu    sync.Mutex
-	paths map[string]*createAttempts
+	mu      sync.Mutex
+	paths   map[string]*createAttempts
+	sweepAt int // the size of paths at which its obsolete entries are dropped
 }
 
 // createAttempts is the state of the attempts to create one path. The goroutine that has set busy owns the other
@@ -26,6 +28,19 @@ type createAttempts struct {
 	busy    bool            // an attempt is in progress; namedEphemerals.mu guards it
 	cleaned <-chan struct{} // closed when the last attempt's leftover znode is gone
 	grant   *Grant          // of the last successful attempt
+}
+
+// obsolete reports whether the attempts have left no znode that a later attempt could mistake for its own.
+func (a *createAttempts) obsolete() bool {
+	if a.busy {
+		return false
+	}
+	select {
+	case <-a.cleaned:
+		return a.grant == nil || a.grant.znodeGone.Load()
+	default:
+		return false
+	}
 }
 
 // create creates an ephemeral and returns its grant. It waits while another session owns the path. It returns ErrTaken
@@ -72,6 +87,11 @@ func (n *namedEphemerals) create(ctx context.Context, path string, data []byte, 
 func (n *namedEphemerals) begin(path string) *createAttempts {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	if len(n.paths) >= n.sweepAt {
+		maps.DeleteFunc(n.paths, func(_ string, a *createAttempts) bool { return a.obsolete() })
+		n.sweepAt = 2 * len(n.paths)
+	}
+
 	attempts := n.paths[path]
 	switch {
 	case attempts == nil:
