@@ -1,7 +1,6 @@
 package report
 
 import (
-	"cmp"
 	"context"
 	"io"
 	"log/slog"
@@ -28,20 +27,22 @@ type Reporter struct {
 	cfg    *servercfg.Config
 	log    *slog.Logger
 
-	traceMask       atomic.Int64 // 0: traceMaskDefault
-	snapshotStreams sync.Mutex   // held while the command snapshot streams the tree
+	traceMask       atomic.Int64
+	snapshotStreams sync.Mutex // held while the command snapshot streams the tree
 }
 
 // New returns the Reporter of a server that runs with cfg.
 func New(server Server, cfg *servercfg.Config, log *slog.Logger) *Reporter {
-	return &Reporter{server: server, cfg: cfg, log: log}
+	rep := &Reporter{server: server, cfg: cfg, log: log}
+	rep.traceMask.Store(traceMaskDefault)
+	return rep
 }
 
 // state returns the server's state, completed by the values that the Reporter holds.
 func (rep *Reporter) state(parts Parts) *State {
 	s := rep.server.ReportState(parts)
 	s.cfg = rep.cfg
-	s.traceMask = cmp.Or(rep.traceMask.Load(), traceMaskDefault)
+	s.traceMask = rep.traceMask.Load()
 	return s
 }
 

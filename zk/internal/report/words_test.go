@@ -54,7 +54,8 @@ func TestWordsWithoutALeader(t *testing.T) {
 	reporter := looking(servercfg.Config{FourLetterWords: []string{"*"}})
 	for sent, want := range map[string]string{
 		"ruok": "imok", "isro": "null", "mntr": notServing, "stmk\x00\x00\x00\x00\x00\x00\x00\x07": "7",
-		"what": "what is not executed because it is not in the whitelist.\n",
+		"stmk\x00\x00\x00\x00\x00\x00\x00\x00": "0",
+		"what":                                 "what is not executed because it is not in the whitelist.\n",
 	} {
 		word, err := reporter.Word(sent[:4], strings.NewReader(sent[4:]))
 		require.NoError(t, err)
