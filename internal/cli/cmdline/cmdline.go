@@ -68,5 +68,17 @@ func Parse(set *flag.FlagSet, args []string, stderr io.Writer) error {
 	case set.NArg() > 0:
 		return fmt.Errorf("%w: %s takes no argument %q", ErrUsage, set.Name(), set.Arg(0))
 	}
+	WarnOfEmptyFileFlags(set, stderr)
 	return nil
+}
+
+// WarnOfEmptyFileFlags warns if a client's properties file is given as "". Scripts may mean "none" by that, but an
+// unset shell variable looks the same, and drops the file's TLS and login.
+func WarnOfEmptyFileFlags(set *flag.FlagSet, stderr io.Writer) {
+	set.Visit(func(f *flag.Flag) {
+		namesProperties := f.Name == "command-config" || f.Name == "client-configuration"
+		if namesProperties && f.Value.String() == "" {
+			fmt.Fprintf(stderr, "warning: -%s names no file\n", f.Name)
+		}
+	})
 }

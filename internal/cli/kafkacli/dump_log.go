@@ -64,7 +64,12 @@ func dumpLog(c *call) error {
 	}
 	d := &dump{c: c, out: bufio.NewWriterSize(c, 64<<10), formatContents: contents, segmentBytesMax: c.flagNumber("max-bytes", math.MaxInt64)}
 	defer d.out.Flush() // c records a write error, which tool.exec reports
-	for _, path := range commaList(c.flagText("files")) {
+
+	paths := commaList(c.flagText("files"))
+	if len(paths) == 0 {
+		c.warnf("warning: --files names no file\n")
+	}
+	for _, path := range paths {
 		if err := d.printFile(filepath.Clean(path)); err != nil {
 			return fmt.Errorf("%s: %w", path, err)
 		}

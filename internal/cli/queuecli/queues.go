@@ -196,6 +196,7 @@ func (c *call) parse(args []string, stderr io.Writer) error {
 	if err != nil {
 		return usagef("%v", err)
 	}
+	cmdline.WarnOfEmptyFileFlags(set, stderr)
 
 	if len(words) == 0 {
 		words = []string{"list"}
