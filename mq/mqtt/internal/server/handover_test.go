@@ -203,3 +203,22 @@ func TestRestoredSessionSwallowsNoPublication(t *testing.T) {
 		require.Equal(s, []string{"before", "after"}, s.values())
 	})
 }
+
+func TestSubscribeDuringShutdownStartsNoDelivery(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start(1, mqtt.Config{})
+		publisher, subscriber := g.connect(clean("p")), g.connect(clean("s"))
+		publisher.send(&packet.Publish{Topic: "retained", Payload: []byte("r"), QoS: 1, ID: 9, Retain: true})
+		expect[*packet.Puback](publisher)
+		subscriber.subscribe("t", 1)
+		publisher.publish("t", "0", 1)
+		expect[*packet.Publish](subscriber) // unacknowledged, it keeps the connection open
+
+		done := make(chan error, 1)
+		go func() { done <- g.Shutdown(s.ctx) }()
+		synctest.Wait()
+		subscriber.subscribe("retained", 1)
+		subscriber.closed(packet.ServerShuttingDown)
+		require.NoError(s, <-done)
+	})
+}

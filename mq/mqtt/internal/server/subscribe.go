@@ -80,7 +80,7 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 	for _, sub := range mayGetRetained {
 		sub.Retained.To = min(sub.Retained.To, retainedEnd)
 	}
-	c.mu.session.Paused = false
+	c.mu.session.Paused = c.mu.draining
 	c.mu.session.ReplySaved(ack)
 	c.wakeSharesLocked()
 	c.flushLocked()
