@@ -130,7 +130,7 @@ func (m *GetOK) code(c *coder) {
 type GetEmpty struct{}
 
 func (*GetEmpty) id() ID        { return ClassBasic<<16 | 72 }
-func (*GetEmpty) code(c *coder) { c.reservedString(1) }
+func (*GetEmpty) code(c *coder) { c.reservedShortString() }
 
 // Ack is basic.ack.
 type Ack struct {

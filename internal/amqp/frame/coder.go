@@ -114,5 +114,5 @@ func (c *coder) table(p *Table) {
 // reservedShort codes the reserved integer with which many methods begin.
 func (c *coder) reservedShort() { c.number(2, 0) }
 
-// reservedString codes an unused string with a length prefix of width bytes.
-func (c *coder) reservedString(width int) { c.text(width, new(string)) }
+func (c *coder) reservedShortString() { c.text(1, new(string)) }
+func (c *coder) reservedLongString()  { c.text(4, new(string)) }

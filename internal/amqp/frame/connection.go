@@ -2,8 +2,7 @@ package frame
 
 // The AMQP 0-9-1 methods of the classes connection, channel and access. For each, id returns its class and method
 // number, and code lists its arguments in wire order, for both encoding and decoding. An argument that the
-// protocol no longer uses is written empty, and skipped when read. reservedString(n) is such a string, whose length
-// prefix has n bytes.
+// protocol no longer uses is written empty, and skipped when read.
 
 // Start is connection.start.
 type Start struct {
@@ -73,7 +72,7 @@ type Open struct{ VirtualHost string }
 func (*Open) id() ID { return ClassConnection<<16 | 40 }
 func (m *Open) code(c *coder) {
 	c.shortStrings(&m.VirtualHost)
-	c.reservedString(1)
+	c.reservedShortString()
 	c.bits(new(bool)) // a reserved flag
 }
 
@@ -81,7 +80,7 @@ func (m *Open) code(c *coder) {
 type OpenOK struct{}
 
 func (*OpenOK) id() ID        { return ClassConnection<<16 | 41 }
-func (*OpenOK) code(c *coder) { c.reservedString(1) }
+func (*OpenOK) code(c *coder) { c.reservedShortString() }
 
 // Close is connection.close.
 type Close struct {
@@ -116,13 +115,13 @@ func (m *UpdateSecret) code(c *coder) {
 type ChannelOpen struct{}
 
 func (*ChannelOpen) id() ID        { return ClassChannel<<16 | 10 }
-func (*ChannelOpen) code(c *coder) { c.reservedString(1) }
+func (*ChannelOpen) code(c *coder) { c.reservedShortString() }
 
 // ChannelOpenOK is channel.open-ok.
 type ChannelOpenOK struct{}
 
 func (*ChannelOpenOK) id() ID        { return ClassChannel<<16 | 11 }
-func (*ChannelOpenOK) code(c *coder) { c.reservedString(4) }
+func (*ChannelOpenOK) code(c *coder) { c.reservedLongString() }
 
 // Flow is channel.flow.
 type Flow struct{ Active bool }
@@ -147,7 +146,7 @@ type AccessRequest struct{}
 
 func (*AccessRequest) id() ID { return ClassAccess<<16 | 10 }
 func (*AccessRequest) code(c *coder) {
-	c.reservedString(1)
+	c.reservedShortString()
 	c.bits() // an octet of flags, which are all ignored
 }
 

@@ -214,10 +214,11 @@ func (w *Writer) Method(channel uint16, m Method) {
 // Frames of TypeBody must follow, unless the body is empty.
 func (w *Writer) Header(channel uint16, bodySize int, properties []byte) {
 	start := w.begin(TypeHeader, channel)
-	b := binary.BigEndian.AppendUint64(append(w.coder.b, 0, ClassBasic, 0, 0), uint64(bodySize))
-	w.coder.b = append(b, properties...)
+	w.coder.b = append(w.coder.b, 0, ClassBasic, 0, 0) // the class, and the unused weight
+	w.coder.b = binary.BigEndian.AppendUint64(w.coder.b, uint64(bodySize))
+	w.coder.b = append(w.coder.b, properties...)
 	if len(properties) == 0 {
-		w.coder.b = append(b, 0, 0) // flags that name no property
+		w.coder.b = append(w.coder.b, 0, 0) // flags that name no property
 	}
 	w.finish(start)
 }
