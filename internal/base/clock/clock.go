@@ -92,12 +92,13 @@ func (c *Clock) Read() Reading {
 	}
 	for {
 		v := c.verdict.Load()
-		now, steady := c.readMachine()
-		machineStepped := distance(now-steady, v.ownLevel) > stepMin
+		wall, steady := c.readMachine()
+		machineStepped := distance(wall-steady, v.ownLevel) > stepMin
 		if machineStepped || steady >= v.reviewAt {
 			c.recount()
 			continue
 		}
+		now := wall
 		if v.outvoted {
 			now = steady + v.level
 		}
@@ -144,7 +145,7 @@ func (c *Clock) Steady() int64 {
 // that date plus tolerance. It needs no call of Asked.
 func (c *Clock) Earliest() int64 {
 	now := c.Read()
-	return min(now.Now, now.Steady+c.verdict.Load().earliestLevel+tolerance)
+	return min(now.Now, now.Steady+c.verdict.Load().lowerMedianLevel+tolerance)
 }
 
 // Report returns what to tell other processes: the machine's own time, even if that is outvoted.
@@ -225,7 +226,7 @@ func (c *Clock) update(change func(v *votes, steady int64)) {
 	}
 	change(&c.mu.votes, steady)
 	c.mu.decide(steady, ownLevel)
-	c.mu.track(steady, &before.verdict) // updates Reading.History
+	c.mu.updateHistory(steady, &before.verdict)
 	after := c.mu.votes
 	c.verdict.Store(new(after.verdict))
 	c.mu.Unlock()
@@ -246,7 +247,7 @@ func (c *Clock) logChanges(before, after *votes) {
 	// first call of Asked nothing is deleted anyway, so the wait is not logged then.
 	waitBegan := after.correctionDeadline != 0 && before.correctionDeadline == 0
 	if waitBegan && after.absentPeers > notAsked {
-		c.log.Warn("retention waits, so that the clock can be corrected first", "for", roundedDuration(waitMillis),
+		c.log.Warn("retention waits, so that the clock can be corrected first", "for", roundedDuration(correctionWait),
 			"cure", "correct the machine's clock if it is wrong; otherwise the wait ends by itself")
 	}
 	if after.outvoted && !before.outvoted {

@@ -57,7 +57,7 @@ func (r Reading) Correct(date int64) int64 { return r.History.Correct(date, r.No
 func (v *verdict) observation(steady int64) slowclock.Observation {
 	o := slowclock.Observation{Now: steady + v.level, Tied: v.tied}
 	// Lead is how far this clock is ahead of the slower half in a tie. Clocks within tolerance count as agreeing.
-	if lead := v.level - v.earliestLevel; v.tied && lead > tolerance {
+	if lead := v.level - v.lowerMedianLevel; v.tied && lead > tolerance {
 		o.Lead = lead
 	}
 	// Trusted is the date that the clock counts as having reached: the latest that retention may take for the present.
@@ -66,8 +66,8 @@ func (v *verdict) observation(steady int64) slowclock.Observation {
 	return o
 }
 
-// track passes the new verdict, which v embeds, to the tracker, and copies the tracker's conclusions into it.
-func (v *votes) track(steady int64, before *verdict) {
+// updateHistory passes the new verdict, which v embeds, to the tracker, and copies the tracker's conclusions into it.
+func (v *votes) updateHistory(steady int64, before *verdict) {
 	if v.tracker == nil {
 		return
 	}
@@ -83,7 +83,8 @@ func (v *votes) track(steady int64, before *verdict) {
 	// The clock is suspect until it shows the date behindUntil. Only a new verdict ends the suspicion, so the next
 	// count of the votes (reviewAt) must come by then.
 	if o.Now < v.behindUntil {
-		v.reviewAt = min(v.reviewAt, steady+min(v.behindUntil-o.Now, voteLifeMillis))
+		untilCaughtUp := v.behindUntil - o.Now
+		v.reviewAt = min(v.reviewAt, steady+min(untilCaughtUp, voteLifeMillis))
 	}
 }
 

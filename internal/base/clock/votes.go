@@ -19,9 +19,9 @@ import (
 //
 //	situation                                       Expiry            Safe              until
 //	the peers have not been asked                   nothing expires   as Expiry         Clock.Asked
-//	no peer has a vote, and two or more are absent  nothing expires   as Expiry         waitMillis after the start
+//	no peer has a vote, and two or more are absent  nothing expires   as Expiry         correctionWait after the start
 //	the vote is tied, and a peer is absent          the earlier date  as Expiry         the tie or the absence ends
-//	Now has jumped ahead, and no majority confirms  Now               ignores the jump  waitMillis after the jump
+//	Now has jumped ahead, and no majority confirms  Now               ignores the jump  correctionWait after the jump
 
 // Times are in milliseconds.
 const (
@@ -29,9 +29,9 @@ const (
 	stepMin = 1000
 	// tolerance is how far a clock may be from the median and still be used.
 	tolerance = 2000
-	// largeStepMin is the forward step above which deletion waits, and waitMillis is for how long.
-	largeStepMin = 60_000
-	waitMillis   = 10 * 60_000
+	// largeStepMin is the forward step above which deletion waits, and correctionWait is for how long.
+	largeStepMin   = 60_000
+	correctionWait = 10 * 60_000
 	// voteLifeMillis is how long the last report of a silent peer counts.
 	voteLifeMillis = 10 * 60_000
 	// unbounded is a lag so large that nothing counts as expired.
@@ -50,13 +50,13 @@ type vote struct {
 
 // verdict is the result of the vote. Readings are computed from it until the next step or report.
 type verdict struct {
-	ownLevel      int64 // the level of the machine's clock
-	level         int64 // the level of Now
-	earliestLevel int64 // the lower of the two middle votes; the median if their count is odd
-	outvoted      bool
-	expiryLag     int64 // Now minus Expiry
-	safeLag       int64 // Now minus Safe
-	reviewAt      int64 // when the verdict is out of date even if nothing happens
+	ownLevel         int64 // the level of the machine's clock
+	level            int64 // the level of Now
+	lowerMedianLevel int64 // the lower of the two middle votes; the median if their count is odd
+	outvoted         bool
+	expiryLag        int64 // Now minus Expiry
+	safeLag          int64 // Now minus Safe
+	reviewAt         int64 // when the verdict is out of date even if nothing happens
 
 	// These fields serve package slowclock, which records when the clock may have been slow.
 	tied        bool  // the two middle votes are far apart
@@ -85,18 +85,20 @@ func (v *votes) decide(steady, own int64) {
 	levels := v.levels()
 	low := levels[(len(levels)-1)/2]
 	high := levels[len(levels)/2]
-	median := min(max(own, low), high) // between two middle votes, the level nearest to this machine's
 	v.tied = high-low > largeStepMin
+	median := min(max(own, low), high) // between two middle votes, the level nearest to this machine's
 	v.outvoted = distance(own, median) > tolerance
-	if !v.outvoted {
-		median = own
+	winner := own
+	if v.outvoted {
+		winner = median
 	}
+
 	// Measured levels vary a little. Differences up to stepMin are ignored, so that Now does not jump with each report.
-	if distance(median, v.level) > stepMin {
-		v.level = median
+	if distance(winner, v.level) > stepMin {
+		v.level = winner
 	}
-	if distance(low, v.earliestLevel) > stepMin {
-		v.earliestLevel = low
+	if distance(low, v.lowerMedianLevel) > stepMin {
+		v.lowerMedianLevel = low
 	}
 
 	v.reviewAt = steady + voteLifeMillis
@@ -108,23 +110,23 @@ func (v *votes) decide(steady, own int64) {
 	v.setSafeLag(steady, confirmed)
 	alone := len(levels) == 1
 	v.setExpiryLag(steady, alone)
+	v.safeLag = max(v.safeLag, v.expiryLag) // Safe is never ahead of Expiry
 }
 
-// setExpiryLag holds expiry and deletion back while the peers that are absent could outvote this clock.
+// setExpiryLag holds expiry back while the peers that are absent could outvote this clock.
 func (v *votes) setExpiryLag(steady int64, alone bool) {
-	lead := v.level - v.earliestLevel // large only in a tie, if this machine has the later date
+	lead := v.level - v.lowerMedianLevel // large only in a tie, if this machine has the later date
 	switch {
 	case v.absentPeers < 0: // notAsked: nothing is known of the peers yet
 		v.expiryLag = unbounded
-	case v.absentPeers > 1 && alone && steady < v.startedAt+waitMillis: // the process may have started with a wrong clock
+	case v.absentPeers > 1 && alone && steady < v.startedAt+correctionWait: // the process may have started with a wrong clock
 		v.expiryLag = unbounded
-		v.reviewAt = min(v.reviewAt, v.startedAt+waitMillis)
+		v.reviewAt = min(v.reviewAt, v.startedAt+correctionWait)
 	case v.absentPeers > 0 && lead > largeStepMin: // an absent peer would break the tie
 		v.expiryLag = lead
 	default:
 		v.expiryLag = 0
 	}
-	v.safeLag = max(v.safeLag, v.expiryLag)
 }
 
 // levels returns one level for each machine, from its newest report, and this machine's own. They are ascending.
@@ -144,18 +146,19 @@ func (v *votes) levels() []int64 {
 	return levels
 }
 
-// setSafeLag holds deletion back for waitMillis after a large forward step, so that an operator can correct the clock
-// first. The wait ends early if peers have confirmed the new date, or if the clock steps back.
+// setSafeLag holds deletion back for correctionWait after a large forward step, so that an operator can correct the
+// clock first. The wait ends early if peers have confirmed the new date, or if the clock steps back.
 func (v *votes) setSafeLag(steady int64, confirmed bool) {
 	waited := v.correctionDeadline != 0 && steady >= v.correctionDeadline
-	if confirmed || waited || v.level-v.safeLevel <= largeStepMin {
+	jumpedAhead := v.level-v.safeLevel > largeStepMin
+	if !jumpedAhead || confirmed || waited {
 		v.safeLevel = v.level
 		v.correctionDeadline = 0
 		v.safeLag = 0
 		return
 	}
 	if v.correctionDeadline == 0 {
-		v.correctionDeadline = steady + waitMillis
+		v.correctionDeadline = steady + correctionWait
 	}
 	v.safeLag = v.level - v.safeLevel
 	v.reviewAt = min(v.reviewAt, v.correctionDeadline)
