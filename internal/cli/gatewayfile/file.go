@@ -178,8 +178,9 @@ func (f *File) parseLine(line string, known map[string]Keyword) (key string, err
 	case len(args) != want || slices.Contains(args, ""):
 		return key, fmt.Errorf("write %s %s, with quotes around a word that has blanks", key, k.Arguments)
 	}
-	if err := f.Once(key); err != nil && !k.Repeats {
-		return key, err
+	errRepeated := f.Once(key) // also notes the first line of a keyword that may repeat, for LineOf
+	if errRepeated != nil && !k.Repeats {
+		return key, errRepeated
 	}
 	return key, k.Apply(args)
 }
