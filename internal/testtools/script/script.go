@@ -209,21 +209,25 @@ func (p *parser) next() (c *Cmd, want string, ok bool) {
 // expected reads the output after a separator: up to the next blank line or, if the separator is doubled, up to the
 // next doubled one.
 func (p *parser) expected() string {
-	framed := p.at < len(p.lines) && p.lines[p.at] == separator
-	if framed {
-		p.at++
+	if !p.follows(separator) {
+		return p.readUntil("")
 	}
+	p.at++
+	want := p.readUntil(separator, separator)
+	p.at = min(p.at+2, len(p.lines))
+	return want
+}
+
+// follows reports whether these lines come next.
+func (p *parser) follows(lines ...string) bool {
+	end := p.at + len(lines)
+	return end <= len(p.lines) && slices.Equal(p.lines[p.at:end], lines)
+}
+
+// readUntil returns the text up to the given lines, which stay unread, or up to the end of the file.
+func (p *parser) readUntil(lines ...string) string {
 	start := p.at
-	for p.at < len(p.lines) {
-		if !framed && p.lines[p.at] == "" {
-			break
-		}
-		separatorFollows := p.at+1 < len(p.lines) && p.lines[p.at+1] == separator
-		if framed && p.lines[p.at] == separator && separatorFollows {
-			want := strings.Join(p.lines[start:p.at], "\n")
-			p.at += 2
-			return want
-		}
+	for p.at < len(p.lines) && !p.follows(lines...) {
 		p.at++
 	}
 	return strings.Join(p.lines[start:p.at], "\n")
