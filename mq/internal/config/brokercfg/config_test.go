@@ -57,7 +57,7 @@ func TestTopicConfigValues(t *testing.T) {
 	}
 	for _, c := range configkeys.TopicKeys { // every described default is a valid value
 		if !c.Internal {
-			require.NoError(t, CheckTopic(map[string]string{c.Topic: defaults.Get().staticValue(c, 3)}))
+			require.NoError(t, CheckTopic(map[string]string{c.Topic: defaults.Get().overridableValue(c, 3)}))
 		}
 	}
 	var cfg Config
@@ -121,14 +121,14 @@ func TestBrokerConfigsMeanWhatTopicsSay(t *testing.T) {
 
 func TestDescribedDefaultsAreAccepted(t *testing.T) {
 	for _, k := range configkeys.DynamicKeys { // every described default is a valid value
-		require.NoError(t, CheckBroker(map[string]string{k.Name: defaults.Get().staticValue(k, 3)}))
+		require.NoError(t, CheckBroker(map[string]string{k.Name: defaults.Get().overridableValue(k, 3)}))
 	}
 }
 
 func TestSecurityIsDescribed(t *testing.T) {
 	described := func(c Config) [3]string {
 		all := map[string]string{}
-		for _, v := range c.staticConfigs() {
+		for _, v := range c.readOnlyConfigs() {
 			all[v.Name] = v.Value
 		}
 		return [3]string{all["authorizer.class.name"], all["sasl.enabled.mechanisms"], all["connections.max.reauth.ms"]}

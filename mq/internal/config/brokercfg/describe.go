@@ -17,9 +17,9 @@ import (
 // A key's Use says where its value is: in a field of Config (InField), or as text in Config.Properties (InProperties).
 // Where a field's 0 stands for a default or for no limit, the description shows the value in effect.
 
-// staticValue returns the value that the broker was started with for a dynamic or topic config. The default of
+// overridableValue returns the value that the broker was started with for a dynamic or topic config. The default of
 // min.insync.replicas depends on replicas, the topic's replication factor.
-func (c *Config) staticValue(k *configkeys.Key, replicas int) string {
+func (c *Config) overridableValue(k *configkeys.Key, replicas int) string {
 	switch {
 	case k.Use != configkeys.InField:
 		return c.property(k)
@@ -37,16 +37,16 @@ func (c *Config) staticValue(k *configkeys.Key, replicas int) string {
 	return k.Value(c)
 }
 
-// staticConfigs describes the keys of server.properties that cannot be changed at run time. A key without effect is
+// readOnlyConfigs describes the keys of server.properties that cannot be changed at run time. A key without effect is
 // listed only if Properties has it.
-func (c *Config) staticConfigs() (out []backend.ConfigValue) {
+func (c *Config) readOnlyConfigs() (out []backend.ConfigValue) {
 	for _, k := range configkeys.Keys {
 		if k.Dynamic || k.Secret() {
 			continue
 		}
-		if value, listed := c.describedValue(k); listed {
-			def, _ := defaults.Get().describedValue(k)
-			if k.Name == "node.id" { // describedValue has returned the default of BrokerID, not that of this key
+		if value, listed := c.readOnlyValue(k); listed {
+			def, _ := defaults.Get().readOnlyValue(k)
+			if k.Name == "node.id" { // readOnlyValue has returned the default of BrokerID, not that of this key
 				def = k.Default
 			}
 			out = append(out, backend.ConfigValue{Name: k.Name, Value: value, Default: def, Type: k.Type, Doc: k.Doc, ReadOnly: true})
@@ -59,8 +59,8 @@ func (c *Config) staticConfigs() (out []backend.ConfigValue) {
 // network.
 const OwnServer = "in-memory:1"
 
-// describedValue returns the value of a static key for DescribeConfigs, and whether DescribeConfigs lists the key.
-func (c *Config) describedValue(k *configkeys.Key) (value string, listed bool) {
+// readOnlyValue returns the value of a read-only key for DescribeConfigs, and whether DescribeConfigs lists the key.
+func (c *Config) readOnlyValue(k *configkeys.Key) (value string, listed bool) {
 	switch k.Name {
 	case "inter.broker.protocol.version": // consoles take it for the broker's version and enable features by it
 		return k.Default, true
@@ -107,7 +107,8 @@ func (c *Config) describedValue(k *configkeys.Key) (value string, listed bool) {
 		return value, true
 	}
 	_, given := c.Properties[k.Name]
-	return c.property(k), given || (k.Use == configkeys.InProperties && k.Default != "")
+	defaultApplies := k.Use == configkeys.InProperties && k.Default != ""
+	return c.property(k), given || defaultApplies
 }
 
 // protocolMap adds the broker's listeners to a list of NAME:PROTOCOL. A listener replaces an entry of its name, because

@@ -57,8 +57,8 @@ func (c *Dynamic) Equal(other *Dynamic) bool {
 	return maps.Equal(c.own, other.own) && maps.Equal(c.clusterWide, other.clusterWide)
 }
 
-// value returns the dynamic value of a key, if it has a valid one.
-func (c *Dynamic) value(key string) (value string, ok bool) {
+// dynamicValue returns the value that a key has in ZooKeeper, if it has a valid one.
+func (c *Dynamic) dynamicValue(key string) (value string, ok bool) {
 	for _, from := range [...]map[string]string{c.own, c.clusterWide} {
 		if v, given := from[key]; given {
 			if v, err := configkeys.FindDynamic(key).ParseDynamic(v); err == nil {
@@ -69,20 +69,20 @@ func (c *Dynamic) value(key string) (value string, ok bool) {
 	return "", false
 }
 
-// current returns the broker-wide value of a dynamic or topic config. replicas is the topic's replication factor. The
-// default of min.insync.replicas depends on it.
-func (c *Dynamic) current(k *configkeys.Key, replicas int) string {
+// valueInEffect returns the broker-wide value of a dynamic or topic config. replicas is the topic's replication factor.
+// The default of min.insync.replicas depends on it.
+func (c *Dynamic) valueInEffect(k *configkeys.Key, replicas int) string {
 	if k.Dynamic {
-		if v, ok := c.value(k.Name); ok {
+		if v, ok := c.dynamicValue(k.Name); ok {
 			return v
 		}
 	}
-	return c.staticValue(k, replicas)
+	return c.overridableValue(k, replicas)
 }
 
 // limit returns the dynamic value of an integer key, or else static.
 func (c *Dynamic) limit(key string, static int) int {
-	if v, ok := c.value(key); ok {
+	if v, ok := c.dynamicValue(key); ok {
 		static, _ = strconv.Atoi(v)
 	}
 	return static
@@ -110,7 +110,7 @@ const (
 
 // Rate returns a throttle's limit in bytes per second, which is at least 1. It returns 0 if no limit is set.
 func (c *Dynamic) Rate(t Throttle) float64 {
-	value, ok := c.value(string(t))
+	value, ok := c.dynamicValue(string(t))
 	if !ok {
 		return 0
 	}
@@ -120,37 +120,39 @@ func (c *Dynamic) Rate(t Throttle) float64 {
 
 // sources returns the value to show for a broker config, and the places that give it a value, highest precedence first,
 // as Kafka lists a config's synonyms. static is the value that the broker was started with and def is the default.
-func (c *Dynamic) sources(k *configkeys.Key, static, def string) (value string, out []backend.GivenConfig) {
-	addDynamic := func(values map[string]string, source kmsg.ConfigSource) {
-		v, set := values[k.Name]
-		if !set || !k.Dynamic {
-			return
-		}
-		if _, err := k.ParseDynamic(v); err != nil {
-			return
-		}
-		out = append(out, backend.GivenConfig{Name: k.Name, Value: v, Source: source})
+func (c *Dynamic) sources(k *configkeys.Key, static, def string) (string, []backend.GivenConfig) {
+	dynamic := appendDynamicSource(nil, k, c.own, kmsg.ConfigSourceDynamicBrokerConfig)
+	dynamic = appendDynamicSource(dynamic, k, c.clusterWide, kmsg.ConfigSourceDynamicDefaultBrokerConfig)
+	valueAtStart, atStart := c.startSources(k, static, def)
+	if len(dynamic) > 0 {
+		value, _ := c.dynamicValue(k.Name)
+		return value, append(dynamic, atStart...)
 	}
-	addDynamic(c.own, kmsg.ConfigSourceDynamicBrokerConfig)
-	addDynamic(c.clusterWide, kmsg.ConfigSourceDynamicDefaultBrokerConfig)
-	value, atStart := c.startSources(k, static, def)
-	if len(out) > 0 {
-		value, _ = c.value(k.Name)
-	}
-	out = append(out, atStart...)
 
 	// Kafka lists a default that has another name, such as log.retention.hours, only after a value that was set.
-	onlySynonymDefault := len(out) == 1 && out[0].Name != k.Name
+	onlySynonymDefault := len(atStart) == 1 && atStart[0].Name != k.Name
 	if onlySynonymDefault {
-		return value, nil
+		return valueAtStart, nil
 	}
-	return value, out
+	return valueAtStart, atStart
+}
+
+// appendDynamicSource appends source to out if its values have a valid one for the key.
+func appendDynamicSource(out []backend.GivenConfig, k *configkeys.Key, values map[string]string, source kmsg.ConfigSource) []backend.GivenConfig {
+	v, set := values[k.Name]
+	if !set || !k.Dynamic {
+		return out
+	}
+	if _, err := k.ParseDynamic(v); err != nil {
+		return out
+	}
+	return append(out, backend.GivenConfig{Name: k.Name, Value: v, Source: source})
 }
 
 // describe describes a dynamic or topic config under the given name.
 func (c *Dynamic) describe(k *configkeys.Key, name string, replicas int) backend.ConfigValue {
 	v := backend.ConfigValue{
-		Name: name, Value: c.staticValue(k, replicas), Default: defaults.Get().staticValue(k, replicas), Type: k.Type, Doc: k.Doc, Internal: k.Internal,
+		Name: name, Value: c.overridableValue(k, replicas), Default: defaults.Get().overridableValue(k, replicas), Type: k.Type, Doc: k.Doc, Internal: k.Internal,
 	}
 	if k.Dynamic {
 		v.Value, v.Given = c.sources(k, v.Value, v.Default)
@@ -169,7 +171,7 @@ func (c *Dynamic) TopicDefaults(replicas int) []backend.ConfigValue {
 
 // BrokerConfigs describes the broker's static and dynamic configs, sorted by name.
 func (c *Dynamic) BrokerConfigs() []backend.ConfigValue {
-	out := c.staticConfigs()
+	out := c.readOnlyConfigs()
 	for i, v := range out {
 		out[i].Value, out[i].Given = c.sources(configkeys.Find(v.Name), v.Value, v.Default)
 	}

@@ -53,52 +53,59 @@ func (c *Config) NoteDerived(given Config, names ...string) {
 // startValue returns the value of a key of server.properties that the broker starts with.
 func (c *Config) startValue(k *configkeys.Key) string {
 	if k.Dynamic {
-		return c.staticValue(k, DefaultReplicas)
+		return c.overridableValue(k, DefaultReplicas)
 	}
-	value, _ := c.describedValue(k)
+	value, _ := c.readOnlyValue(k)
 	return value
 }
 
 // startSources returns the value to show for a key that has no dynamic value, and its sources other than dynamic ones.
 // value is what the broker works with, and def is the default of Config.
-func (c *Config) startSources(k *configkeys.Key, value, def string) (shown string, out []backend.GivenConfig) {
-	add := func(name, value string, source kmsg.ConfigSource) {
-		out = append(out, backend.GivenConfig{Name: name, Value: value, Source: source})
-	}
-	written, inFile := c.File.written[k.Name]
-	loaded, wasLoaded := c.File.loaded[k.Name]
-	_, inProperties := c.Properties[k.Name]
-	unchanged := wasLoaded && loaded == c.startValue(k)
-	changedByProgram := wasLoaded && !unchanged
-	setByFile := inFile && k.Use != configkeys.DynamicOnly
-	switch {
-	case unchanged && inFile:
-		value = written
-		add(k.Name, value, kmsg.ConfigSourceStaticBrokerConfig)
-	case unchanged: // neither the file nor the program has set the key
-		def = value
-	case changedByProgram || setByFile || inProperties || value != def:
-		add(k.Name, value, kmsg.ConfigSourceStaticBrokerConfig)
+func (c *Config) startSources(k *configkeys.Key, value, def string) (shown string, sources []backend.GivenConfig) {
+	f := &c.File
+	written, inFile := f.written[k.Name]
+	if loaded, ok := f.loaded[k.Name]; ok {
+		switch {
+		case loaded != c.startValue(k): // the program has changed the key after reading the file
+			return value, f.explicitSources(k, value, def)
+		case inFile:
+			return written, f.explicitSources(k, written, def)
+		}
+		return value, f.fallbackSources(k, value) // nobody has set the key, so its value is the default
 	}
 
-	isSet := len(out) > 0
-	if kafkaDefault, ok := k.FileDefault(); ok && c.File.kafkaDefaults && isSet {
+	// There is no loaded value to compare with: there was no file, or NewFile has left the key out.
+	setByFile := inFile && k.Use != configkeys.DynamicOnly
+	_, inProperties := c.Properties[k.Name]
+	if setByFile || inProperties || value != def {
+		return value, f.explicitSources(k, value, def)
+	}
+	return value, f.fallbackSources(k, def)
+}
+
+// explicitSources lists the value that the file or the program has set for a key, and then what that value overrides.
+func (f *File) explicitSources(k *configkeys.Key, value, def string) []backend.GivenConfig {
+	if kafkaDefault, ok := k.FileDefault(); ok && f.kafkaDefaults {
 		def = kafkaDefault
 	}
+	explicit := []backend.GivenConfig{{Name: k.Name, Value: value, Source: kmsg.ConfigSourceStaticBrokerConfig}}
+	return append(explicit, f.fallbackSources(k, def)...)
+}
+
+// fallbackSources lists what applies if a key is not set under its own name: its synonyms in the file, and its default.
+func (f *File) fallbackSources(k *configkeys.Key, def string) (out []backend.GivenConfig) {
 	if k.Topic == "" || len(k.Synonyms) == 0 {
-		add(k.Name, def, kmsg.ConfigSourceDefaultConfig)
-		return value, out
+		return []backend.GivenConfig{{Name: k.Name, Value: def, Source: kmsg.ConfigSourceDefaultConfig}}
 	}
 
 	// The key is the default of a topic config, and has other names, as log.retention.ms has log.retention.hours.
 	for _, name := range k.Synonyms {
-		if written, ok := c.File.written[name]; ok {
-			add(name, written, kmsg.ConfigSourceStaticBrokerConfig)
+		if written, ok := f.written[name]; ok {
+			out = append(out, backend.GivenConfig{Name: name, Value: written, Source: kmsg.ConfigSourceStaticBrokerConfig})
 		}
 	}
 	last := configkeys.Find(k.Synonyms[len(k.Synonyms)-1]) // Kafka has the default under this name, in another unit
-	add(last.Name, last.Default, kmsg.ConfigSourceDefaultConfig)
-	return value, out
+	return append(out, backend.GivenConfig{Name: last.Name, Value: last.Default, Source: kmsg.ConfigSourceDefaultConfig})
 }
 
 // unlisted describes the keys of the file that are not among the listed ones, such as log.retention.hours and the keys

@@ -195,16 +195,9 @@ func (c *Config) ShareSettings(img *metadata.Image, group string) *share.Setting
 // setDeadLetters fills in the settings for dead letters. Two keys can name their topic: Kafka's, share.KeyLetterTopic,
 // and that of queues, share.KeyDeadLetters, which takes precedence. In these names, a letter is a dead letter.
 func (g Group) setDeadLetters(s *share.Settings, broker Dynamic) {
-	ofBroker := func(key string) (value string, set bool) {
-		if value, set = broker.value(key); set {
-			return value, true
-		}
-		_, set = broker.Properties[key]
-		return broker.property(configkeys.Find(key)), set
-	}
-	creates, _ := ofBroker(deadLetterAutoCreate)
-	prefix, prefixSet := ofBroker(share.KeyLetterPrefix)
-	s.LetterCreates = creates == "true"
+	autoCreate, _ := broker.lookupProperty(deadLetterAutoCreate)
+	prefix, prefixSet := broker.lookupProperty(share.KeyLetterPrefix)
+	s.LetterCreates = autoCreate == "true"
 	s.LetterPrefix = prefix
 	s.LettersFrom = g.value(share.KeyLettersFrom)
 	s.LetterTopics = share.LetterTopics(g.value)
@@ -218,9 +211,19 @@ func (g Group) setDeadLetters(s *share.Settings, broker Dynamic) {
 	s.DeadLetters = queueTopic
 	s.LetterCopies = true
 	s.LetterTopicGrows = true
-	// Only a prefix that the operator has set restricts the name. A topic outside the default prefix must exist.
+	// Only a prefix that the operator has set restricts a queue's topic. A name outside the default prefix is allowed,
+	// but the broker does not create that topic.
 	if !prefixSet && !strings.HasPrefix(queueTopic, prefix) {
 		s.LetterPrefix = ""
 		s.LetterCreates = false
 	}
+}
+
+// lookupProperty returns the value of a broker config, and whether the operator has set it, at run time or at start.
+func (c *Dynamic) lookupProperty(key string) (value string, set bool) {
+	if value, ok := c.dynamicValue(key); ok {
+		return value, true
+	}
+	_, set = c.Properties[key]
+	return c.property(configkeys.Find(key)), set
 }

@@ -85,16 +85,17 @@ func zeroIfUnlimited(ms int64) int64 {
 }
 
 // timestampLimit returns the least distance from the broker's clock at which a timestamp is refused, or 0 if none is.
-// As in Kafka 3.6 to 3.9, the bound for both directions applies where the direction has none of its own. own is
-// message.timestamp.before.max.ms or after.max.ms, and both is message.timestamp.difference.max.ms.
-func timestampLimit(own, both int64) int64 {
-	if own == math.MaxInt64 {
-		own = both
+// oneWayMax is message.timestamp.before.max.ms or after.max.ms. If that is unlimited,
+// message.timestamp.difference.max.ms applies, as in Kafka 3.6 to 3.9.
+func timestampLimit(oneWayMax, differenceMax int64) int64 {
+	const unlimited = math.MaxInt64
+	switch {
+	case oneWayMax != unlimited:
+		return max(oneWayMax, 0) + 1
+	case differenceMax != unlimited:
+		return max(differenceMax, 0) + 1
 	}
-	if own == math.MaxInt64 {
-		return 0
-	}
-	return max(own, 0) + 1
+	return 0
 }
 
 // TopicSettings returns the settings of a topic, given the dynamic broker configs in img. It ignores invalid values.
@@ -143,7 +144,7 @@ func (t *topicConfig) value(name string) string {
 			return v
 		}
 	}
-	return t.broker.current(k, t.replicas)
+	return t.broker.valueInEffect(k, t.replicas)
 }
 
 func (t *topicConfig) number(name string) int64 { return number(t.value(name)) }
