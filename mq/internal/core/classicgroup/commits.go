@@ -118,7 +118,7 @@ func (g *Groups) validateCommit(now int64, c *Commit, inTxn bool) kerr.Code {
 	if standalone && g.exceedsGroupLimit(c.Group) {
 		return kerr.PolicyViolation
 	}
-	e := g.find(now, c.Group)
+	e := g.advanceAndFind(now, c.Group)
 	if e == nil && standalone {
 		e = g.findOrAdd(c.Group)
 	}
@@ -134,39 +134,39 @@ func (g *Groups) validateCommit(now int64, c *Commit, inTxn bool) kerr.Code {
 	return e.group.ValidateCommit(c.Member, c.Instance, c.Generation)
 }
 
-// applyCommit applies the outcome of a commit's write, whose first record is at offset. in is the commit's transaction,
-// or nil.
-func (g *Groups) applyCommit(c Commit, in *fsm.Txn, offset int64, code kerr.Code) {
+// applyCommit applies the outcome of a commit's write, whose first record is at offset. txn is the commit's
+// transaction, or nil.
+func (g *Groups) applyCommit(c Commit, txn *fsm.Txn, offset int64, code kerr.Code) {
 	if code == kerr.None {
 		e := g.findOrAdd(c.Group) // an earlier record may have deleted the group
 		for i := range c.Offsets {
 			o := &c.Offsets[i]
 			at := offset + int64(i)
-			if in == nil {
+			if txn == nil {
 				e.offsets.Set(o.TopicPartition, o.Offset, at)
 			} else {
-				g.addPending(in.Producer, groupPartition{c.Group, o.TopicPartition}, committed{o.Offset, at})
+				g.addPending(txn.Producer, groupPartition{c.Group, o.TopicPartition}, committed{o.Offset, at})
 			}
 		}
 	}
-	if in != nil {
-		t := g.txns[in.Producer]
+	if txn != nil {
+		t := g.txns[txn.Producer]
 		t.writes--
-		g.forgetTxn(in.Producer, t) // only if the producer has nothing else in progress
+		g.forgetTxnIfIdle(txn.Producer, t)
 	}
 }
 
 // Committed returns each partition's committed offset, in order; nil means all partitions. A caller that wants stable
 // offsets also learns which have a commit in flight or in an open transaction: a partition's new owner would otherwise
 // resume before that commit.
-func (g *Groups) Committed(name string, partitions []TopicPartition, stable bool) []OffsetFetched {
+func (g *Groups) Committed(name string, partitions []TopicPartition, requireStable bool) []OffsetFetched {
 	e := g.byName[name]
 	if e == nil {
 		e = &entry{}
 	}
 
 	unstable := map[TopicPartition]bool{}
-	if stable {
+	if requireStable {
 		for c := range g.commitsInFlight() {
 			if c.group == name {
 				unstable[c.TopicPartition] = true
@@ -233,7 +233,7 @@ func (g *Groups) commitsInFlight() map[groupPartition]bool {
 
 // Delete deletes an empty group and its offsets.
 func (g *Groups) Delete(now int64, token fsm.Token, name string) {
-	e := g.find(now, name)
+	e := g.advanceAndFind(now, name)
 	if code := g.deletable(e); code != kerr.None {
 		g.reply(token, code)
 		return
@@ -254,16 +254,8 @@ func (g *Groups) Delete(now int64, token fsm.Token, name string) {
 // the whole request is sent as the reply to token.
 func (g *Groups) DeleteOffsets(now int64, token fsm.Token, name string, partitions []TopicPartition) []kerr.Code {
 	codes := make([]kerr.Code, len(partitions))
-	e := g.find(now, name)
-	code := g.deletable(e)
-	var subscribed map[string]bool
-	// A group with members may still lose the offsets of other topics, provided that its subscriptions are known.
-	if code == kerr.NonEmptyGroup {
-		if topics, known := g.subscribed(e); known {
-			subscribed = topics
-			code = kerr.None
-		}
-	}
+	e := g.advanceAndFind(now, name)
+	subscribed, code := g.topicsInUse(e)
 	if code != kerr.None {
 		g.reply(token, code)
 		return codes
@@ -285,7 +277,20 @@ func (g *Groups) DeleteOffsets(now int64, token fsm.Token, name string, partitio
 	return codes
 }
 
-// deletable checks whether a group's offsets may be deleted.
+// topicsInUse returns the topics whose offsets a group still needs. It fails if the group does not exist, or has
+// members whose subscriptions are unknown.
+func (g *Groups) topicsInUse(e *entry) (map[string]bool, kerr.Code) {
+	if code := g.deletable(e); code != kerr.NonEmptyGroup {
+		return nil, code
+	}
+	topics, known := g.subscribed(e)
+	if !known {
+		return nil, kerr.NonEmptyGroup
+	}
+	return topics, kerr.None
+}
+
+// deletable checks that a group exists and has no members.
 func (g *Groups) deletable(e *entry) kerr.Code {
 	if e == nil {
 		return kerr.GroupIDNotFound

@@ -31,16 +31,20 @@ const consumerProtocol = "consumer"
 // An offset's ExpireTime, if set, replaces the retention. Nothing expires during a rebalance, or if the members'
 // subscriptions cannot be decoded.
 func (g *Group) ExpiredOffsets(o *Offsets, now, retention int64) []TopicPartition {
+	const sinceCommit = 0
 	empty := g.state == Empty && g.Idle()
-	if !empty && g.state != Stable {
+	hadMembers := g.protocolType != ""
+	switch {
+	case empty && hadMembers:
+		return o.expired(now, g.stateChangedAt, retention, g.cfg.corrected)
+	case empty:
+		return o.expired(now, sinceCommit, retention, g.cfg.corrected)
+	case g.state != Stable:
 		return nil
 	}
-	emptySince := int64(0)
-	if hadMembers := g.protocolType != ""; empty && hadMembers {
-		emptySince = g.stateChangedAt
-	}
-	old := o.expired(now, emptySince, retention, g.cfg.corrected)
-	if empty || len(old) == 0 {
+
+	old := o.expired(now, sinceCommit, retention, g.cfg.corrected)
+	if len(old) == 0 {
 		return old
 	}
 	subscribed, ok := g.subscribed()
@@ -53,14 +57,16 @@ func (g *Group) ExpiredOffsets(o *Offsets, now, retention int64) []TopicPartitio
 // expired returns the partitions whose offsets are older than the retention, counted from since at the earliest.
 // corrected moves a stored date forward if a slow clock wrote it, so that the offset does not expire early.
 func (o *Offsets) expired(now, since, retention int64, corrected func(stored int64) int64) []TopicPartition {
-	return slices.DeleteFunc(o.Partitions(), func(tp TopicPartition) bool {
+	stillKept := func(tp TopicPartition) bool {
 		offset := o.byPartition[tp]
-		committed := corrected(offset.CommitTime)
+		committedAt := corrected(offset.CommitTime)
 		if offset.ExpireTime > 0 {
-			return now-committed < offset.ExpireTime-offset.CommitTime
+			ownRetention := offset.ExpireTime - offset.CommitTime
+			return now-committedAt < ownRetention
 		}
-		return now-max(committed, corrected(since)) < retention
-	})
+		return now-max(committedAt, corrected(since)) < retention
+	}
+	return slices.DeleteFunc(o.Partitions(), stillKept)
 }
 
 // subscribed returns the topics that members subscribe to, or false if a subscription cannot be decoded.
@@ -98,7 +104,7 @@ func (g *Groups) forgetTopics() {
 	postponed := map[string]bool{}
 	for _, e := range g.sortedGroups {
 		var old []TopicPartition
-		for _, tp := range g.outdated(e) {
+		for _, tp := range g.deletedPartitions(e) {
 			newerInTxn := slices.ContainsFunc(e.txnOffsets[tp], func(p pendingOffset) bool {
 				return !g.ofDeletedTopic(tp.Topic, p.Offset)
 			})
@@ -124,8 +130,8 @@ func (g *Groups) ofDeletedTopic(topic string, o Offset) bool {
 	return deleted && g.topicIsGone(topic, o)
 }
 
-// outdated returns the sorted partitions in which a group has a committed or pending offset of a deleted topic.
-func (g *Groups) outdated(e *entry) []TopicPartition {
+// deletedPartitions returns the sorted partitions of deleted topics in which a group has a committed or pending offset.
+func (g *Groups) deletedPartitions(e *entry) []TopicPartition {
 	var out []TopicPartition
 	for tp, c := range e.offsets.byPartition {
 		if g.ofDeletedTopic(tp.Topic, c.Offset) {
@@ -151,7 +157,7 @@ func (g *Groups) Expire(now int64) {
 	g.now = now
 	changing := g.changesInFlight()
 	for _, e := range g.sortedGroups {
-		g.expire(e, changing)
+		g.expireGroup(e, changing)
 	}
 }
 
@@ -161,16 +167,17 @@ func (g *Groups) expireAfterLoad() {
 	g.checkedAfterLoad = true
 	changing := g.changesInFlight()
 	for _, e := range g.sortedGroups {
-		if !e.hasNoOffsets() || g.SafeDate(g.now)-e.group.stateChangedAt >= g.cfg.ExpiryPeriod() {
-			g.expire(e, changing)
+		spared := e.hasNoOffsets() && g.SafeDate(g.now)-e.group.stateChangedAt < g.cfg.ExpiryPeriod()
+		if !spared {
+			g.expireGroup(e, changing)
 		}
 	}
 }
 
-// expire deletes one group's expired offsets, and the group if nothing is left of it. It spares offsets in the grace
-// period after a coordinator's start, since their consumers may have been switched off with the broker. changing has
-// the partitions whose offsets are being written.
-func (g *Groups) expire(e *entry, changing map[groupPartition]bool) {
+// expireGroup deletes one group's expired offsets, and the group if nothing is left of it. It spares offsets in the
+// grace period after a coordinator's start, since their consumers may have been switched off with the broker. changing
+// has the partitions whose offsets are being written.
+func (g *Groups) expireGroup(e *entry, changing map[groupPartition]bool) {
 	busy := func(tp TopicPartition) bool { return changing[groupPartition{e.name, tp}] || len(e.txnOffsets[tp]) > 0 }
 	g.grantGrace(e, busy)
 

@@ -19,8 +19,8 @@ import (
 //	has a GraceStart older than graceRepeatsAfter   begins a new period
 //	has any other GraceStart                        lets the stored period run out
 //
-// Groups.expire calls grantGrace for an entry, which is one group with its offsets. It then spares the offsets that are
-// inGrace.
+// Groups.expireGroup calls grantGrace for an entry, which is one group with its offsets. It then spares the offsets
+// that are inGrace.
 //
 // g.now and g.loadedAt, the coordinator's start, are readings of its own timer, whereas stored times are dates.
 // SafeDate converts a reading to a date, and lags while the wall clock may be wrong. Corrected moves a stored date

@@ -38,21 +38,11 @@ type Group struct {
 	ready Ready
 	// persistID numbers writes; unconfirmedWrite is the newest that is not confirmed, 0 if none.
 	persistID, unconfirmedWrite uint64
-	// onPersist is what the outstanding write completes.
-	onPersist persistPurpose
+	// writingAssignment means that the unconfirmed write has the leader's assignment, and so completes the rebalance.
+	writingAssignment bool
 	// joinsAwaitingWrite holds the replies to static members that have come back, until their new ids are written.
 	joinsAwaitingWrite []JoinReply
 }
-
-// persistPurpose says what a confirmed write of the metadata completes.
-type persistPurpose uint8
-
-const (
-	// persistNothing is for a write that no rebalance waits for.
-	persistNothing persistPurpose = iota
-	// persistAssignment makes the group Stable and responds to the members' syncs.
-	persistAssignment
-)
 
 type pendingMember struct {
 	id       string
@@ -169,6 +159,7 @@ func (g *Group) Tick(now int64) {
 	g.now = now
 	before := len(g.pendingMembers)
 	g.pendingMembers = slices.DeleteFunc(g.pendingMembers, func(p pendingMember) bool { return p.deadline <= now })
+	pendingExpired := len(g.pendingMembers) != before
 	for _, m := range slices.Clone(g.members) {
 		if !m.awaitsJoinReply && !m.awaitsSyncReply && m.heartbeatDeadline <= now {
 			g.remove(m)
@@ -179,7 +170,7 @@ func (g *Group) Tick(now int64) {
 	case PreparingRebalance:
 		if now >= g.joinDeadline {
 			g.onJoinDeadline()
-		} else if before != len(g.pendingMembers) {
+		} else if pendingExpired {
 			g.maybeCompleteJoin()
 		}
 	case CompletingRebalance, Stable:
@@ -198,7 +189,7 @@ func (g *Group) Fail(code kerr.Code) {
 	g.members = nil
 	g.pendingMembers = nil
 	g.unconfirmedWrite = 0
-	g.onPersist = persistNothing
+	g.writingAssignment = false
 	g.ready.Persist = nil
 	g.setState(Dead)
 }
@@ -231,10 +222,10 @@ func (g *Group) setState(s State) {
 }
 
 // persist offers the group's metadata for writing. A newer offer supersedes an unconfirmed older one.
-func (g *Group) persist(why persistPurpose) {
+func (g *Group) persist() {
 	g.persistID++
 	g.unconfirmedWrite = g.persistID
-	g.onPersist = why
+	g.writingAssignment = false
 	g.ready.Persist = &Persist{ID: g.persistID, Snapshot: g.Snapshot()}
 }
 
@@ -243,11 +234,11 @@ func (g *Group) Persisted(id uint64, code kerr.Code) {
 	if id != g.unconfirmedWrite || g.state == Dead {
 		return
 	}
-	why := g.onPersist
+	wasAssignment := g.writingAssignment
 	g.unconfirmedWrite = 0
-	g.onPersist = persistNothing
+	g.writingAssignment = false
 	g.respondToWaitingJoins(code) // the write that they wait for is this one or an earlier one
-	if why == persistAssignment && g.state == CompletingRebalance {
+	if wasAssignment && g.state == CompletingRebalance {
 		g.completeSync(code)
 	}
 }
@@ -263,8 +254,8 @@ func (g *Group) respondToWaitingJoins(code kerr.Code) {
 	g.joinsAwaitingWrite = nil
 }
 
-// find returns the member with this id, or nil.
-func (g *Group) find(id string) *member {
+// findMember returns the member with this id, or nil.
+func (g *Group) findMember(id string) *member {
 	for _, m := range g.members {
 		if m.id == id {
 			return m
@@ -286,7 +277,6 @@ func (g *Group) findStatic(instance string) *member {
 	return nil
 }
 
-// restartSession restarts m's session.
 func (g *Group) restartSession(m *member) { m.heartbeatDeadline = g.now + m.sessionTimeout }
 
 // identify returns the member that a request names by member and instance id, or an error code.
@@ -302,15 +292,15 @@ func (g *Group) identify(memberID, instanceID string) (*member, kerr.Code) {
 		return m, kerr.None
 	}
 
-	m := g.find(memberID)
+	m := g.findMember(memberID)
 	if m == nil {
 		return nil, kerr.UnknownMemberID
 	}
 	return m, kerr.None
 }
 
-// renewSession restarts the session of a member of this generation.
-func (g *Group) renewSession(memberID, instanceID string, generation int32) kerr.Code {
+// checkAndRestartSession restarts the session of the member that a request names, if the request has its generation.
+func (g *Group) checkAndRestartSession(memberID, instanceID string, generation int32) kerr.Code {
 	m, code := g.identify(memberID, instanceID)
 	if code != kerr.None {
 		return code
@@ -327,7 +317,7 @@ func (g *Group) Heartbeat(memberID, instanceID string, generation int32) kerr.Co
 	if g.state == Dead {
 		return kerr.CoordinatorNotAvailable
 	}
-	if code := g.renewSession(memberID, instanceID, generation); code != kerr.None {
+	if code := g.checkAndRestartSession(memberID, instanceID, generation); code != kerr.None {
 		return code
 	}
 	if g.state == PreparingRebalance {
@@ -344,7 +334,8 @@ func (g *Group) Leave(leavers []Leaver) []kerr.Code {
 			codes[i] = kerr.CoordinatorNotAvailable
 			continue
 		}
-		if l.InstanceID == "" && g.dropPending(l.MemberID) {
+		if l.InstanceID == "" && g.isPending(l.MemberID) {
+			g.dropPending(l.MemberID)
 			g.maybeCompleteJoin()
 			continue
 		}
@@ -362,11 +353,13 @@ func (g *Group) Leave(leavers []Leaver) []kerr.Code {
 	return codes
 }
 
-// dropPending removes the pending member with this id; false if there is none.
-func (g *Group) dropPending(id string) bool {
-	before := len(g.pendingMembers)
+// isPending reports whether a newcomer was given this member id, and has yet to join with it.
+func (g *Group) isPending(id string) bool {
+	return slices.ContainsFunc(g.pendingMembers, func(p pendingMember) bool { return p.id == id })
+}
+
+func (g *Group) dropPending(id string) {
 	g.pendingMembers = slices.DeleteFunc(g.pendingMembers, func(p pendingMember) bool { return p.id == id })
-	return len(g.pendingMembers) != before
 }
 
 // ValidateCommit checks whether a member may commit offsets now. A negative generation without a member id is a
@@ -382,7 +375,7 @@ func (g *Group) ValidateCommit(memberID, instanceID string, generation int32) ke
 	if generation < 0 && memberID == "" && instanceID == "" {
 		return kerr.UnknownMemberID
 	}
-	if code := g.renewSession(memberID, instanceID, generation); code != kerr.None {
+	if code := g.checkAndRestartSession(memberID, instanceID, generation); code != kerr.None {
 		return code
 	}
 

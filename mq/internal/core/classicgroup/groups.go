@@ -79,7 +79,7 @@ type write struct {
 	id uint64
 	// onDone is called when the records are replicated at offset, or have failed.
 	onDone func(offset int64, code kerr.Code)
-	// token gets a reply with the outcome, or at the deadline; 0: no client waits.
+	// token gets a reply with the outcome, or at the deadline; NoToken: no client waits.
 	token    fsm.Token
 	deadline int64
 	// commits are the offsets that it commits, txn the transaction that they are part of.
@@ -138,19 +138,17 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 // finishLoading builds the groups after loading.
 func (g *Groups) finishLoading() {
 	slices.SortFunc(g.sortedGroups, func(a, b *entry) int { return cmp.Compare(a.name, b.name) })
-	g.sortedGroups = slices.DeleteFunc(g.sortedGroups, func(e *entry) bool {
-		s, ok := g.loadedSnapshots[e.name]
-		switch {
-		case ok:
+	for _, e := range g.sortedGroups {
+		switch s, hasSnapshot := g.loadedSnapshots[e.name]; {
+		case hasSnapshot:
 			e.group = Restore(g.cfg, s, g.now)
-		case !e.hasNoOffsets():
-			e.group = New(g.cfg, e.name, g.now)
-		default: // later records have deleted all of the group
+		case e.hasNoOffsets(): // later records have deleted all of the group
 			delete(g.byName, e.name)
-			return true
+		default: // the group only stores offsets
+			e.group = New(g.cfg, e.name, g.now)
 		}
-		return false
-	})
+	}
+	g.sortedGroups = slices.DeleteFunc(g.sortedGroups, func(e *entry) bool { return g.byName[e.name] == nil })
 	g.loadedSnapshots = nil
 	g.loadedAt = g.now
 	g.expireAt = g.now + ExpiryGrace
@@ -188,7 +186,7 @@ func (g *Groups) Tick(now int64) {
 		if now <= w.deadline { // the later writes have later deadlines
 			break
 		}
-		g.respond(w, kerr.CoordinatorNotAvailable)
+		g.replyOnce(w, kerr.CoordinatorNotAvailable)
 	}
 }
 
@@ -211,7 +209,7 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 	g.writes[0] = nil
 	g.writes = g.writes[1:]
 	w.onDone(offset, code)
-	g.respond(w, code)
+	g.replyOnce(w, code)
 }
 
 // Fail implements fsm.Machine.
@@ -223,7 +221,7 @@ func (g *Groups) Fail(code kerr.Code) {
 		}
 	}
 	for _, w := range g.writes {
-		g.respond(w, code)
+		g.replyOnce(w, code)
 	}
 	g.writes = nil
 }
@@ -237,11 +235,11 @@ func (g *Groups) write(w *write, records ...fsm.Record) {
 	g.ready.Writes = append(g.ready.Writes, fsm.Write{ID: w.id, Records: records, Txn: w.txn})
 }
 
-// respond replies to the client that waits for a write, unless it already has a reply.
-func (g *Groups) respond(w *write, code kerr.Code) {
-	if w.token != 0 {
+// replyOnce replies to the client that waits for a write, unless it already has a reply.
+func (g *Groups) replyOnce(w *write, code kerr.Code) {
+	if w.token != fsm.NoToken {
 		g.reply(w.token, code)
-		w.token = 0
+		w.token = fsm.NoToken
 	}
 }
 
@@ -283,8 +281,8 @@ func (g *Groups) exceedsGroupLimit(name string) bool {
 	return g.cfg.Full(len(g.byName)) && g.byName[name] == nil
 }
 
-// find advances the time to that of a request, and returns the request's group, or nil.
-func (g *Groups) find(now int64, name string) *entry {
+// advanceAndFind advances the time to that of a request, and returns the request's group, or nil.
+func (g *Groups) advanceAndFind(now int64, name string) *entry {
 	g.now = now
 	e := g.byName[name]
 	if e != nil && e.group.Idle() {
@@ -336,7 +334,7 @@ func (g *Groups) Join(now int64, name string, j Join) {
 		g.reply(j.Token, JoinReply{Code: kerr.PolicyViolation, Generation: -1})
 		return
 	}
-	e := g.find(now, name)
+	e := g.advanceAndFind(now, name)
 	if e == nil && j.MemberID == "" {
 		e = g.findOrAdd(name)
 	}
@@ -353,7 +351,7 @@ func (g *Groups) Join(now int64, name string, j Join) {
 
 // Sync passes a sync to its group.
 func (g *Groups) Sync(now int64, name string, s Sync) {
-	e := g.find(now, name)
+	e := g.advanceAndFind(now, name)
 	if e == nil {
 		g.reply(s.Token, SyncReply{Code: kerr.UnknownMemberID})
 		return
@@ -364,7 +362,7 @@ func (g *Groups) Sync(now int64, name string, s Sync) {
 
 // Heartbeat keeps a member alive.
 func (g *Groups) Heartbeat(now int64, name, member, instance string, generation int32) kerr.Code {
-	e := g.find(now, name)
+	e := g.advanceAndFind(now, name)
 	if e == nil {
 		return kerr.UnknownMemberID
 	}
@@ -374,7 +372,7 @@ func (g *Groups) Heartbeat(now int64, name, member, instance string, generation 
 
 // Leave removes members, and returns a code for each.
 func (g *Groups) Leave(now int64, name string, leavers []Leaver) []kerr.Code {
-	e := g.find(now, name)
+	e := g.advanceAndFind(now, name)
 	if e == nil {
 		return slices.Repeat([]kerr.Code{kerr.UnknownMemberID}, len(leavers))
 	}

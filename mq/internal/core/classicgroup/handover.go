@@ -39,7 +39,7 @@ func (g *Groups) Handover(name string) Handover {
 // Yield drops a classic group's members, because a Keeper takes them over. The Keeper must delete the group's record.
 // Members that wait for a response are told to join again. The offsets stay.
 func (g *Groups) Yield(now int64, name string) {
-	e := g.find(now, name)
+	e := g.advanceAndFind(now, name)
 	if e == nil {
 		return
 	}

@@ -17,8 +17,7 @@ import (
 //
 // A Token identifies the request that a response in g.ready belongs to. A pending member has got its id with
 // MemberIDRequired, and has yet to join with it (KIP-394). The initial delay makes the first rebalance of an empty
-// group wait for more members. persist writes the group's metadata; its argument says what waits for the write, so
-// persistNothing does write, but holds up no rebalance.
+// group wait for more members.
 
 // Join handles a JoinGroup request; the response comes from Ready.
 func (g *Group) Join(j Join) {
@@ -30,7 +29,8 @@ func (g *Group) Join(j Join) {
 		g.joinNewcomer(&j)
 		return
 	}
-	if j.InstanceID == "" && g.dropPending(j.MemberID) {
+	if j.InstanceID == "" && g.isPending(j.MemberID) {
+		g.dropPending(j.MemberID)
 		g.addMember(&j, j.MemberID)
 		return
 	}
@@ -64,11 +64,10 @@ func (g *Group) fitsSizeLimit(j *Join) bool {
 	if g.cfg.MembersMax == 0 || len(g.members)+len(g.pendingMembers) < g.cfg.MembersMax {
 		return true
 	}
-	if g.find(j.MemberID) != nil || g.findStatic(j.InstanceID) != nil {
+	if g.findMember(j.MemberID) != nil || g.findStatic(j.InstanceID) != nil {
 		return true
 	}
-	isPending := slices.ContainsFunc(g.pendingMembers, func(p pendingMember) bool { return p.id == j.MemberID })
-	return isPending && len(g.members) < g.cfg.MembersMax
+	return g.isPending(j.MemberID) && len(g.members) < g.cfg.MembersMax
 }
 
 // sharesProtocol reports whether the joiner shares a protocol with all members.
@@ -152,13 +151,13 @@ func (g *Group) rejoin(m *member, j *Join) {
 	switch g.state {
 	case CompletingRebalance:
 		if m.matches(j.Protocols) {
-			g.replyCurrent(m, j.Token, g.leader)
+			g.respondToJoin(m, j.Token)
 			return
 		}
 	case Stable:
 		if m.id != g.leader && m.matches(j.Protocols) {
 			g.restartSession(m)
-			g.replyCurrent(m, j.Token, g.leader)
+			g.respondToJoin(m, j.Token)
 			return
 		}
 	}
@@ -180,16 +179,16 @@ func (g *Group) replaceStatic(m *member, j *Join) {
 	g.restartSession(m)
 
 	if g.state == Stable && g.chooseProtocol() == g.protocol {
-		// The leader must not compute an assignment, since nobody waits for one. A client that cannot be told so gets
-		// the old leader's id instead.
-		leader := oldLeader
+		// A returning leader must not compute an assignment, since nobody waits for one. A client too old for
+		// SkipAssignment is told that its former id leads, and so takes itself for a follower.
+		shownLeader := oldLeader
 		if j.SkipsAssignment {
-			leader = g.leader
+			shownLeader = g.leader
 		}
-		reply := g.currentReply(m, j.Token, leader)
-		reply.SkipAssignment = m.id == leader
+		reply := g.joinReply(m, j.Token, shownLeader)
+		reply.SkipAssignment = m.id == shownLeader
 		g.joinsAwaitingWrite = append(g.joinsAwaitingWrite, reply)
-		g.persist(persistNothing)
+		g.persist()
 		return
 	}
 
@@ -217,10 +216,7 @@ func (g *Group) prepareRebalance() {
 			g.ready.Syncs = append(g.ready.Syncs, SyncReply{Token: m.syncToken, Code: kerr.RebalanceInProgress})
 		}
 	}
-	if g.onPersist == persistAssignment {
-		// That assignment is obsolete: nobody waits for the outcome of its write.
-		g.onPersist = persistNothing
-	}
+	g.writingAssignment = false // an assignment that is still being written is obsolete
 
 	g.inInitialDelay = g.state == Empty && g.cfg.InitialRebalanceDelay > 0
 	g.joinDeadline = g.now + g.rebalanceTimeout()
@@ -264,7 +260,7 @@ func (g *Group) completeJoin() {
 		g.becomeEmpty()
 		return
 	}
-	if leader := g.find(g.leader); leader == nil || !leader.joined {
+	if leader := g.findMember(g.leader); leader == nil || !leader.joined {
 		i := slices.IndexFunc(g.members, func(m *member) bool { return m.joined })
 		if i < 0 {
 			// Static members only, none of them back: wait another round for one that can lead.
@@ -284,7 +280,7 @@ func (g *Group) completeJoin() {
 		if m.awaitsJoinReply {
 			m.awaitsJoinReply = false
 			g.restartSession(m)
-			g.replyCurrent(m, m.joinToken, g.leader)
+			g.respondToJoin(m, m.joinToken)
 		}
 		m.joined = false
 	}
@@ -305,7 +301,7 @@ func (g *Group) becomeEmpty() {
 	g.leader = ""
 	g.inInitialDelay = false
 	g.setState(Empty)
-	g.persist(persistNothing)
+	g.persist()
 }
 
 // chooseProtocol counts each member's vote for its first commonly supported protocol. Ties go to the earliest vote.
@@ -333,8 +329,8 @@ func (g *Group) chooseProtocol() string {
 	return best
 }
 
-// currentReply builds a join response from the current generation.
-func (g *Group) currentReply(m *member, t fsm.Token, leader string) JoinReply {
+// joinReply builds a join response from the current generation.
+func (g *Group) joinReply(m *member, t fsm.Token, leader string) JoinReply {
 	r := JoinReply{
 		Token: t, Generation: g.generation, ProtocolType: g.protocolType, Protocol: g.protocol,
 		Leader: leader, MemberID: m.id,
@@ -347,9 +343,9 @@ func (g *Group) currentReply(m *member, t fsm.Token, leader string) JoinReply {
 	return r
 }
 
-// replyCurrent responds to a join from the current generation.
-func (g *Group) replyCurrent(m *member, t fsm.Token, leader string) {
-	g.ready.Joins = append(g.ready.Joins, g.currentReply(m, t, leader))
+// respondToJoin responds to a join from the current generation.
+func (g *Group) respondToJoin(m *member, t fsm.Token) {
+	g.ready.Joins = append(g.ready.Joins, g.joinReply(m, t, g.leader))
 }
 
 func (g *Group) failJoin(t fsm.Token, code kerr.Code, memberID string) {

@@ -39,8 +39,7 @@ func (g *Group) Sync(s Sync) {
 		}
 		m.awaitsSyncReply = true
 		m.syncToken = s.Token
-		writingAssignment := g.onPersist == persistAssignment
-		if m.id == g.leader && !writingAssignment {
+		if m.id == g.leader && !g.writingAssignment {
 			g.assign(s.Assignments)
 		}
 	}
@@ -71,11 +70,12 @@ func (g *Group) checkSync(s *Sync) (*member, kerr.Code) {
 // ones.
 func (g *Group) assign(assignments []Assignment) {
 	for _, a := range assignments {
-		if m := g.find(a.MemberID); m != nil {
+		if m := g.findMember(a.MemberID); m != nil {
 			m.pendingAssignment = a.Data
 		}
 	}
-	g.persist(persistAssignment)
+	g.persist()
+	g.writingAssignment = true
 	// persist has put a snapshot with the old assignments into g.ready. The write must have the new ones.
 	for i, m := range g.members {
 		g.ready.Persist.Snapshot.Members[i].Assignment = m.pendingAssignment
@@ -112,14 +112,14 @@ func (g *Group) expireSync() {
 		g.syncDeadline = math.MaxInt64
 		return
 	}
-	g.members = slices.DeleteFunc(g.members, func(m *member) bool {
+	for _, m := range g.members {
 		if m.owesSync {
 			g.failWaiting(m, kerr.UnknownMemberID)
 		}
-		return m.owesSync
-	})
+	}
+	g.members = slices.DeleteFunc(g.members, func(m *member) bool { return m.owesSync })
 
-	if g.find(g.leader) == nil {
+	if g.findMember(g.leader) == nil {
 		g.leader = ""
 		if len(g.members) > 0 {
 			g.leader = g.members[0].id

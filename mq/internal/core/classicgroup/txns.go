@@ -83,8 +83,8 @@ func (g *Groups) txn(producer int64) *txn {
 	return t
 }
 
-// forgetTxn drops a producer that has nothing in progress.
-func (g *Groups) forgetTxn(producer int64, t *txn) {
+// forgetTxnIfIdle drops a producer that has nothing in progress.
+func (g *Groups) forgetTxnIfIdle(producer int64, t *txn) {
 	if t.writes == 0 {
 		t.markers = nil
 		if len(t.pending) == 0 {
@@ -144,7 +144,7 @@ func (g *Groups) endTxn(producer int64, m marker) {
 		}
 	}
 	t.pending = stillPending
-	g.forgetTxn(producer, t)
+	g.forgetTxnIfIdle(producer, t)
 }
 
 // applyMarker commits or drops a producer's pending offset in one partition. An offset whose record follows the marker
