@@ -124,8 +124,9 @@ func (b *Backlog) Complete(end int64) bool { return b.Next >= end && len(b.ledge
 
 // Messages returns the waiting messages in offset order.
 func (b *Backlog) Messages() []Waiting {
+	const anyQueue = ""
 	b.messages = slices.DeleteFunc(b.messages, func(w Waiting) bool {
-		return !b.ledger.Waits(Entry{Offset: w.Offset, Due: w.Due, Staged: w.staged}, "")
+		return !b.ledger.Waits(Entry{Offset: w.Offset, Due: w.Due, Staged: w.staged}, anyQueue)
 	})
 	slices.SortFunc(b.messages, func(v, w Waiting) int { return cmp.Compare(v.Offset, w.Offset) })
 	for i := range b.messages {

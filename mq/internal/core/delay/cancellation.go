@@ -61,14 +61,15 @@ func CancellationOf(r *batch.Record) (c Cancellation, ok bool) {
 	c.Queue = string(r.Value[n:nameEnd])
 
 	next := int64(0)
-	for b := r.Value[nameEnd:]; len(b) > 0; b = b[n:] {
-		var distance uint64
-		distance, n = binary.Uvarint(b)
-		if n <= 0 || distance >= uint64(math.MaxInt64-next) {
+	for rest := r.Value[nameEnd:]; len(rest) > 0; {
+		skipped, size := binary.Uvarint(rest)
+		if size <= 0 || skipped >= uint64(math.MaxInt64-next) {
 			return Cancellation{}, false
 		}
-		next += int64(distance) + 1
-		c.Offsets = append(c.Offsets, next-1)
+		rest = rest[size:]
+		offset := next + int64(skipped)
+		c.Offsets = append(c.Offsets, offset)
+		next = offset + 1
 	}
 	return c, true
 }

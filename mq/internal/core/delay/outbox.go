@@ -51,6 +51,7 @@ type Target struct {
 	Partition int32
 }
 
+func ownLog() Target            { return Target{} }
 func (t Target) isOwnLog() bool { return t.Topic == "" }
 
 // PendingBatch is one batch of messages that were taken from the log for delivery.
@@ -65,6 +66,8 @@ type PendingBatch struct {
 	inherited    bool  // from an earlier leader
 	ended        bool  // Report is about to remove it
 }
+
+func (p *PendingBatch) inDoubt() bool { return p.inDoubtSince != 0 }
 
 // Outcome is the result of an attempt to append a pending batch.
 type Outcome uint8
@@ -108,7 +111,7 @@ func (o *Outbox) newBatch(to Target, notBefore int64) *PendingBatch {
 	return p
 }
 
-// Add packs messages into batches within their topics' size limits. Messages for a partition with a batch in doubt go
+// Add packs messages into batches within their topics' size limits. Messages for a partition with a pending batch go
 // back into the log. So do those that are not due yet, and those beyond pendingMax.
 func (o *Outbox) Add(now int64, out []Leaving, bytesMax func(topic string) int) {
 	type destination struct {
@@ -127,13 +130,18 @@ func (o *Outbox) Add(now int64, out []Leaving, bytesMax func(topic string) int) 
 	}
 	slices.SortStableFunc(out, func(a, b Leaving) int { return cmp.Compare(a.Due, b.Due) })
 	for _, l := range out {
-		to := destination{Target: Target{string(l.Topic), l.Partition}}
-		size := len(l.Raw) + l.AddedBytes + growthMax
-		if l.IsDue && hasPending[to.Target] {
-			to = destination{notBefore: now + refusedWait}
-		} else if !l.IsDue || len(o.pending) >= pendingMax {
-			to = destination{}
+		target := Target{string(l.Topic), l.Partition}
+		var to destination
+		switch {
+		case l.IsDue && hasPending[target]:
+			to = destination{Target: ownLog(), notBefore: now + refusedWait}
+		case l.IsDue && len(o.pending) < pendingMax:
+			to = destination{Target: target}
+		default:
+			to = destination{Target: ownLog()}
 		}
+
+		size := len(l.Raw) + l.AddedBytes + growthMax
 		current := open[to]
 		if current.free < size {
 			current = openBatch{o.newBatch(to.Target, to.notBefore), MessageBytesMax}
@@ -175,7 +183,7 @@ func (o *Outbox) SendQueues(now int64) (queues []*SendQueue) {
 		if q == nil {
 			q = new(SendQueue)
 			byTarget[p.Target] = q
-			if retryDue || p.inDoubtSince == 0 {
+			if retryDue || !p.inDoubt() { // a target's first batch decides for all of them
 				queues = append(queues, q)
 			}
 		}
@@ -200,29 +208,42 @@ func (q *SendQueue) Send(attempt func(*PendingBatch) Outcome) {
 // Report applies the outcomes of sent queues. Messages that certainly did not arrive go back into the log, so that an
 // unavailable partition blocks no other.
 func (o *Outbox) Report(now, steady int64, queues []*SendQueue) {
-	inDoubt := 0 // the messages of the batches that are kept
+	keptMessages := 0
 	for _, q := range queues {
-		for _, p := range q.pending[:q.arrived] {
+		arrived, rest := q.pending[:q.arrived], q.pending[q.arrived:]
+		for _, p := range arrived {
 			o.end(p)
 		}
-		for i, p := range q.pending[q.arrived:] {
-			attempted := i == 0 // Send has stopped at this batch
-			if attempted {
-				o.noteFailure(steady, p, q.outcome)
-			}
-			// A batch for the own log has nowhere else to go, so it is kept, unless it is fenced and needs a new id.
-			forOwnLog := p.isOwnLog() && q.outcome != Fenced
-			keepInDoubt := p.inDoubtSince != 0 && steady-p.inDoubtSince < inDoubtWaitMax && inDoubt < inDoubtMax
-			if forOwnLog || keepInDoubt {
+		if len(rest) == 0 {
+			continue
+		}
+
+		failed := rest[0] // Send has not attempted the batches after it
+		o.noteFailure(steady, failed, q.outcome)
+		for _, p := range rest {
+			switch {
+			case p.staysPending(steady, q.outcome, keptMessages):
 				o.failedAt = now
-				inDoubt += len(p.Offsets)
-				continue
+				keptMessages += len(p.Offsets)
+			case p == failed && q.outcome == Refused: // its first message may be the cause, and must not block the others
+				o.requeue(p.Offsets[:1], now+firstRefusedWait)
+				o.requeue(p.Offsets[1:], now+refusedWait)
+				o.end(p)
+			default:
+				o.requeue(p.Offsets, now+refusedWait)
+				o.end(p)
 			}
-			o.requeue(now, p.Offsets, attempted && q.outcome == Refused)
-			o.end(p)
 		}
 	}
 	o.pending = slices.DeleteFunc(o.pending, func(p *PendingBatch) bool { return p.ended })
+}
+
+// staysPending reports whether a batch is sent again under its batch id, after its queue has failed with outcome.
+func (p *PendingBatch) staysPending(steady int64, outcome Outcome, keptMessages int) bool {
+	if p.isOwnLog() && outcome != Fenced { // it has nowhere else to go; a fenced one needs a new id
+		return true
+	}
+	return p.inDoubt() && steady-p.inDoubtSince < inDoubtWaitMax && keptMessages < inDoubtMax
 }
 
 // noteFailure applies the outcome of a failed attempt to append a batch.
@@ -232,7 +253,7 @@ func (o *Outbox) noteFailure(steady int64, p *PendingBatch, outcome Outcome) {
 		return
 	}
 	mustResend := outcome == Unknown || p.isOwnLog()
-	if mustResend && p.inDoubtSince == 0 {
+	if mustResend && !p.inDoubt() {
 		p.inDoubtSince = steady
 	}
 }
@@ -242,13 +263,9 @@ func (o *Outbox) end(p *PendingBatch) {
 	o.Unsaved = true
 }
 
-// requeue queues messages to be appended to the delay log again, with a short delay.
-func (o *Outbox) requeue(now int64, offsets []int64, refused bool) {
-	if refused { // the first message may be the cause, and must not block the others forever
-		o.newBatch(Target{}, now+firstRefusedWait).Offsets = offsets[:1]
-		offsets = offsets[1:]
-	}
+// requeue adds a batch that takes messages back into the log, where they wait at least until notBefore.
+func (o *Outbox) requeue(offsets []int64, notBefore int64) {
 	if len(offsets) > 0 {
-		o.newBatch(Target{}, now+refusedWait).Offsets = offsets
+		o.newBatch(ownLog(), notBefore).Offsets = offsets
 	}
 }

@@ -67,36 +67,55 @@ func PlanOf(r *batch.Record) (_ Plan, ok bool) {
 	}
 	var p Plan
 	n, err := binary.Decode(r.Value, binary.BigEndian, &p.Progress)
-	b := r.Value[n:]
-	ok = err == nil
-	// After a failure ok stays false, and all further numbers read as 0.
-	readInRange := func(least, most int64) int64 {
-		v, n := binary.Varint(b)
-		ok = ok && n > 0
-		ok = ok && least <= v && v <= most
-		if !ok {
-			return 0
-		}
-		b = b[n:]
-		return v
+	if err != nil {
+		return p, false
 	}
 
-	for ok && len(b) > 0 {
-		pending := &PendingBatch{BatchID: share.BatchID(readInRange(1, math.MaxInt64))}
-		pending.Partition = int32(readInRange(0, math.MaxInt32))
-		pending.NotBefore = readInRange(0, math.MaxInt64)
-		topicBytes := readInRange(0, math.MaxInt16)
-		last := int64(0)
-		for count := readInRange(1, math.MaxInt32); count > 0 && ok; count-- {
-			last += readInRange(-last, math.MaxInt64-last) // a delta may be negative, but the offset must not be
-			pending.Offsets = append(pending.Offsets, last)
+	in := planReader{rest: r.Value[n:]}
+	for len(in.rest) > 0 {
+		pending, ok := in.pendingBatch()
+		if !ok {
+			return p, false
 		}
-		ok = ok && topicBytes <= int64(len(b))
-		if ok {
-			pending.Topic = string(b[:topicBytes])
-			b = b[topicBytes:]
-			p.Pending = append(p.Pending, pending)
-		}
+		p.Pending = append(p.Pending, pending)
 	}
-	return p, ok
+	return p, true
+}
+
+// planReader decodes the pending batches of a Plan's record.
+type planReader struct {
+	rest    []byte
+	damaged bool // once set, all further numbers read as 0
+}
+
+func (r *planReader) pendingBatch() (_ *PendingBatch, ok bool) {
+	p := &PendingBatch{BatchID: share.BatchID(r.numberIn(1, math.MaxInt64))}
+	p.Partition = int32(r.numberIn(0, math.MaxInt32))
+	p.NotBefore = r.numberIn(0, math.MaxInt64)
+	topicBytes := r.numberIn(0, math.MaxInt16)
+	offsetCount := int(r.numberIn(1, math.MaxInt32))
+
+	offset := int64(0)
+	for len(p.Offsets) < offsetCount && !r.damaged {
+		offset += r.numberIn(-offset, math.MaxInt64-offset) // a delta may be negative, but the offset must not be
+		p.Offsets = append(p.Offsets, offset)
+	}
+	if r.damaged || topicBytes > int64(len(r.rest)) {
+		return nil, false
+	}
+	p.Topic = string(r.rest[:topicBytes])
+	r.rest = r.rest[topicBytes:]
+	return p, true
+}
+
+// numberIn reads a varint that must lie in the range from least to most.
+func (r *planReader) numberIn(least, most int64) int64 {
+	v, size := binary.Varint(r.rest)
+	valid := size > 0 && least <= v && v <= most
+	if r.damaged || !valid {
+		r.damaged = true
+		return 0
+	}
+	r.rest = r.rest[size:]
+	return v
 }

@@ -44,10 +44,10 @@ const clockSlack = 10_000
 
 // span summarizes the waiting messages in the offsets [first, end).
 type span struct {
-	first, end int64
-	due        int64 // the earliest due time
-	bytes      int64 // their size; 0 if none is left
-	position   int64 // a lower bound of Schedule.indexedBytes when first was indexed
+	first, end  int64
+	due         int64 // the earliest due time
+	bytes       int64 // their size; 0 if none is left
+	bytesBefore int64 // the size of all records that were indexed before first, or less
 }
 
 // recordOverhead stands for a record's share of its batch's header and frame.
@@ -55,8 +55,8 @@ const recordOverhead = 64
 
 func sizeOf(r *share.Record) int64 { return int64(len(r.Raw)) + recordOverhead }
 
-func spanOf(r *share.Record, due, position int64) span {
-	return span{first: r.Offset, end: r.Offset + 1, due: due, bytes: sizeOf(r), position: position}
+func spanOf(r *share.Record, due, bytesBefore int64) span {
+	return span{first: r.Offset, end: r.Offset + 1, due: due, bytes: sizeOf(r), bytesBefore: bytesBefore}
 }
 
 func (s *span) add(t span) {
@@ -142,7 +142,11 @@ func (s *Schedule) coarsen() {
 // mostlyDelivered reports whether appending the waiting messages again would free most of the log. It compares their
 // size with the bytes that they keep from being trimmed: all from the first span to the log's end.
 func (s *Schedule) mostlyDelivered() bool {
-	return len(s.spans) > 0 && s.indexedBytes-s.spans[0].position > 2*s.waitingBytes+s.limits.SlackBytes
+	if len(s.spans) == 0 {
+		return false
+	}
+	pinnedBytes := s.indexedBytes - s.spans[0].bytesBefore
+	return pinnedBytes > 2*s.waitingBytes+s.limits.SlackBytes
 }
 
 // WakeAt returns the earliest time at which BeginRound can start a round.
@@ -172,12 +176,12 @@ func (s *Schedule) BeginRound(now int64) bool {
 	}
 
 	if now < s.Done.Time || s.mustRedate { // the due times mean nothing by this clock, so the round delivers nothing
-		s.Round = s.Done
+		s.Round = s.Done // includes no message that still waits
 		s.movesAll = true
 		s.mustRedate = false
 		return true
 	}
-	s.Round = Cut{s.indexedTo, now}
+	s.Round = Cut{End: s.indexedTo, Time: now}
 	s.movesAll = s.mostlyDelivered()
 	return true
 }
@@ -235,20 +239,20 @@ func (s *Schedule) Read(out []Leaving, page *share.Page) []Leaving {
 		}
 		isDue := s.Round.includes(r.Offset, a.Due)
 		if !isDue && !s.movesAll {
-			s.remainder.add(spanOf(r, a.Due, t.position))
+			s.remainder.add(spanOf(r, a.Due, t.bytesBefore))
 			continue
 		}
 
 		// A message that only looks overdue, because a slow clock was corrected, goes on waiting.
-		isDue = isDue && !clockSkippedWait(&r.Record, a.Due, s.Round.Time)
+		deliver := isDue && !clockSkippedWait(&r.Record, a.Due, s.Round.Time)
 		addedHeaders := s.Cancellations.Headers(r.Offset, a.Topic)
 		addedBytes := batch.SizeOf(nil, nil, addedHeaders) - batch.SizeOf(nil, nil, nil)
-		out = append(out, Leaving{Record: r, Address: a, IsDue: isDue, AddedBytes: addedBytes})
+		out = append(out, Leaving{Record: r, Address: a, IsDue: deliver, AddedBytes: addedBytes})
 	}
 
 	s.cursor = min(page.To, t.end)
 	s.At = max(s.At, s.cursor)
-	if s.movesAll {
+	if s.movesAll { // the round leaves no message behind
 		s.Floor = s.cursor
 	}
 	if s.cursor == t.end {

@@ -45,13 +45,17 @@ func (s SendTimes) Index(page *share.Page) {
 			byDue = map[int64]intervals.Set{}
 			s[string(a.Topic)] = byDue
 		}
-
-		// The bucket's width is the largest power of two within half of the delay. Setting the low bits of the due time
-		// gives the bucket's last millisecond.
-		roundedBits := max(bits.Len64(uint64(a.Due-r.Timestamp))-2, 10) // about a second at least
-		due := a.Due | (1<<roundedBits - 1)
-		byDue[due] = withSendTime(byDue[due], max(sent, 0))
+		bucket := roundUpDue(a.Due, a.Due-r.Timestamp)
+		byDue[bucket] = withSendTime(byDue[bucket], max(sent, 0))
 	}
+}
+
+// roundUpDue returns the last millisecond of a due time's bucket. The bucket's width is the largest power of two within
+// half of the delay, but about a second at least.
+func roundUpDue(due, delay int64) int64 {
+	log2Delay := bits.Len64(uint64(delay)) - 1
+	width := int64(1) << max(log2Delay-1, 10)
+	return due | (width - 1)
 }
 
 func withSendTime(times intervals.Set, sent int64) intervals.Set {

@@ -58,11 +58,9 @@ func (l *Levels) Remaining(r *batch.Record, date share.Date, level int64) (wait,
 		return max(due-date.Now, 0), share.Never
 	}
 
-	deadline = KeptDeadline(r)
-	if deadline == share.Never && !date.History.Covers(r.Timestamp, date.Now) { // no slow clock has dated the message
-		deadline = due
-	}
-	waitEnd := l.appendedAt(r, date, level) + due - r.Timestamp // when the whole wait has passed, by the present clock
+	deadline = deadlineOf(r, due, date)
+	wholeWait := due - r.Timestamp
+	waitEnd := l.appendedAt(r, date, level) + wholeWait // by the present clock
 	wait = max(min(waitEnd, deadline)-date.Now, 0)
 
 	// If the new due time is the deadline itself, and the clock is not suspected of being slow, no header is needed.
@@ -71,6 +69,17 @@ func (l *Levels) Remaining(r *batch.Record, date share.Date, level int64) (wait,
 		return wait, share.Never
 	}
 	return wait, deadline
+}
+
+// deadlineOf returns a message's original due date, or share.Never if a slow clock has made that date wrong.
+func deadlineOf(r *batch.Record, due int64, date share.Date) int64 {
+	if kept := KeptDeadline(r); kept != share.Never { // the message was moved before
+		return kept
+	}
+	if datedBySlowClock := date.History.Covers(r.Timestamp, date.Now); datedBySlowClock {
+		return share.Never
+	}
+	return due
 }
 
 // appendedAt returns the latest date by the present clock at which a message may have been appended.
