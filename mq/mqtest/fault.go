@@ -173,7 +173,7 @@ func (i *Injected) Requests() []*Request { return i.fault.Requests() }
 // Wait waits until the fault has hit n requests.
 func (i *Injected) Wait(n int) {
 	i.c.t.Helper()
-	i.fault.Wait(n, i.c.running(), i.c.patience())
+	i.fault.Wait(n, i.c.patienceClock(), i.c.patience())
 }
 
 // Remove ends the fault. The requests that it holds or delays go on.

@@ -60,8 +60,10 @@ func (h hook) faultFor(in *intercept.Request) responder {
 			}
 			return resp
 		}
+
+		connectionOpen := hit.Pause(ctx) // waits out Delay and Hold
 		switch {
-		case !hit.Pause(ctx) || f.Drop:
+		case !connectionOpen || f.Drop:
 			return nil
 		case f.Handle != nil:
 			return h.handle(&r, hit)
@@ -78,7 +80,7 @@ func (h hook) faultFor(in *intercept.Request) responder {
 // handle runs Fault.Handle on a new goroutine, so that a Handle that blocks or ends the test cannot delay the broker's
 // shutdown. Its calls of Request.Serve are passed back through channels, and run on the broker's goroutine.
 func (h hook) handle(r *Request, hit *inject.Fault[*Request, Fault]) kmsg.Response {
-	serve := r.serve
+	serveOnBroker := r.serve
 	key := r.Body.Key()
 	requests := make(chan kmsg.Request)
 	responses := make(chan kmsg.Response)
@@ -93,13 +95,13 @@ func (h hook) handle(r *Request, hit *inject.Fault[*Request, Fault]) kmsg.Respon
 	}
 
 	go func() {
-		defer close(done)
+		defer close(done) // yields nil if Handle ends the test, and so never returns
 		done <- hit.Effect.Handle(r)
 	}()
 	for {
 		select {
 		case req := <-requests:
-			responses <- serve(req)
+			responses <- serveOnBroker(req)
 		case resp := <-done:
 			if resp != nil && resp.Key() != key {
 				hit.Errorf("%s: Handle returned a %T", hit.Name, resp)

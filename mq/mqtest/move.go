@@ -47,6 +47,9 @@ func (c *Cluster) MoveAllLeaders() {
 	leaders := map[mq.TopicPartition]int32{}
 	c.mustDo("move all leaders", func(ctx context.Context, client *mq.Client) error {
 		topics, err := client.Topics(ctx)
+		if err != nil {
+			return err
+		}
 		assignments := map[mq.TopicPartition][]int32{}
 		for _, topic := range topics {
 			for _, p := range topic.Partitions {
@@ -58,7 +61,7 @@ func (c *Cluster) MoveAllLeaders() {
 			}
 		}
 		if len(assignments) == 0 {
-			return err
+			return nil
 		}
 		return reassign(ctx, client, assignments)
 	})

@@ -49,12 +49,12 @@ type common struct {
 // context returns the context for one step.
 func (c *Cluster) context() (context.Context, context.CancelFunc) {
 	c.leaveIdleMode()
-	return c.running().WithTimeout(context.WithoutCancel(c.t.Context()), c.patience())
+	return c.patienceClock().WithTimeout(context.WithoutCancel(c.t.Context()), c.patience())
 }
 
-// running returns the clock that measures Patience. It stops while the process is suspended, so that a debugger's
+// patienceClock returns the clock that measures Patience. It stops while the process is suspended, so that a debugger's
 // breakpoint fails no test.
-func (c *Cluster) running() *pause.Clock { return memnet.Attached[*pause.Clock](c.Network) }
+func (c *Cluster) patienceClock() *pause.Clock { return memnet.Attached[*pause.Clock](c.Network) }
 
 func (c *Cluster) patience() time.Duration { return cmp.Or(c.Patience, 30*time.Second) }
 

@@ -11,8 +11,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// readPause is how long readSpans consumes before it checks the consumer's positions.
-const readPause = 20 * time.Millisecond
+// roundDuration is how long readSpans consumes before it checks the consumer's positions.
+const roundDuration = 20 * time.Millisecond
 
 // span is the range of offsets [start, end) that a check reads from one partition.
 type span struct {
@@ -38,52 +38,70 @@ func readableSpans(ctx context.Context, client *mq.Client, topic string) (map[mq
 //
 // A span may end in transaction markers or in a gap from compaction, so its last offset may never be delivered.
 // readSpans therefore consumes in short rounds, and after each also finishes the spans that the consumer has passed.
-func readSpans(ctx context.Context, client *mq.Client, all map[mq.TopicPartition]span) (records []*mq.Record, _ error) {
-	unread := map[mq.TopicPartition]int64{}
-	counts := map[mq.TopicPartition]int{}
+func readSpans(ctx context.Context, client *mq.Client, all map[mq.TopicPartition]span) ([]*mq.Record, error) {
+	reader := spanReader{unfinished: map[mq.TopicPartition]span{}, counts: map[mq.TopicPartition]int{}}
+	starts := map[mq.TopicPartition]int64{}
 	for tp, s := range all {
 		if s.start < s.end {
-			unread[tp] = s.start
+			reader.unfinished[tp] = s
+			starts[tp] = s.start
 		}
 	}
-
-	if len(unread) == 0 {
+	if len(starts) == 0 {
 		return nil, nil
 	}
-	consumer, err := client.NewConsumer(mq.ConsumerConfig{Partitions: maps.Clone(unread), Isolation: mq.ReadCommitted, FetchWaitMax: readPause})
+
+	consumer, err := client.NewConsumer(mq.ConsumerConfig{Partitions: starts, Isolation: mq.ReadCommitted, FetchWaitMax: roundDuration})
 	if err != nil {
 		return nil, err
 	}
 	defer consumer.Close()
-	for len(unread) > 0 && ctx.Err() == nil {
-		pause, cancel := context.WithTimeout(ctx, readPause)
-		for r, err := range consumer.Records(pause) {
-			if err != nil {
-				cancel()
-				return nil, err
-			}
-			tp := mq.TopicPartition{Topic: r.Topic, Partition: r.Partition}
-			if _, ok := unread[tp]; ok && r.Offset < all[tp].end {
-				records = append(records, r)
-			}
-			counts[tp]++
-			if r.Offset+1 >= all[tp].end || counts[tp] == all[tp].limit {
-				delete(unread, tp)
-			}
-			if len(unread) == 0 {
-				break
-			}
+	for len(reader.unfinished) > 0 {
+		if err := ctx.Err(); err != nil {
+			return nil, fmt.Errorf("%v could not be read: %w", slices.Collect(maps.Keys(reader.unfinished)), err)
 		}
-		cancel()
-		maps.DeleteFunc(unread, func(tp mq.TopicPartition, _ int64) bool {
+		if err := reader.readRound(ctx, consumer); err != nil {
+			return nil, err
+		}
+		maps.DeleteFunc(reader.unfinished, func(tp mq.TopicPartition, s span) bool {
 			position, _ := consumer.Position(tp)
-			return position >= all[tp].end
+			return position >= s.end
 		})
 	}
+	slices.SortStableFunc(reader.records, func(a, b *mq.Record) int { return cmp.Compare(a.Partition, b.Partition) })
+	return reader.records, nil
+}
 
-	if len(unread) > 0 {
-		return nil, fmt.Errorf("%v could not be read: %w", slices.Collect(maps.Keys(unread)), ctx.Err())
+// spanReader collects the records of readSpans.
+type spanReader struct {
+	unfinished map[mq.TopicPartition]span
+	counts     map[mq.TopicPartition]int
+	records    []*mq.Record
+}
+
+// readRound consumes for roundDuration, or until every span has reached its end or its limit.
+func (sr *spanReader) readRound(ctx context.Context, consumer *mq.Consumer) error {
+	ctx, cancel := context.WithTimeout(ctx, roundDuration)
+	defer cancel()
+	for r, err := range consumer.Records(ctx) {
+		if err != nil {
+			return err
+		}
+		tp := mq.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+		s, ok := sr.unfinished[tp]
+		if !ok {
+			continue
+		}
+		if r.Offset < s.end {
+			sr.records = append(sr.records, r)
+		}
+		sr.counts[tp]++
+		if r.Offset+1 >= s.end || sr.counts[tp] == s.limit {
+			delete(sr.unfinished, tp)
+		}
+		if len(sr.unfinished) == 0 {
+			break
+		}
 	}
-	slices.SortStableFunc(records, func(a, b *mq.Record) int { return cmp.Compare(a.Partition, b.Partition) })
-	return records, nil
+	return nil
 }
