@@ -48,6 +48,8 @@ var digests = []digest{
 	{asn1.ObjectIdentifier{2, 16, 840, 1, 101, 3, 4, 2, 3}, asn1.ObjectIdentifier{1, 2, 840, 113549, 2, 11}, sha512.New},
 }
 
+var sha1Digest = &digests[0]
+
 // digestOf returns the hash function that an OID names, plain or as an HMAC, or nil if it is unknown.
 func digestOf(oid asn1.ObjectIdentifier) *digest {
 	for i, d := range digests {
@@ -125,9 +127,9 @@ func (dec *decrypter) open(a pkix.AlgorithmIdentifier, data []byte) ([]byte, err
 	var key, iv []byte
 	var err error
 	if a.Algorithm.Equal(oidPBES2) {
-		e, key, iv, err = dec.pbes2(a.Parameters.FullBytes)
+		e, key, iv, err = dec.pbes2Key(a.Parameters.FullBytes)
 	} else {
-		e, key, iv, err = dec.pkcs12(a)
+		e, key, iv, err = dec.pkcs12Key(a)
 	}
 	if err != nil {
 		return nil, err
@@ -145,8 +147,8 @@ func (dec *decrypter) open(a pkix.AlgorithmIdentifier, data []byte) ([]byte, err
 	return plain, nil
 }
 
-// pbes2 derives a key as RFC 8018 says in section 6.2.
-func (dec *decrypter) pbes2(parameters []byte) (e *encryption, key, iv []byte, err error) {
+// pbes2Key derives a key as RFC 8018 says in section 6.2.
+func (dec *decrypter) pbes2Key(parameters []byte) (e *encryption, key, iv []byte, err error) {
 	var p struct {
 		Derivation struct {
 			Algorithm  asn1.ObjectIdentifier
@@ -167,7 +169,7 @@ func (dec *decrypter) pbes2(parameters []byte) (e *encryption, key, iv []byte, e
 		return nil, nil, nil, err
 	}
 	d := p.Derivation.Parameters
-	h := &digests[0] // HMAC-SHA1 is the default
+	h := sha1Digest // the default
 	if d.HMAC.Algorithm != nil {
 		h = digestOf(d.HMAC.Algorithm)
 	}
@@ -184,8 +186,8 @@ func (dec *decrypter) pbes2(parameters []byte) (e *encryption, key, iv []byte, e
 	return e, key, p.Encryption.IV, err
 }
 
-// pkcs12 derives a key as RFC 7292 says in appendix C.
-func (dec *decrypter) pkcs12(a pkix.AlgorithmIdentifier) (e *encryption, key, iv []byte, err error) {
+// pkcs12Key derives a key as RFC 7292 says in appendix C.
+func (dec *decrypter) pkcs12Key(a pkix.AlgorithmIdentifier) (e *encryption, key, iv []byte, err error) {
 	if e = encryptionOf(pkcs12Encryptions, a.Algorithm); e == nil {
 		return nil, nil, nil, fmt.Errorf("encrypted by %s, which is not supported", a.Algorithm)
 	}
@@ -200,8 +202,8 @@ func (dec *decrypter) pkcs12(a pkix.AlgorithmIdentifier) (e *encryption, key, iv
 		return nil, nil, nil, err
 	}
 	const ivBytes = 8 // the block size of both DES and RC2
-	key = derive(&digests[0], deriveKey, dec.utf16Password, p.Salt, p.Iterations, e.keyBytes)
-	return e, key, derive(&digests[0], deriveIV, dec.utf16Password, p.Salt, p.Iterations, ivBytes), nil
+	key = derive(sha1Digest, deriveKey, dec.utf16Password, p.Salt, p.Iterations, e.keyBytes)
+	return e, key, derive(sha1Digest, deriveIV, dec.utf16Password, p.Salt, p.Iterations, ivBytes), nil
 }
 
 // The purposes that derive accepts.

@@ -267,15 +267,8 @@ func (b *safeBag) attribute(oid asn1.ObjectIdentifier) []byte {
 func (c *contents) store() (*Store, error) {
 	s := new(Store)
 	for _, k := range c.keys {
-		var leaf *certificate
-		for _, cert := range c.certs { // if several match the key, prefer the one with its id
-			preferred := leaf == nil || (!bytes.Equal(leaf.id, k.id) && bytes.Equal(cert.id, k.id))
-			if matchesCertificate(k, cert.Certificate) && preferred {
-				leaf = cert
-			}
-		}
 		var chain []*x509.Certificate
-		if leaf != nil {
+		if leaf := c.leafOf(k); leaf != nil {
 			chain = c.chain(leaf.Certificate)
 		}
 		key, err := newKey(k.Signer, chain)
@@ -293,19 +286,29 @@ func (c *contents) store() (*Store, error) {
 	return s, nil
 }
 
+// leafOf returns the certificate of a key, or nil. If several match the key, it prefers the one with the key's id.
+func (c *contents) leafOf(k privateKey) *certificate {
+	var first *certificate
+	for _, cert := range c.certs {
+		if !matchesCertificate(k, cert.Certificate) {
+			continue
+		}
+		if bytes.Equal(cert.id, k.id) {
+			return cert
+		}
+		if first == nil {
+			first = cert
+		}
+	}
+	return first
+}
+
 // chain follows the issuers of a certificate as far as the store has them, or up to a root, which is its own issuer.
 func (c *contents) chain(leaf *x509.Certificate) []*x509.Certificate {
 	const longest = 20 // issuers may form a cycle
 	chain := []*x509.Certificate{leaf}
 	for last := leaf; len(chain) < longest && !bytes.Equal(last.RawIssuer, last.RawSubject); {
-		var issuer *x509.Certificate
-		for _, cert := range c.certs {
-			// If several certificates have the issuer's name, prefer the one with the key id that last names.
-			preferred := issuer == nil || (issuer.SubjectKeyId != nil && bytes.Equal(cert.SubjectKeyId, last.AuthorityKeyId))
-			if bytes.Equal(cert.RawSubject, last.RawIssuer) && preferred {
-				issuer = cert.Certificate
-			}
-		}
+		issuer := c.issuerOf(last)
 		if issuer == nil {
 			break
 		}
@@ -313,6 +316,21 @@ func (c *contents) chain(leaf *x509.Certificate) []*x509.Certificate {
 		last = issuer
 	}
 	return chain
+}
+
+// issuerOf returns the certificate with the name of child's issuer, or nil. If several have that name and key ids, it
+// prefers the one whose key id child names.
+func (c *contents) issuerOf(child *x509.Certificate) (issuer *x509.Certificate) {
+	for _, cert := range c.certs {
+		if !bytes.Equal(cert.RawSubject, child.RawIssuer) {
+			continue
+		}
+		namedByKeyID := bytes.Equal(cert.SubjectKeyId, child.AuthorityKeyId)
+		if issuer == nil || (issuer.SubjectKeyId != nil && namedByKeyID) {
+			issuer = cert.Certificate
+		}
+	}
+	return issuer
 }
 
 // sequence splits a DER sequence into its elements. Trailing bytes are an error.
