@@ -27,10 +27,10 @@ const (
 // checks within a period after each write, ever more rarely without writes, and not at all in idle mode.
 func Await(ctx context.Context, pace *beat.Pace, period time.Duration, check func() error) error {
 	backoff := retry.Backoff{First: time.Millisecond, Max: period}
-	quietInterval := period
+	quietInterval := period // between two checks in virtual time, unless a write comes
 	var lastErr error
 	for polls := 1; ; polls++ {
-		written := pace.NextWrite()
+		nextWrite := pace.NextWrite()
 		err := check()
 		if err == nil {
 			return nil
@@ -43,8 +43,10 @@ func Await(ctx context.Context, pace *beat.Pace, period time.Duration, check fun
 		delay := backoff.Delay(polls)
 		pastQuickChecks := delay == period
 		if pace != nil && pastQuickChecks {
-			lastCheck := deadline.Add(-2 * period)                          // leaves time for a check that describes the final state
-			if awaitWrite(pace, written, quietInterval-period, lastCheck) { // the sleep below adds the remaining period
+			lastCheck := deadline.Add(-2 * period) // leaves time for a check that describes the final state
+			extraDelay := quietInterval - delay
+			sawWrite := awaitWrite(pace, nextWrite, extraDelay, lastCheck)
+			if sawWrite {
 				quietInterval = period
 			} else {
 				quietInterval = min(quietInterval*quietGrowth, quietMax)
@@ -56,12 +58,13 @@ func Await(ctx context.Context, pace *beat.Pace, period time.Duration, check fun
 	}
 }
 
-// awaitWrite reports whether a write comes within d. If none does, it also waits out idle mode, but only until limit.
-func awaitWrite(pace *beat.Pace, written <-chan struct{}, d time.Duration, limit time.Time) bool {
+// awaitWrite waits up to d for a write. If none comes, it also waits out idle mode. It returns by limit at the latest,
+// and reports whether a write has come.
+func awaitWrite(pace *beat.Pace, nextWrite <-chan struct{}, d time.Duration, limit time.Time) bool {
 	ctx, cancel := context.WithDeadline(context.Background(), limit)
 	defer cancel()
 	select {
-	case <-written:
+	case <-nextWrite:
 		return true
 	case <-time.After(d):
 	case <-ctx.Done():
@@ -71,7 +74,7 @@ func awaitWrite(pace *beat.Pace, written <-chan struct{}, d time.Duration, limit
 		pace.WaitWhileIdle(ctx)
 	}
 	select {
-	case <-written:
+	case <-nextWrite:
 		return true
 	default:
 		return false

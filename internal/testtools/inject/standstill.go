@@ -57,10 +57,10 @@ type watchdog struct {
 
 // bubble is what the watchdog knows of one bubble.
 type bubble struct {
-	id, test  string
-	crashTest bool   // package crashtest has made it
-	blocked   uint64 // a hash of the stacks of its blocked goroutines
-	unchanged int    // how many checks in a row have found the same hash
+	id, test   string
+	crashTest  bool   // package crashtest has made it
+	stacksHash uint64 // of its blocked goroutines
+	unchanged  int    // how many checks in a row have found the same hash
 }
 
 // WatchCrashTest marks the caller's bubble as one that package crashtest has made. Only such a bubble can end the test
@@ -97,7 +97,8 @@ func (w *watchdog) adopt() bool {
 // check reports each stuck bubble once. It returns the name of a test whose hang must end the test binary, or "".
 // Reading the stacks stops the world, so check skips that if a bubble was added since the last call.
 func (w *watchdog) check(out io.Writer) (hungTest string) {
-	if w.adopt() || len(w.watched) == 0 {
+	anyAdded := w.adopt()
+	if anyAdded || len(w.watched) == 0 {
 		return ""
 	}
 	members := map[string][]stacks.Goroutine{}
@@ -106,7 +107,7 @@ func (w *watchdog) check(out io.Writer) (hungTest string) {
 	}
 
 	for id, b := range w.watched {
-		b.compare(members[id])
+		b.countUnchanged(members[id])
 		culprits := slices.DeleteFunc(slices.Clone(members[id]), isDurablyBlocked) // they keep time from advancing
 		busy := slices.ContainsFunc(culprits, isBusy)
 		reportAfter := blockedChecks
@@ -142,11 +143,11 @@ func isCrashTestService(g stacks.Goroutine) bool {
 
 // isRunningTest reports whether a goroutine is that of a test which waits neither for its turn nor for a subtest.
 func isRunningTest(g stacks.Goroutine) bool {
-	return strings.Contains(g.Frames, "\ntesting.tRunner(") && !strings.HasPrefix(waiter(g), "testing.")
+	return strings.Contains(g.Frames, "\ntesting.tRunner(") && !strings.HasPrefix(waitingFunction(g), "testing.")
 }
 
-// compare notes whether the same goroutines are blocked at the same places as at the last check.
-func (b *bubble) compare(members []stacks.Goroutine) {
+// countUnchanged counts the checks in a row at which the same goroutines are blocked at the same places.
+func (b *bubble) countUnchanged(members []stacks.Goroutine) {
 	hash := fnv.New64a()
 	for _, g := range members {
 		if isBusy(g) {
@@ -160,8 +161,8 @@ func (b *bubble) compare(members []stacks.Goroutine) {
 	}
 
 	b.unchanged++
-	if hash.Sum64() != b.blocked {
-		b.blocked = hash.Sum64()
+	if hash.Sum64() != b.stacksHash {
+		b.stacksHash = hash.Sum64()
 		b.unchanged = 0
 	}
 }
@@ -196,9 +197,9 @@ func diagnose(g stacks.Goroutine) string {
 		return "keeps running. If it is in a loop, make the loop wait, and end with its context"
 	case strings.Contains(g.Frames, "/sarama") || strings.Contains(g.Frames, "rcrowley/go-metrics"):
 		return "belongs to sarama, which does not work in a bubble"
-	case strings.Contains(g.State, "Mutex") && strings.Contains(waiter(g), "twmb/franz-go"):
+	case strings.Contains(g.State, "Mutex") && strings.Contains(waitingFunction(g), "twmb/franz-go"):
 		return "waits for a mutex of franz-go. Its locks work in a bubble only with franz-go 1.21 or newer, and go test -tags synctests"
-	case strings.Contains(g.State, "Mutex") && strings.Contains(waiter(g), "segmentio/kafka-go"):
+	case strings.Contains(g.State, "Mutex") && strings.Contains(waitingFunction(g), "segmentio/kafka-go"):
 		return "waits for a mutex that kafka-go holds until a broker responds. Drop that request instead of holding it up"
 	case strings.Contains(g.State, "Mutex"):
 		return "waits for a mutex. Do not hold that across a sleep or a request, or use a channel as the lock"
@@ -208,8 +209,8 @@ func diagnose(g stacks.Goroutine) string {
 	return "waits for a channel or a WaitGroup from outside the bubble. Create that inside"
 }
 
-// waiter returns the innermost function of a goroutine that is not the runtime's or package sync's.
-func waiter(g stacks.Goroutine) string {
+// waitingFunction returns the innermost function of a goroutine that is not the runtime's or package sync's.
+func waitingFunction(g stacks.Goroutine) string {
 	for line := range strings.Lines(g.Frames) {
 		pkg, _, _ := strings.Cut(line, ".")
 		if !isLocation(line) && !slices.Contains([]string{"runtime", "sync", "internal/sync"}, pkg) {
