@@ -63,8 +63,8 @@ func (f *File) ClientSecurity() (c *tls.Config, l *sasl.Login) {
 		c = s.tls(tls.NoClientCert)
 	}
 	// GSSAPI is Kafka's default mechanism.
-	if mechanism := cmp.Or(f.Value("sasl.mechanism"), "GSSAPI"); strings.HasPrefix(protocol, "SASL") && f.supports("sasl.mechanism", mechanism) {
-		if l = s.credentials(mechanism, f.login("sasl.jaas.config", "KafkaClient")); l == nil {
+	if mechanism := cmp.Or(f.Value("sasl.mechanism"), "GSSAPI"); strings.HasPrefix(protocol, "SASL") && f.checkMechanism("sasl.mechanism", mechanism) {
+		if l = s.credentials(mechanism, f.findJAAS("sasl.jaas.config", "KafkaClient")); l == nil {
 			f.Fail("sasl.jaas.config", "is missing, and so is a JAAS file with the section KafkaClient")
 		}
 	}

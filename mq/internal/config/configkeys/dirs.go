@@ -27,12 +27,13 @@ func (f *File) DataDirs(used func(dir string) bool) (first string, others []stri
 
 	seen := map[string]bool{}
 	for _, dir := range named {
-		switch apache := hasApacheData(dir) && !used(dir); {
+		belongsToApache := hasApacheData(dir) && !used(dir)
+		switch {
 		case seen[filepath.Clean(dir)]:
 			f.warn(key, "names %s twice", dir)
-		case apache && slices.ContainsFunc(named, used):
+		case belongsToApache && slices.ContainsFunc(named, used):
 			f.warn(key, "%s is not used: it has the logs of an Apache Kafka", dir)
-		case apache:
+		case belongsToApache:
 			f.refuseApacheData(key, dir)
 		case first == "":
 			first = dir
@@ -56,7 +57,8 @@ func (f *File) NodeDirs(used func(dir string) bool) (logs []string, metadata str
 		f.refuseApacheData(metadataKey, metadata)
 	}
 	// DataDirs only warns of Apache's data beside a used directory. For a node, such data is always an error.
-	first, others := f.DataDirs(func(string) bool { return false })
+	noneUsed := func(string) bool { return false }
+	first, others := f.DataDirs(noneUsed)
 	logs = append([]string{first}, others...)
 	for _, dir := range logs {
 		if dir != "" && used(dir) {

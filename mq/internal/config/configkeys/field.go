@@ -132,14 +132,24 @@ func (k *Key) toFieldValue(n int64) (int64, error) {
 		return 0, nil
 	case k.Name == "connections.max.idle.ms" && n < 0:
 		return forever.Milliseconds(), nil
-	case strings.HasPrefix(k.Name, "log.retention.") && n < 0, k.Name == "log.scrub.bytes.per.second":
+	case strings.HasPrefix(k.Name, "log.retention.") && n < 0: // unlimited
+		return -1, nil
+	case k.Name == "log.scrub.bytes.per.second": // no scrubbing
 		return -1, nil
 	case n < 0:
 		return 0, fmt.Errorf("%d is negative", n)
-	case k.Name == "log.retention.ms": // n is 0 from here on
+	}
+	return k.fieldValueOfZero()
+}
+
+// fieldValueOfZero translates a file's 0. A field can hold it only if the field's default is 0 too.
+func (k *Key) fieldValueOfZero() (int64, error) {
+	if k.Name == "log.retention.ms" {
 		return 0, errors.New("is 0, with which every topic would lose its records: -1 keeps them for ever")
-	case k.Name == "group.initial.rebalance.delay.ms", k.Default == "0":
+	}
+	defaultsToZero := k.Name == "group.initial.rebalance.delay.ms" || k.Default == "0"
+	if defaultsToZero {
 		return 0, nil
 	}
-	return 1, nil // the closest value to 0, which would mean the field's default
+	return 1, nil // the closest value that does not mean the default
 }

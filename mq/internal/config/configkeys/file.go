@@ -269,9 +269,9 @@ func (f *File) Value(key string) string {
 	return f.values[key]
 }
 
-// Fill sets the fields of the mq.Config that config points to, and returns the map for its Properties. If defaults is
-// true, fields that the file does not set get Kafka's defaults.
-func (f *File) Fill(config any, defaults bool) map[string]string {
+// Fill sets the fields of the mq.Config that config points to, and returns the map for its Properties. With
+// kafkaDefaults, fields that the file does not set get Kafka's defaults.
+func (f *File) Fill(config any, kafkaDefaults bool) map[string]string {
 	rest := map[string]string{}
 	for _, k := range Keys {
 		from := f.firstSet(append([]string{k.Name}, k.Synonyms...)...)
@@ -282,8 +282,8 @@ func (f *File) Fill(config any, defaults bool) map[string]string {
 		switch k.Use {
 		case InField:
 			// k.safer marks the keys for which Kafka's default would risk acknowledged records.
-			keepsOwnDefault := !defaults || k.safer || value == ""
-			if !f.has(from) && keepsOwnDefault {
+			takesKafkaDefault := kafkaDefaults && !k.safer && value != ""
+			if !f.has(from) && !takesKafkaDefault {
 				continue
 			}
 			if err := k.setFromFile(config, value); err != nil {
@@ -291,7 +291,7 @@ func (f *File) Fill(config any, defaults bool) map[string]string {
 			}
 		case InProperties, stored:
 			// The key may fall back on a synonym that has a field, as ZooKeeper's connection timeout does.
-			defaultsToField := defaults && Find(from).Use == InField
+			defaultsToField := kafkaDefaults && Find(from).Use == InField
 			if (f.has(from) && !k.Secret()) || defaultsToField {
 				rest[k.Name] = value
 			}
@@ -319,27 +319,31 @@ func (f *File) Written() map[string]string {
 	return all
 }
 
-// ID returns the broker's id, which is broker.id or node.id, or -1 if the file sets neither. stored is the id in the
+// ID returns the broker's id, which is broker.id or node.id, or -1 if the file sets neither. storedID is the id in the
 // data directories, or -1 if they have none.
 //
 // The stored id wins over node.id, with a warning: earlier releases ignored node.id, so a broker may have data under
 // another id. Only broker.id has to stay below the range from which the cluster generates ids.
-func (f *File) ID(stored int32) int32 {
-	id := int32(number(f.Value("broker.id")))
-	node := int32(number(f.Value("node.id")))
+func (f *File) ID(storedID int32) int32 {
+	brokerID := int32(number(f.Value("broker.id")))
+	nodeID := int32(number(f.Value("node.id")))
 	reservedMax := number(f.Value("reserved.broker.max.id"))
-	if int64(id) > reservedMax && id != node && f.Value("broker.id.generation.enable") == "true" {
-		f.Fail("broker.id", "%d is above reserved.broker.max.id, %d: raise that, or set broker.id.generation.enable=false", id, reservedMax)
+	inGeneratedRange := int64(brokerID) > reservedMax && f.Value("broker.id.generation.enable") == "true"
+	if inGeneratedRange && brokerID != nodeID {
+		f.Fail("broker.id", "%d is above reserved.broker.max.id, %d: raise that, or set broker.id.generation.enable=false", brokerID, reservedMax)
 	}
-	switch {
-	case node < 0 || node == id:
-		return id
-	case id >= 0 && id != stored:
-		f.Fail("node.id", "is %d, but broker.id is %d: they are two names of one setting", node, id)
-		return id
-	case stored >= 0 && stored != node:
-		f.warn("node.id", "is %d, but the data directory belongs to broker %d, and the broker keeps that id", node, stored)
-		return stored
+	if nodeID < 0 || nodeID == brokerID {
+		return brokerID
 	}
-	return node
+
+	// The two keys may disagree only if the broker already has data under broker.id.
+	if brokerID >= 0 && brokerID != storedID {
+		f.Fail("node.id", "is %d, but broker.id is %d: they are two names of one setting", nodeID, brokerID)
+		return brokerID
+	}
+	if storedID >= 0 && storedID != nodeID {
+		f.warn("node.id", "is %d, but the data directory belongs to broker %d, and the broker keeps that id", nodeID, storedID)
+		return storedID
+	}
+	return nodeID
 }

@@ -17,9 +17,9 @@ import (
 // Kafka takes users and passwords from Java's JAAS configuration: lists of login modules, each a class name with
 // options. They stand in the value of a sasl.jaas.config key, or in a named section of a separate file. This file finds
 // the modules and reads their options.
-//
-// Passwords may change while the broker runs. So some results come with a function from jaas.Follow, which rereads the
-// file, and returns a user's present password and whether that has changed.
+
+// A passwordFunc rereads a file, and returns a user's present password and whether that has changed since the start.
+type passwordFunc = func(user string) (password string, changed bool)
 
 // jaasKey is the key that names the JAAS file. In Apache Kafka it is a Java system property.
 const jaasKey = "java.security.auth.login.config"
@@ -35,16 +35,19 @@ func apacheClass(class string) string {
 	return class
 }
 
-// login is a list of JAAS modules, with their position in a file for error messages.
-type login struct {
+// jaasConfig is a list of JAAS modules, with their position in a file for error messages.
+type jaasConfig struct {
 	modules   []jaas.Module
 	place     Error // only its File, Line and Key; Key is the name of the key or the section
 	isSection bool  // of a JAAS file, and not the value of a key
 }
 
+// anyClass makes option prefer no class.
+const anyClass = ""
+
 // option returns an option from the first module of the class that has it, or else from the first module of any class.
-func (l *login) option(class, name string) (value string) {
-	for _, m := range l.modules {
+func (c *jaasConfig) option(class, name string) (value string) {
+	for _, m := range c.modules {
 		if v, ok := m.Options[name]; ok && apacheClass(m.Class) == class {
 			return v
 		}
@@ -54,9 +57,9 @@ func (l *login) option(class, name string) (value string) {
 }
 
 // prefixed returns the options that begin with prefix in the modules of a class, with the prefix removed.
-func (l *login) prefixed(class, prefix string) map[string]string {
+func (c *jaasConfig) prefixed(class, prefix string) map[string]string {
 	all := map[string]string{}
-	for _, m := range slices.Backward(l.modules) { // so that the first module wins
+	for _, m := range slices.Backward(c.modules) { // so that the first module wins
 		for name, value := range m.Options {
 			if rest, ok := strings.CutPrefix(name, prefix); ok && apacheClass(m.Class) == class {
 				all[rest] = value
@@ -66,37 +69,37 @@ func (l *login) prefixed(class, prefix string) map[string]string {
 	return all
 }
 
-// login returns the JAAS modules in the value of key, or else those of the first of the sections that the JAAS file
+// findJAAS returns the JAAS modules in the value of key, or else those of the first of the sections that the JAAS file
 // has. It returns nil if there are none.
-func (f *File) login(key string, sections ...string) *login {
-	var l *login
+func (f *File) findJAAS(key string, sections ...string) *jaasConfig {
 	if f.has(key) {
-		l = f.inline(key)
-	} else {
-		l = f.section(sections)
+		return f.jaasOfKey(key)
 	}
-	if l == nil {
-		return nil
-	}
-	for _, m := range l.modules {
-		if !slices.Contains(loginModules, apacheClass(m.Class)) {
-			f.failAt(l.place, fmt.Errorf("%.100s is not supported, only Apache's %s", m.Class, strings.Join(loginModules, ", ")))
-		}
-	}
-	return l
+	return f.jaasOfSection(sections...)
 }
 
-// inline parses the modules in the value of a key.
-func (f *File) inline(key string) *login {
+// checkClasses records an error for each module that is not supported.
+func (f *File) checkClasses(c *jaasConfig) {
+	for _, m := range c.modules {
+		if !slices.Contains(loginModules, apacheClass(m.Class)) {
+			f.failAt(c.place, fmt.Errorf("%.100s is not supported, only Apache's %s", m.Class, strings.Join(loginModules, ", ")))
+		}
+	}
+}
+
+// jaasOfKey parses the modules in the value of a key.
+func (f *File) jaasOfKey(key string) *jaasConfig {
 	modules, err := jaas.ParseModules(f.values[key])
 	if err != nil { // not reported, because its text may quote a misplaced password
 		f.Fail(key, `is not of the form CLASS required name="value" …; with a semicolon at its end`)
 	}
-	return &login{modules: modules, place: f.placeOf(key)}
+	c := &jaasConfig{modules: modules, place: f.placeOf(key)}
+	f.checkClasses(c)
+	return c
 }
 
-// section returns the first of the named sections that the JAAS file has, or nil.
-func (f *File) section(names []string) *login {
+// jaasOfSection returns the first of the named sections that the JAAS file has, or nil.
+func (f *File) jaasOfSection(names ...string) *jaasConfig {
 	path := cmp.Or(f.JAASFile, f.Value(jaasKey))
 	if path == "" {
 		return nil
@@ -113,15 +116,16 @@ func (f *File) section(names []string) *login {
 		if len(parsed[name]) == 0 {
 			continue
 		}
-		l := &login{modules: parsed[name], place: Error{File: path, Line: parsed[name][0].Line, Key: name}, isSection: true}
-		for _, m := range l.modules {
+		c := &jaasConfig{modules: parsed[name], place: Error{File: path, Line: parsed[name][0].Line, Key: name}, isSection: true}
+		for _, m := range c.modules {
 			for option, value := range m.Options {
 				if strings.Contains(value, "${") {
-					f.failAt(l.place, fmt.Errorf("%.60s: properties of Java (${…}) are not expanded", option))
+					f.failAt(c.place, fmt.Errorf("%.60s: properties of Java (${…}) are not expanded", option))
 				}
 			}
 		}
-		return l
+		f.checkClasses(c)
+		return c
 	}
 	return nil
 }
@@ -141,16 +145,16 @@ func readJAAS(path string) (jaas.File, error) {
 // ZookeeperLogin returns the broker's credentials for ZooKeeper from the JAAS section Client, or empty strings.
 // newSecret, which may be nil, returns that user's password after a change of the file.
 func (f *File) ZookeeperLogin() (user, secret string, newSecret func() string) {
-	l := f.login("", "Client")
-	if l == nil {
+	c := f.jaasOfSection("Client")
+	if c == nil {
 		return "", "", nil
 	}
-	if user = l.option("", "username"); user == "" {
-		f.failAt(l.place, errors.New("username is not set"))
+	if user = c.option(anyClass, "username"); user == "" {
+		f.failAt(c.place, errors.New("username is not set"))
 	}
 
-	passwordOf := l.follow(f.Logger, func(present *login) map[string]string {
-		return map[string]string{present.option("", "username"): present.option("", "password")}
+	passwordOf := c.follow(f.Logger, func(present *jaasConfig) map[string]string {
+		return map[string]string{present.option(anyClass, "username"): present.option(anyClass, "password")}
 	})
 	if passwordOf != nil {
 		newSecret = func() string {
@@ -158,65 +162,63 @@ func (f *File) ZookeeperLogin() (user, secret string, newSecret func() string) {
 			return password
 		}
 	}
-	return user, l.option("", "password"), newSecret
+	return user, c.option(anyClass, "password"), newSecret
 }
 
 // ZookeeperUsers returns the users and passwords of the JAAS section Server, and a function that tells their later
 // changes. They may log in to a node's ZooKeeper server.
-func (f *File) ZookeeperUsers() (map[string]string, func(user string) (string, bool)) {
-	l := f.login("", "Server")
-	if l == nil {
+func (f *File) ZookeeperUsers() (map[string]string, passwordFunc) {
+	c := f.jaasOfSection("Server")
+	if c == nil {
 		return nil, nil
 	}
-	return f.users(l, "DigestLoginModule")
+	return f.users(c, "DigestLoginModule")
 }
 
-// users returns the passwords in a login's modules of a class. If they stand in a file, it also returns the function of
-// jaas.Follow.
-func (f *File) users(l *login, class string) (map[string]string, func(user string) (string, bool)) {
-	passwords := func(l *login) map[string]string { return l.prefixed(class, "user_") }
-	loaded := passwords(l)
-	// sources has the keys whose values came from elsewhere than the properties file, and so cannot be reread from it.
-	inProperties := f.OnDisk && f.sources[l.place.Key] == ""
-	inFile := l.isSection || inProperties
-	if !inFile || len(loaded) == 0 {
+// users returns the passwords in the modules of a class. If they stand in a file, it also returns their passwordFunc.
+func (f *File) users(c *jaasConfig, class string) (map[string]string, passwordFunc) {
+	passwords := func(c *jaasConfig) map[string]string { return c.prefixed(class, "user_") }
+	loaded := passwords(c)
+	overridden := f.sources[c.place.Key] != "" // by an environment variable or --override
+	rereadable := c.isSection || (f.OnDisk && !overridden)
+	if !rereadable || len(loaded) == 0 {
 		return loaded, nil
 	}
-	return loaded, l.follow(f.Logger, passwords)
+	return loaded, c.follow(f.Logger, passwords)
 }
 
-// follow is jaas.Follow for the login's file. passwords extracts the passwords of a login, by user.
-func (l *login) follow(log *slog.Logger, passwords func(*login) map[string]string) func(user string) (string, bool) {
-	return jaas.Follow(l.place.File, passwords(l), func(path string) (map[string]string, error) {
-		present, err := l.reread(path)
+// follow is jaas.Follow for the modules' file. passwords extracts the passwords, by user.
+func (c *jaasConfig) follow(log *slog.Logger, passwords func(*jaasConfig) map[string]string) passwordFunc {
+	return jaas.Follow(c.place.File, passwords(c), func(path string) (map[string]string, error) {
+		present, err := c.reread(path)
 		if err != nil {
-			return nil, fmt.Errorf("%s: %w", l.place.File, err)
+			return nil, fmt.Errorf("%s: %w", c.place.File, err)
 		}
 		return passwords(present), nil
 	}, log)
 }
 
-// reread returns the login as its file has it now.
-func (l *login) reread(path string) (*login, error) {
-	name := l.place.Key
-	var again File // a scratch File, which collects the errors
-	var present *login
-	if l.isSection {
-		again.JAASFile = path
-		present = again.login("", name)
+// reread returns the modules as their file has them now.
+func (c *jaasConfig) reread(path string) (*jaasConfig, error) {
+	name := c.place.Key
+	var scratch File // collects the errors
+	var present *jaasConfig
+	if c.isSection {
+		scratch.JAASFile = path
+		present = scratch.jaasOfSection(name)
 	} else {
 		data, err := tlskeys.ReadFile(path)
 		if err != nil {
 			return nil, err
 		}
 		// Parse's errors are dropped, so that a mistake in another line does not keep a revoked password valid.
-		again.values = Parse(path, bytes.NewReader(data), func(_, _ string) error { return nil }).values
-		present = again.login(name)
+		scratch.values = Parse(path, bytes.NewReader(data), func(_, _ string) error { return nil }).values
+		present = scratch.findJAAS(name)
 	}
 
 	switch {
-	case len(again.Errors) > 0:
-		return nil, again.Errors[0].Err
+	case len(scratch.Errors) > 0:
+		return nil, scratch.Errors[0].Err
 	case present == nil:
 		return nil, fmt.Errorf("%s is missing", name)
 	}

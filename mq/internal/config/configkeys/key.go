@@ -202,21 +202,8 @@ func (k *Key) parseAtRunTime(name, value string, least float64) (string, error) 
 
 	switch k.Type {
 	case int32s, int64s:
-		bits := 64
-		if k.Type == int32s {
-			bits = 32
-		}
-		n, err := strconv.ParseInt(value, 10, bits)
-		invalid := err != nil || float64(n) < least
-		switch {
-		case k.choices != nil:
-			if err != nil || !slices.Contains(k.choices, strconv.FormatInt(n, 10)) {
-				return wrong(strings.Join(k.choices, " or "))
-			}
-		case k.dynamicMax != 0 && (invalid || float64(n) > k.dynamicMax):
-			return wrong(fmt.Sprintf("a whole number from %.0f to %.0f", least, k.dynamicMax))
-		case invalid:
-			return wrong(fmt.Sprintf("a whole number of %.0f or more", least))
+		if want := k.checkInteger(value, least); want != "" {
+			return wrong(want)
 		}
 	case fraction:
 		most := cmp.Or(k.dynamicMax, math.MaxFloat64)
@@ -231,15 +218,8 @@ func (k *Key) parseAtRunTime(name, value string, least float64) (string, error) 
 			return wrong(k.Default + ": " + k.refusal)
 		}
 	case list:
-		for v := range strings.SplitSeq(value, ",") {
-			v = strings.TrimSpace(v)
-			if k.choices != nil && value != "" && !slices.Contains(k.choices, v) {
-				return wrong("a list of " + strings.Join(k.choices, " and "))
-			}
-			// The only lists without choices are those of throttled replicas.
-			if k.choices == nil && value != "*" && !throttledReplica.Get().MatchString(v) {
-				return wrong("*, or a list of PARTITION:BROKER")
-			}
+		if want := k.checkList(value); want != "" {
+			return wrong(want)
 		}
 	default:
 		if k.choices != nil && !slices.Contains(k.choices, value) {
@@ -250,6 +230,46 @@ func (k *Key) parseAtRunTime(name, value string, least float64) (string, error) 
 		}
 	}
 	return value, nil
+}
+
+// checkInteger returns "" for an integer that may be set at run time, and otherwise describes the valid values.
+func (k *Key) checkInteger(value string, least float64) (want string) {
+	bits := 64
+	if k.Type == int32s {
+		bits = 32
+	}
+	n, err := strconv.ParseInt(value, 10, bits)
+	switch {
+	case k.choices != nil:
+		if err != nil || !slices.Contains(k.choices, strconv.FormatInt(n, 10)) {
+			return strings.Join(k.choices, " or ")
+		}
+	case k.dynamicMax != 0:
+		if err != nil || float64(n) < least || float64(n) > k.dynamicMax {
+			return fmt.Sprintf("a whole number from %.0f to %.0f", least, k.dynamicMax)
+		}
+	case err != nil || float64(n) < least:
+		return fmt.Sprintf("a whole number of %.0f or more", least)
+	}
+	return ""
+}
+
+// checkList is like checkInteger for a list.
+func (k *Key) checkList(value string) (want string) {
+	listsReplicas := k.choices == nil // the only lists without choices are those of throttled replicas
+	if value == "" || (listsReplicas && value == "*") {
+		return ""
+	}
+	for element := range strings.SplitSeq(value, ",") {
+		element = strings.TrimSpace(element)
+		if listsReplicas && !throttledReplica.Get().MatchString(element) {
+			return "*, or a list of PARTITION:BROKER"
+		}
+		if !listsReplicas && !slices.Contains(k.choices, element) {
+			return "a list of " + strings.Join(k.choices, " and ")
+		}
+	}
+	return ""
 }
 
 var (

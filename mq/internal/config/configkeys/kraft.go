@@ -51,19 +51,22 @@ func parseVoter(text string) (Voter, error) {
 	if m == nil {
 		return Voter{}, fmt.Errorf("%.100q is not ID@HOST:PORT, such as 1@localhost:9093", text)
 	}
-	id, errID := strconv.ParseInt(m[1], 10, 32)
-	port, errPort := strconv.ParseUint(m[4], 10, 16)
-	switch ip, errIP := netip.ParseAddr(m[2] + m[3]); {
+	idText, portText := m[1], m[4]
+	host, inBrackets := m[2]+m[3], m[2] != ""
+	id, errID := strconv.ParseInt(idText, 10, 32)
+	port, errPort := strconv.ParseUint(portText, 10, 16)
+	ip, errIP := netip.ParseAddr(host)
+	switch {
 	case errID != nil:
-		return Voter{}, fmt.Errorf("%.20s is not a node's id", m[1])
+		return Voter{}, fmt.Errorf("%.20s is not a node's id", idText)
 	case errPort != nil || port == 0:
-		return Voter{}, fmt.Errorf("%.20s is not a port from 1 to 65535", m[4])
-	case m[2] != "" && !ip.Is6():
-		return Voter{}, fmt.Errorf("%.60s is not an IPv6 address", m[2])
+		return Voter{}, fmt.Errorf("%.20s is not a port from 1 to 65535", portText)
+	case inBrackets && !ip.Is6():
+		return Voter{}, fmt.Errorf("%.60s is not an IPv6 address", host)
 	case errIP == nil && ip.IsUnspecified():
 		return Voter{}, fmt.Errorf("other nodes cannot connect to %s: name the machine of voter %d", ip, id)
 	}
-	return Voter{int32(id), m[2] + m[3], int32(port)}, nil
+	return Voter{int32(id), host, int32(port)}, nil
 }
 
 // ParseVoters parses entries of the form ID@HOST:PORT. No two may share an address or a ServerID.
@@ -103,10 +106,8 @@ func (f *File) controllerNames() []string {
 	return split(strings.ToUpper(f.Value(controllerNamesKey)), ",")
 }
 
-// withoutControllers removes the controller listeners from a list.
-func (f *File) withoutControllers(all []endpoint) []endpoint {
-	names := f.controllerNames()
-	return slices.DeleteFunc(all, func(e endpoint) bool { return slices.Contains(names, e.name) })
+func (f *File) isControllerListener(e endpoint) bool {
+	return slices.Contains(f.controllerNames(), e.name)
 }
 
 // Quorum describes a node's place in its ensemble.
@@ -210,7 +211,7 @@ func (f *File) controllerTLS(name string) *tls.Config {
 			f.Fail(key, "has no protocol for the controller listener: add %s:SSL or %[1]s:PLAINTEXT", name)
 		}
 	case "SSL":
-		s := f.ofListener(&l)
+		s := f.listenerScope(&l)
 		if s.value("ssl.truststore.location")+s.value("ssl.truststore.certificates") == "" {
 			f.Fail(s.key("ssl.truststore.location"), "is missing: on listener %s the nodes verify one another's certificates", name)
 			return nil
@@ -244,19 +245,29 @@ func (f *File) soleVoter(id int32, own endpoint) []string {
 		return nil
 	}
 
-	_, advertised := f.advertisedEndpoints()
-	announced := slices.ContainsFunc(advertised, func(e endpoint) bool {
-		samePort := port == own.port || (e.sameName(own) && port == e.port)
-		return strings.EqualFold(e.host, host) && samePort
-	})
-
-	local := loopback.IsHost(host) && (own.host == "" || own.isWildcard() || loopback.IsHost(own.host))
-	listensThere := port == own.port && (local || strings.EqualFold(own.host, host))
-	if len(servers) == 1 && (announced || listensThere) {
+	isOwn := f.advertises(own, host, port) || own.listensAt(host, port)
+	if len(servers) == 1 && isOwn {
 		return []string{fmt.Sprint(id, "@", servers[0])}
 	}
 	f.Fail(bootstrapKey, "can be translated from KRaft only if it names this node alone: list all nodes in %s, as ID@HOST:PORT", votersKey)
 	return nil
+}
+
+// advertises reports whether an address is the one advertised for a listener, or has that listener's port on any
+// advertised host.
+func (f *File) advertises(listener endpoint, host, port string) bool {
+	_, advertised := f.advertisedEndpoints()
+	return slices.ContainsFunc(advertised, func(e endpoint) bool {
+		isAdvertisedPort := e.sameName(listener) && port == e.port
+		return strings.EqualFold(e.host, host) && (isAdvertisedPort || port == listener.port)
+	})
+}
+
+// listensAt reports whether an address names the endpoint, by the same host or through loopback.
+func (e endpoint) listensAt(host, port string) bool {
+	listensOnLoopback := e.host == "" || e.isWildcard() || loopback.IsHost(e.host)
+	throughLoopback := listensOnLoopback && loopback.IsHost(host)
+	return port == e.port && (throughLoopback || strings.EqualFold(e.host, host))
 }
 
 // SessionTimeout returns how long a node's broker may be silent, or 0 if the file does not say.

@@ -94,12 +94,11 @@ func (f *File) Listeners(hostname func() string) (all []Listener, interBroker st
 		return nil, ""
 	}
 
-	// Controller listeners are expected only in a file that is written for KRaft.
-	if !f.KRaft() && len(f.withoutControllers(slices.Clone(bound))) < len(bound) {
+	if !f.KRaft() && slices.ContainsFunc(bound, f.isControllerListener) {
 		f.warn(controllerNamesKey, "these listeners are not opened: they serve no client")
 	}
-	bound = f.withoutControllers(bound)
-	advertised = f.withoutControllers(advertised)
+	bound = slices.DeleteFunc(bound, f.isControllerListener)
+	advertised = slices.DeleteFunc(advertised, f.isControllerListener)
 	if len(bound) == 0 {
 		f.Fail(key, "names no listener for clients")
 		return nil, ""
@@ -127,17 +126,21 @@ func (f *File) Listeners(hostname func() string) (all []Listener, interBroker st
 		}
 		all = append(all, Listener{e.name, protocolOf[e.name], net.JoinHostPort(e.host, e.port), net.JoinHostPort(public.host, public.port)})
 	}
+	return all, f.interBrokerListener(advertisedKey, advertised)
+}
 
+// interBrokerListener returns the name of the listener at which brokers reach one another. It must be advertised.
+func (f *File) interBrokerListener(advertisedKey string, advertised []endpoint) string {
 	const byName, byProtocol = "inter.broker.listener.name", "security.inter.broker.protocol"
 	if f.has(byName) && f.has(byProtocol) {
 		f.Fail(byName, "%s is set too: keep one of them", byProtocol)
 	}
 
-	interBroker = strings.ToUpper(f.Value(f.firstSet(byName, byProtocol)))
+	interBroker := strings.ToUpper(f.Value(f.firstSet(byName, byProtocol)))
 	if !slices.ContainsFunc(advertised, endpoint{name: interBroker}.sameName) {
 		f.Fail(f.firstSet(byName, byProtocol, advertisedKey), "brokers are to reach one another at the listener %.60q, which is not advertised: set %s to one that is", interBroker, byName)
 	}
-	return all, interBroker
+	return interBroker
 }
 
 // CheckPorts records an error if two listeners would listen at the same address.

@@ -14,29 +14,29 @@ import (
 // of a broker or client. A key may be set for all listeners, for one, or for one of its mechanisms. A scope finds the
 // most specific one.
 //
-// The type login is a list of parsed JAAS modules, whereas sasl.Login is the credentials made from them. Errors are not
-// returned: Fail and failAt collect them in the File.
+// Errors are not returned: Fail and failAt collect them in the File.
 
 // moduleOf maps each supported SASL mechanism to Kafka's login module for it.
 var moduleOf = map[string]string{
 	"PLAIN": "PlainLoginModule", "SCRAM-SHA-256": "ScramLoginModule", "SCRAM-SHA-512": "ScramLoginModule", "OAUTHBEARER": "OAuthBearerLoginModule",
 }
 
-// supports reports whether a mechanism is supported. If not, it records an error under key.
-func (f *File) supports(key, mechanism string) bool {
+// checkMechanism reports whether a mechanism is supported. If not, it records an error under key.
+func (f *File) checkMechanism(key, mechanism string) bool {
 	if moduleOf[mechanism] == "" {
 		f.Fail(key, "%.60q is not supported: name PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER", mechanism)
 	}
 	return moduleOf[mechanism] != ""
 }
 
-// ofMechanism returns the scope of a listener's keys for one mechanism, and the mechanism's JAAS modules.
-func (f *File) ofMechanism(l *Listener, mechanism string) (scope, *login) {
-	s := f.ofListener(l)
-	// The prefix "listener.name.NAME.MECHANISM." takes precedence over the listener's.
-	s.prefixes = slices.Insert(s.prefixes, 0, s.prefixes[0]+strings.ToLower(mechanism)+".")
-	key := s.prefixes[0] + "sasl.jaas.config"
-	modules := f.login(key, strings.ToLower(l.Name)+".KafkaServer", "KafkaServer")
+// mechanismScope returns the scope of a listener's keys for one mechanism, and the mechanism's JAAS modules.
+func (f *File) mechanismScope(l *Listener, mechanism string) (scope, *jaasConfig) {
+	s := f.listenerScope(l)
+	listenerOnly := s.prefixes[0] // listener.name.NAME.
+	mechanismOnly := listenerOnly + strings.ToLower(mechanism) + "."
+	s.prefixes = slices.Insert(s.prefixes, 0, mechanismOnly) // the first prefix takes precedence
+	key := mechanismOnly + "sasl.jaas.config"
+	modules := f.findJAAS(key, strings.ToLower(l.Name)+".KafkaServer", "KafkaServer")
 	if modules == nil {
 		f.Fail(key, "is missing, and so is a JAAS file with the section KafkaServer")
 	}
@@ -50,17 +50,17 @@ func (f *File) ListenerSASL(l *Listener) *sasl.Config {
 	if !strings.HasPrefix(l.Protocol, "SASL") {
 		return nil
 	}
-	key := f.ofListener(l).key("sasl.enabled.mechanisms")
+	key := f.listenerScope(l).key("sasl.enabled.mechanisms")
 	c := &sasl.Config{Mechanisms: split(f.Value(key), ",")}
 	if len(c.Mechanisms) == 0 {
 		f.Fail(key, "names no mechanism")
 	}
 
 	for _, mechanism := range c.Mechanisms {
-		if !f.supports(key, mechanism) {
+		if !f.checkMechanism(key, mechanism) {
 			continue
 		}
-		s, modules := f.ofMechanism(l, mechanism)
+		s, modules := f.mechanismScope(l, mechanism)
 		if most := s.duration("connections.max.reauth.ms"); most > 0 { // the shortest applies to all mechanisms
 			c.SessionMax = min(most, cmp.Or(c.SessionMax, most))
 		}
@@ -84,25 +84,25 @@ func (f *File) ListenerSASL(l *Listener) *sasl.Config {
 }
 
 // oauth returns the settings with which the broker validates OAUTHBEARER tokens.
-func (s scope) oauth(modules *login) *sasl.OAuthConfig {
+func (s scope) oauth(modules *jaasConfig) *sasl.OAuthConfig {
 	const url, handler = "sasl.oauthbearer.jwks.endpoint.url", "sasl.server.callback.handler.class"
-	// A clock skew of 0 becomes -1, because OAuthConfig takes 0 for its default.
+	const noSkew = -1 // OAuthConfig takes 0 for its default
 	if s.value(url) != "" {
 		return &sasl.OAuthConfig{
 			JWKSURL: s.value(url), JWKSTLS: s.providerTLS(modules, s.value(url)),
 			JWKSRefresh: s.duration("sasl.oauthbearer.jwks.endpoint.refresh.ms"),
 			Issuer:      s.value("sasl.oauthbearer.expected.issuer"), Audiences: split(s.value("sasl.oauthbearer.expected.audience"), ","),
-			SubjectClaim: s.value("sasl.oauthbearer.sub.claim.name"), ClockSkew: cmp.Or(s.duration("sasl.oauthbearer.clock.skew.seconds"), -1),
+			SubjectClaim: s.value("sasl.oauthbearer.sub.claim.name"), ClockSkew: cmp.Or(s.duration("sasl.oauthbearer.clock.skew.seconds"), noSkew),
 		}
 	}
 	if apacheClass(s.value(handler)) == "OAuthBearerValidatorCallbackHandler" {
 		s.Fail(s.key(handler), "needs %s", url)
 	}
-	if modules.option("", "unsecuredValidatorRequiredScope") != "" {
+	if modules.option(anyClass, "unsecuredValidatorRequiredScope") != "" {
 		s.warn(s.key("sasl.enabled.mechanisms"), "unsecuredValidatorRequiredScope is not checked: a client that signs nothing can claim any scope")
 	}
 	// Without the issuer's keys, the broker takes Kafka's unsecured tokens.
-	return &sasl.OAuthConfig{Unsigned: true, SubjectClaim: modules.option("", "unsecuredValidatorPrincipalClaimName")}
+	return &sasl.OAuthConfig{Unsigned: true, SubjectClaim: modules.option(anyClass, "unsecuredValidatorPrincipalClaimName")}
 }
 
 // InterBrokerSASL returns the login with which the broker authenticates at listener l of other brokers, or nil if l
@@ -110,19 +110,19 @@ func (s scope) oauth(modules *login) *sasl.OAuthConfig {
 func (f *File) InterBrokerSASL(l *Listener) *sasl.Login {
 	const key = "sasl.mechanism.inter.broker.protocol"
 	mechanism := f.Value(key)
-	if !strings.HasPrefix(l.Protocol, "SASL") || !f.supports(key, mechanism) {
+	if !strings.HasPrefix(l.Protocol, "SASL") || !f.checkMechanism(key, mechanism) {
 		return nil
 	}
-	if !slices.Contains(split(f.ofListener(l).value("sasl.enabled.mechanisms"), ","), mechanism) {
+	if !slices.Contains(split(f.listenerScope(l).value("sasl.enabled.mechanisms"), ","), mechanism) {
 		f.Fail(key, "%s is not among the sasl.enabled.mechanisms of listener %s", mechanism, l.Name)
 		return nil
 	}
-	s, modules := f.ofMechanism(l, mechanism)
+	s, modules := f.mechanismScope(l, mechanism)
 	return s.credentials(mechanism, modules)
 }
 
 // credentials builds a mechanism's login from JAAS modules. It returns nil if modules is nil.
-func (s scope) credentials(mechanism string, modules *login) *sasl.Login {
+func (s scope) credentials(mechanism string, modules *jaasConfig) *sasl.Login {
 	if modules == nil {
 		return nil
 	}

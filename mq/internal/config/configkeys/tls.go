@@ -17,8 +17,8 @@ type scope struct {
 	prefixes []string
 }
 
-// ofListener returns the scope in which a listener's own keys override the general ones.
-func (f *File) ofListener(l *Listener) scope {
+// listenerScope returns the scope in which a listener's own keys override the general ones.
+func (f *File) listenerScope(l *Listener) scope {
 	return scope{f, []string{listenerPrefix + strings.ToLower(l.Name) + ".", ""}}
 }
 
@@ -38,38 +38,42 @@ func (s scope) value(name string) string { return s.Value(s.key(name)) }
 // tls loads the key store and trust store that the ssl.* keys name. It detects a store's type from the content and
 // ignores the *.type keys.
 func (s scope) tls(clientAuth tls.ClientAuthType) *tls.Config {
-	var stores tlsconn.Stores
-	var c *tls.Config
-	// Load after each step, so that an error can name the key that caused it.
-	for _, step := range []struct {
-		key string
-		add func()
-	}{
-		{s.key("ssl.enabled.protocols"), func() { stores.Protocols = s.value("ssl.enabled.protocols") }},
-		{s.key("ssl.cipher.suites"), func() { stores.CipherSuites = s.value("ssl.cipher.suites") }},
-		{s.key("ssl.keystore.key", "ssl.keystore.location"), func() {
-			stores.KeyStore = s.value("ssl.keystore.location")
-			stores.KeyStorePassword = s.value("ssl.keystore.password")
-			stores.KeyPassword = s.value("ssl.key.password")
-			stores.KeyStorePEM = s.value("ssl.keystore.key") + s.value("ssl.keystore.certificate.chain")
-		}},
-		{s.key("ssl.truststore.certificates", "ssl.truststore.location"), func() {
-			stores.TrustStore = s.value("ssl.truststore.location")
-			stores.TrustStorePassword = s.value("ssl.truststore.password")
-			stores.TrustStorePEM = s.value("ssl.truststore.certificates")
-			stores.ClientAuth = clientAuth
-			stores.Logger = s.Logger
-			stores.SkipHostnameVerification = s.value("ssl.endpoint.identification.algorithm") == ""
-		}},
-	} {
-		step.add()
-		var err error
-		if c, err = tlsconn.Load(stores); err != nil {
-			s.Fail(step.key, "%w", err)
-			return nil
-		}
+	// The settings are added in steps, each with a load, so that an error can name the key that caused it.
+	stores := tlsconn.Stores{Protocols: s.value("ssl.enabled.protocols")}
+	if _, ok := s.loadTLS(stores, "ssl.enabled.protocols"); !ok {
+		return nil
 	}
+	stores.CipherSuites = s.value("ssl.cipher.suites")
+	if _, ok := s.loadTLS(stores, "ssl.cipher.suites"); !ok {
+		return nil
+	}
+
+	stores.KeyStore = s.value("ssl.keystore.location")
+	stores.KeyStorePassword = s.value("ssl.keystore.password")
+	stores.KeyPassword = s.value("ssl.key.password")
+	stores.KeyStorePEM = s.value("ssl.keystore.key") + s.value("ssl.keystore.certificate.chain")
+	if _, ok := s.loadTLS(stores, "ssl.keystore.key", "ssl.keystore.location"); !ok {
+		return nil
+	}
+
+	stores.TrustStore = s.value("ssl.truststore.location")
+	stores.TrustStorePassword = s.value("ssl.truststore.password")
+	stores.TrustStorePEM = s.value("ssl.truststore.certificates")
+	stores.ClientAuth = clientAuth
+	stores.Logger = s.Logger
+	stores.SkipHostnameVerification = s.value("ssl.endpoint.identification.algorithm") == ""
+	c, _ := s.loadTLS(stores, "ssl.truststore.certificates", "ssl.truststore.location")
 	return c
+}
+
+// loadTLS loads the stores. If that fails, it records the error under one of the blamed keys, and returns nil.
+func (s scope) loadTLS(stores tlsconn.Stores, blamed ...string) (_ *tls.Config, ok bool) {
+	c, err := tlsconn.Load(stores)
+	if err != nil {
+		s.Fail(s.key(blamed...), "%w", err)
+		return nil, false
+	}
+	return c, true
 }
 
 var clientAuths = map[string]tls.ClientAuthType{"none": tls.NoClientCert, "requested": tls.VerifyClientCertIfGiven, "required": tls.RequireAndVerifyClientCert}
@@ -80,14 +84,15 @@ func (f *File) ListenerTLS(l *Listener) (c *tls.Config, rules string) {
 	if !strings.HasSuffix(l.Protocol, "SSL") {
 		return nil, ""
 	}
-	s := f.ofListener(l)
+	s := f.listenerScope(l)
 	key := s.key("ssl.client.auth")
 	clientAuth, ok := clientAuths[strings.ToLower(f.Value(key))]
 	if !ok {
 		f.Fail(key, "%.60q is not none, requested or required", f.Value(key))
 	}
 
-	if l.Protocol == "SASL_SSL" && key == "ssl.client.auth" && clientAuth != tls.NoClientCert {
+	forAllListeners := key == "ssl.client.auth" // without this listener's prefix
+	if l.Protocol == "SASL_SSL" && forAllListeners && clientAuth != tls.NoClientCert {
 		f.warn(key, "does not hold for listener %s, which has SASL; %s would", l.Name, s.prefixes[0]+key)
 		clientAuth = tls.NoClientCert
 	}
@@ -95,11 +100,11 @@ func (f *File) ListenerTLS(l *Listener) (c *tls.Config, rules string) {
 	if c = s.tls(clientAuth); c != nil && len(c.Certificates) == 0 {
 		f.Fail(s.key("ssl.keystore.location"), "is missing: listener %s needs a certificate and its key", l.Name)
 	}
-	key = s.key("ssl.principal.mapping.rules")
-	if _, err := tlsconn.ParseRules(f.Value(key)); err != nil {
-		f.Fail(key, "%w", err)
+	rulesKey := s.key("ssl.principal.mapping.rules")
+	if _, err := tlsconn.ParseRules(f.Value(rulesKey)); err != nil {
+		f.Fail(rulesKey, "%w", err)
 	}
-	return c, f.Value(key)
+	return c, f.Value(rulesKey)
 }
 
 // ZookeeperTLS returns the TLS configuration for connections to ZooKeeper, or nil.
@@ -112,7 +117,7 @@ func (f *File) ZookeeperTLS() *tls.Config {
 
 // providerTLS returns the TLS configuration for the identity provider at url, from the ssl.* options of
 // OAuthBearerLoginModule. It returns nil if there are none. As in Kafka, the file's own ssl.* keys do not apply.
-func (f *File) providerTLS(modules *login, url string) *tls.Config {
+func (f *File) providerTLS(modules *jaasConfig, url string) *tls.Config {
 	values := map[string]string{}
 	for name, value := range modules.prefixed(moduleOf[sasl.OAuthBearer], "ssl.") {
 		values["ssl."+name] = value
