@@ -118,27 +118,31 @@ func (a *Admin) foldJournal(ctx context.Context, r acl.Resource) backend.Outcome
 
 // aclZnodes is the two znodes of a resource, as they were at one moment.
 type aclZnodes struct {
-	acl.Stored
+	acl.Stored     // their parsed contents
 	resource       acl.Resource
 	kafka, journal znode
 }
 
-// readACLs reads the znodes of a resource. It does not transfer a long list that the image has.
-func readACLs(ctx context.Context, c *zk.Client, r acl.Resource, img *metadata.Image) (_ *aclZnodes, err error) {
-	known := hashtrie.Get(img.ACLZnodes, r)
-	var found []zk.OpResult
-	if len(known.Value()) > acl.ShortBytesMax {
+// fetchACLZnodes returns Kafka's znode of a resource and its journal, in that order. It does not transfer a long list
+// that is the same as known, the image's copy.
+func fetchACLZnodes(ctx context.Context, c *zk.Client, r acl.Resource, known []byte, knownMzxid int64) ([]zk.OpResult, error) {
+	if len(known) > acl.ShortBytesMax {
 		// Read the journal first. If Kafka's znode then still matches the image, the two values are consistent.
-		data, stat, err := c.Get(ctx, r.JournalPath())
-		journal := zk.OpResult{Data: data, Stat: stat, Err: err}
-		if stat, err := c.Exists(ctx, r.Path()); err == nil && stat.Mzxid == known.Mzxid {
-			found = []zk.OpResult{{Data: known.Value(), Stat: stat}, journal}
+		var journal zk.OpResult
+		journal.Data, journal.Stat, journal.Err = c.Get(ctx, r.JournalPath())
+		if stat, err := c.Exists(ctx, r.Path()); err == nil && stat.Mzxid == knownMzxid {
+			return []zk.OpResult{{Data: known, Stat: stat}, journal}, nil
 		}
 	}
-	if found == nil {
-		if found, err = c.MultiRead(ctx, zk.GetOp(r.Path()), zk.GetOp(r.JournalPath())); err != nil {
-			return nil, err
-		}
+	return c.MultiRead(ctx, zk.GetOp(r.Path()), zk.GetOp(r.JournalPath()))
+}
+
+// readACLs reads and parses the znodes of a resource.
+func readACLs(ctx context.Context, c *zk.Client, r acl.Resource, img *metadata.Image) (*aclZnodes, error) {
+	known := hashtrie.Get(img.ACLZnodes, r)
+	found, err := fetchACLZnodes(ctx, c, r, known.Value(), known.Mzxid)
+	if err != nil {
+		return nil, err
 	}
 
 	z := &aclZnodes{resource: r}
@@ -155,21 +159,23 @@ func readACLs(ctx context.Context, c *zk.Client, r acl.Resource, img *metadata.I
 }
 
 // writeACLs writes a change. Unless journalID is acl.NoJournal, a change of a long list may go to its journal.
-func (a *Admin) writeACLs(ctx context.Context, session *zksession.Session, z *aclZnodes, change acl.Change, journalID int64) (out backend.Outcome, err error) {
-	value, lines, ok := z.Apply(change, acl.Plan{BytesMax: securityBytesMax, JournalID: journalID})
-	journal := znodeWrite{z.journal, lines}
+func (a *Admin) writeACLs(ctx context.Context, session *zksession.Session, z *aclZnodes, change acl.Change, journalID int64) (_ backend.Outcome, err error) {
+	nextList, nextJournal, fits := z.Apply(change, acl.Plan{BytesMax: securityBytesMax, JournalID: journalID})
+	if !fits {
+		return tooLarge(z.kafka.path, len(nextList)), nil
+	}
+
+	journalWrite := znodeWrite{z.journal, nextJournal}
 	switch {
-	case !ok:
-		return tooLarge(z.kafka.path, len(value)), nil
-	case !bytes.Equal(value, z.Value()): // Kafka's znode changes, and Apache's authorizers expect a notification
-		writes := []znodeWrite{{z.kafka, value}}
-		if lines != nil || !journal.missing { // a journal begins, or the old one must go
-			writes = append(writes, journal)
+	case !bytes.Equal(nextList, z.Value()): // Kafka's znode changes, and Apache's authorizers expect a notification
+		writes := []znodeWrite{{z.kafka, nextList}}
+		if nextJournal != nil || !z.journal.missing { // a journal begins, or the old one must go
+			writes = append(writes, journalWrite)
 		}
 		prefix, notification := z.resource.Announcement()
 		err = a.writeAndNotify(ctx, session, prefix, notification, writes...)
-	case !bytes.Equal(lines, z.Journal()): // only the journal changes
-		_, err = session.ZK.Multi(ctx, zk.CheckOp(z.kafka.path, z.kafka.stat.Version), journal.op(a.cfg))
+	case !bytes.Equal(nextJournal, z.Journal()): // only the journal changes
+		_, err = session.ZK.Multi(ctx, zk.CheckOp(z.kafka.path, z.kafka.stat.Version), journalWrite.op(a.cfg))
 	}
-	return out, err
+	return backend.Outcome{}, err
 }

@@ -274,11 +274,12 @@ func (a *Admin) Reassign(ctx context.Context, topic string, partition int32, rep
 	}
 
 	img := a.Image()
-	// Every live broker and every new replica must support reassignments. A cancellation needs no such check.
+	cancels := replicas == nil
+	// Every live broker and every new replica must support reassignments.
 	for _, id := range slices.Concat(img.BrokerIDs(), replicas) {
-		features, known := img.Features[id]
-		olderRelease := !features.Reassignments && (known || img.Brokers[id] != nil)
-		if replicas != nil && olderRelease {
+		features, everRegistered := img.Features[id]
+		exists := everRegistered || img.Brokers[id] != nil
+		if !cancels && exists && !features.Reassignments {
 			return backend.Outcome{Code: kerr.UnsupportedVersion, Text: fmt.Sprintf("broker %d runs a release without reassignments", id)}
 		}
 	}
@@ -286,18 +287,22 @@ func (a *Admin) Reassign(ctx context.Context, topic string, partition int32, rep
 	move := controller.Move{TopicPartition: controller.TopicPartition{Topic: topic, Partition: partition}, Replicas: replicas, KeepFactor: keepFactor}
 	out := outcome(session.Controller.Ask(ctx, func(c *controller.Controller, token uint64) { c.Reassign(token, move) }))
 	if out.Code == kerr.None {
-		a.awaitImage(ctx, func(img *metadata.Image) bool {
-			t := img.Topics.Get(topic)
-			p := img.Partition(topic, partition)
-			if p == nil {
-				return true
-			}
-			if replicas == nil {
-				return len(t.Adding[partition])+len(t.Removing[partition]) == 0
-			}
-			// During the move, the assignment lists the new replicas and then those that will be removed.
-			return slices.Equal(p.Replicas, slices.Concat(replicas, t.Removing[partition]))
-		})
+		a.awaitImage(ctx, func(img *metadata.Image) bool { return showsMove(img, move) })
 	}
 	return out
+}
+
+// showsMove reports whether an image shows a reassignment or its cancellation, or no longer has the partition.
+func showsMove(img *metadata.Image, move controller.Move) bool {
+	p := img.Partition(move.Topic, move.Partition)
+	if p == nil {
+		return true
+	}
+	t := img.Topics.Get(move.Topic)
+	adding, removing := t.Adding[move.Partition], t.Removing[move.Partition]
+	if move.Replicas == nil {
+		return len(adding)+len(removing) == 0
+	}
+	// During the move, the assignment lists the new replicas and then those that will be removed.
+	return slices.Equal(p.Replicas, slices.Concat(move.Replicas, removing))
 }

@@ -42,7 +42,7 @@ func (a *Admin) EnsureDefaultTopic(ctx context.Context, topic string) kerr.Code 
 		config["min.insync.replicas"] = least
 	}
 	backend.GuardConfig(topic, config) // adds cleanup.policy=compact
-	return a.EnsureTopic(ctx, topic, partitions, max(replicas, 0), config)
+	return a.EnsureTopic(ctx, topic, partitions, max(replicas, byLiveBrokers), config)
 }
 
 // AutoCreate implements backend.Topics. It creates the topic in the background, and reports whether that is under way.
@@ -76,13 +76,16 @@ func (a *Admin) AutoCreate(topic string) bool {
 // autoCreateMax bounds the topics that are being created because clients asked about them.
 const autoCreateMax = 100
 
-// EnsureTopic creates a topic through the controller, unless it exists. With 0 replicas, the number of live brokers
-// decides; brokerDefault (-1) asks for the default of ordinary topics.
+// byLiveBrokers is the number of replicas that lets the number of live brokers decide.
+const byLiveBrokers = 0
+
+// EnsureTopic creates a topic through the controller, unless it exists. replicas may be byLiveBrokers (0), or
+// brokerDefault (-1) for the default of ordinary topics.
 func (a *Admin) EnsureTopic(ctx context.Context, name string, partitions int32, replicas int16, config map[string]string) kerr.Code {
 	for a.Image().Topics.Get(name) == nil {
-		if replicas == 0 {
+		if replicas == byLiveBrokers {
 			a.awaitBrokers(ctx)
-			replicas = a.replicationFactor(0)
+			replicas = a.replicationFactor(byLiveBrokers)
 		}
 		if a.Controls() { // this broker is the controller
 			out := a.CreateTopic(ctx, backend.NewTopic{Name: name, Partitions: partitions, Replicas: replicas, Config: config})
@@ -100,16 +103,14 @@ func (a *Admin) EnsureTopic(ctx context.Context, name string, partitions int32, 
 			continue
 		}
 		code := kerr.Code(resp.(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode)
-		switch code {
-		case kerr.None, kerr.TopicAlreadyExists:
+		if code == kerr.None || code == kerr.TopicAlreadyExists {
 			a.awaitTopic(ctx, name)
 			return kerr.None
-		case kerr.NotController:
-			_ = retry.Sleep(ctx, zksession.RetryPause)
-		default:
+		}
+		if code != kerr.NotController {
 			return code
 		}
-		if ctx.Err() != nil {
+		if retry.Sleep(ctx, zksession.RetryPause) != nil {
 			return kerr.RequestTimedOut
 		}
 	}
@@ -141,7 +142,7 @@ func (a *Admin) EnsureStateTopic(ctx context.Context, topic string, partitions i
 	if least, given := a.cfg.StateTopicMinISR(topic); given {
 		config["min.insync.replicas"] = least
 	}
-	code := a.EnsureTopic(ctx, topic, partitions, max(replicas, 0), config)
+	code := a.EnsureTopic(ctx, topic, partitions, max(replicas, byLiveBrokers), config)
 	if code == kerr.InvalidReplicationFactor {
 		a.reportTooFewBrokers(topic, a.replicationFactor(replicas))
 	}

@@ -38,9 +38,9 @@ func (a *Admin) TopicDefaults(replicas int) []backend.ConfigValue {
 }
 
 // BrokerConfigs implements backend.Metadata.
-func (a *Admin) BrokerConfigs(all bool) []backend.ConfigValue {
+func (a *Admin) BrokerConfigs(clusterWide bool) []backend.ConfigValue {
 	current := a.cfg.Dynamic(a.Image())
-	if all {
+	if clusterWide {
 		return current.ClusterDefaults()
 	}
 	return current.BrokerConfigs()
@@ -265,10 +265,11 @@ func applyChanges(config map[string]string, changes map[string]*string, replace 
 	}
 	// Readers of a dead-letter topic need Read on every listed source. So the list only grows, unless the client
 	// removes the key expressly, which needs more rights.
-	if v, named := changes[share.KeyLetterSources]; !named || v != nil {
-		if sources := share.JoinSources(config[share.KeyLetterSources], next[share.KeyLetterSources]); sources != "" {
-			next[share.KeyLetterSources] = sources
-		}
+	if v, named := changes[share.KeyLetterSources]; named && v == nil {
+		return next
+	}
+	if sources := share.JoinSources(config[share.KeyLetterSources], next[share.KeyLetterSources]); sources != "" {
+		next[share.KeyLetterSources] = sources
 	}
 	return next
 }

@@ -77,30 +77,42 @@ func (a *Admin) takeProducerIDs(ctx context.Context) (int64, error) {
 	}
 
 	for {
-		var block zklayout.ProducerIDBlock
-		data, st, err := session.ZK.Get(ctx, zklayout.ProducerIDPath)
-		switch {
-		case errors.Is(err, zk.ErrNoNode):
-			if block, err = nextBlock(a.cfg.BrokerID, -1, firstGapMax); err != nil {
-				return 0, err
-			}
-			_, err = session.ZK.Create(ctx, zklayout.ProducerIDPath, zklayout.EncodeProducerIDBlock(block), zk.Persistent, a.cfg.Znodes.ACL(zklayout.ProducerIDPath)...)
-		case err == nil:
-			last, decodeErr := zklayout.DecodeProducerIDBlock(data)
-			if decodeErr != nil {
-				return 0, decodeErr
-			}
-			if block, err = nextBlock(a.cfg.BrokerID, last.End, gapMax); err != nil {
-				return 0, err
-			}
-			_, err = session.ZK.Set(ctx, zklayout.ProducerIDPath, zklayout.EncodeProducerIDBlock(block), st.Version)
-		}
+		start, retriable, err := a.reserveBlock(ctx, session.ZK)
 		if err == nil {
-			return block.Start, nil
+			return start, nil
 		}
-		if ctx.Err() != nil || session.ZK.Err() != nil {
+		if !retriable || ctx.Err() != nil || session.ZK.Err() != nil {
 			return 0, err
 		}
 		_ = retry.Sleep(ctx, zksession.RetryPause)
 	}
+}
+
+// reserveBlock is one attempt of takeProducerIDs. Only the errors of ZooKeeper are retriable.
+func (a *Admin) reserveBlock(ctx context.Context, c *zk.Client) (start int64, retriable bool, _ error) {
+	const path = zklayout.ProducerIDPath
+	data, stat, err := c.Get(ctx, path)
+	if errors.Is(err, zk.ErrNoNode) {
+		const noLastID = -1
+		first, err := nextBlock(a.cfg.BrokerID, noLastID, firstGapMax)
+		if err != nil {
+			return 0, false, err
+		}
+		_, err = c.Create(ctx, path, zklayout.EncodeProducerIDBlock(first), zk.Persistent, a.cfg.Znodes.ACL(path)...)
+		return first.Start, true, err
+	}
+	if err != nil {
+		return 0, true, err
+	}
+
+	last, err := zklayout.DecodeProducerIDBlock(data)
+	if err != nil {
+		return 0, false, err
+	}
+	next, err := nextBlock(a.cfg.BrokerID, last.End, gapMax)
+	if err != nil {
+		return 0, false, err
+	}
+	_, err = c.Set(ctx, path, zklayout.EncodeProducerIDBlock(next), stat.Version)
+	return next.Start, true, err
 }

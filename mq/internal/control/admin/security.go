@@ -44,13 +44,17 @@ func (a *Admin) UpdateClientConfig(ctx context.Context, e quota.Entity, change f
 		if next, err = zklayout.DecodeSecretConfig(z.data); err != nil {
 			return backend.Outcome{Code: kerr.UnknownServerError, Text: z.path + ": " + err.Error()}, nil
 		}
-		var data []byte
-		out = change(next)
+		out = change(next) // edits next
+		if out.Code != kerr.None {
+			return out, nil
+		}
+
+		var data []byte // nil deletes the znode
 		if len(next) > 0 {
 			data = zklayout.EncodeConfig(next)
 		}
 		switch {
-		case out.Code != kerr.None, bytes.Equal(data, z.data):
+		case bytes.Equal(data, z.data):
 			return out, nil
 		case len(data) > max(securityBytesMax, len(z.data)): // a znode that is too large already may still shrink
 			return tooLarge(z.path, len(data)), nil
