@@ -118,29 +118,31 @@ func (t *Host) shard(id string) (*txnShard, kerr.Code) {
 	return s, s.Available()
 }
 
-// askTxns passes a request to the shard of a transactional id. failed turns an error code into a reply.
-func askTxns[R kerr.Code | txn.Granted](t *Host, id string, request func(m *txn.Transactions, now int64, token fsm.Token), done func(R), failed func(kerr.Code) R) {
+// askTxns passes a request to the shard of a transactional id. replyOf turns an error code into a reply.
+func askTxns[R kerr.Code | txn.Granted](t *Host, id string, request func(m *txn.Transactions, now int64, token fsm.Token), done func(R), replyOf func(kerr.Code) R) {
 	s, code := t.shard(id)
 	if code != kerr.None {
-		done(failed(code))
+		done(replyOf(code))
 		return
 	}
 	code = coordinator.Ask(s, request, func(reply R) {
 		if fatalRefusal(reply) {
-			t.refuseIfStillLeader(s, func() { done(reply) }, func(code kerr.Code) { done(failed(code)) })
+			refuse := func() { done(reply) }
+			failed := func(code kerr.Code) { done(replyOf(code)) }
+			t.refuseIfStillLeader(s, refuse, failed)
 			return
 		}
 		done(reply)
 	})
 	if code != kerr.None {
-		done(failed(code))
+		done(replyOf(code))
 	}
 }
 
 // fatalRefusal reports whether a reply aborts the producer's transaction or fences the producer.
 func fatalRefusal[R kerr.Code | txn.Granted](reply R) bool {
-	code, bare := any(reply).(kerr.Code)
-	if !bare {
+	code, isCode := any(reply).(kerr.Code)
+	if !isCode {
 		code = any(reply).(txn.Granted).Code
 	}
 	switch code {
@@ -161,6 +163,7 @@ func (t *Host) refuseIfStillLeader(s *txnShard, refuse func(), failed func(kerr.
 		return
 	}
 	ctx, cancel := context.WithTimeout(session.Context(), t.cfg.Broker.ZookeeperSessionTimeout)
+	stateUnchanged := zk.CheckOp(zklayout.StatePath(topicname.Transactions, s.Partition()), p.Version)
 	session.ZK.GoMulti(ctx, func(_ []zk.OpResult, err error) {
 		cancel()
 		if err != nil {
@@ -168,7 +171,7 @@ func (t *Host) refuseIfStillLeader(s *txnShard, refuse func(), failed func(kerr.
 		} else {
 			refuse()
 		}
-	}, zk.CheckOp(zklayout.StatePath(topicname.Transactions, s.Partition()), p.Version))
+	}, stateUnchanged)
 }
 
 func notGranted(code kerr.Code) txn.Granted {

@@ -37,10 +37,10 @@ const (
 
 // markerRequest asks another broker to write a transaction's marker to partitions that it leads.
 type markerRequest struct {
-	markers    txn.Markers
-	epoch      int32 // the coordinator's
-	partitions []txn.Partition
-	done       func(txn.Partition, kerr.Code)
+	markers          txn.Markers
+	coordinatorEpoch int32
+	partitions       []txn.Partition
+	done             func(txn.Partition, kerr.Code)
 }
 
 func (p *markerRequest) Fail(error) {
@@ -77,7 +77,7 @@ func (t *Host) complete(s *txnShard, m txn.Markers) {
 
 // writeMarkers writes a transaction's marker to partitions, and returns those where it failed. fenced says that another
 // coordinator has taken over.
-func (t *Host) writeMarkers(epoch int32, m *txn.Markers, to []txn.Partition) (left []txn.Partition, fenced bool) {
+func (t *Host) writeMarkers(coordinatorEpoch int32, m *txn.Markers, to []txn.Partition) (left []txn.Partition, fenced bool) {
 	type result struct {
 		part txn.Partition
 		code kerr.Code
@@ -89,23 +89,21 @@ func (t *Host) writeMarkers(epoch int32, m *txn.Markers, to []txn.Partition) (le
 	remote := map[int32][]txn.Partition{}
 	for _, part := range to {
 		p := img.Partition(part.Topic, part.Index)
-		leader := int32(-1)
-		if p != nil {
-			leader = img.Leader(p)
-		}
-		switch {
-		case p == nil:
+		if p == nil {
 			done(part, kerr.UnknownTopicOrPartition)
+			continue
+		}
+		switch leader := img.Leader(p); {
 		case leader < 0:
 			done(part, kerr.LeaderNotAvailable)
 		case leader == t.cfg.Broker.BrokerID:
-			t.writeLocalMarker(epoch, m, part, done)
+			t.writeLocalMarker(coordinatorEpoch, m, part, done)
 		default:
 			remote[leader] = append(remote[leader], part)
 		}
 	}
 	for leader, parts := range remote {
-		t.markerSender.Send(leader, &markerRequest{markers: *m, epoch: epoch, partitions: parts, done: done})
+		t.markerSender.Send(leader, &markerRequest{markers: *m, coordinatorEpoch: coordinatorEpoch, partitions: parts, done: done})
 	}
 
 	for range to {
@@ -123,13 +121,13 @@ func (t *Host) writeMarkers(epoch int32, m *txn.Markers, to []txn.Partition) (le
 }
 
 // writeLocalMarker writes a marker to a partition that this broker leads.
-func (t *Host) writeLocalMarker(epoch int32, m *txn.Markers, part txn.Partition, done func(txn.Partition, kerr.Code)) {
+func (t *Host) writeLocalMarker(coordinatorEpoch int32, m *txn.Markers, part txn.Partition, done func(txn.Partition, kerr.Code)) {
 	p, code := t.cfg.FindPartition(part.Topic, part.Index)
 	if p == nil {
 		done(part, code)
 		return
 	}
-	marker := batch.Marker{Type: batch.Abort, CoordinatorEpoch: epoch, Timestamp: t.cfg.Broker.Clock.Now()}
+	marker := batch.Marker{Type: batch.Abort, CoordinatorEpoch: coordinatorEpoch, Timestamp: t.cfg.Broker.Clock.Now()}
 	if m.Commit {
 		marker.Type = batch.Commit
 	}
@@ -173,7 +171,7 @@ func sendMarkers(c *peer.Conn, requests []*markerRequest) error {
 		m.ProducerID = p.markers.Producer
 		m.ProducerEpoch = p.markers.Epoch
 		m.Committed = p.markers.Commit
-		m.CoordinatorEpoch = p.epoch
+		m.CoordinatorEpoch = p.coordinatorEpoch
 		if p.markers.Bumps {
 			m.TransactionVersion = bumpingTxnVersion
 		}
