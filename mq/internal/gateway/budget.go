@@ -28,12 +28,12 @@ var (
 //	Reserve, Await            32/32   ordinary messages
 //	Charge                    any     memory that cannot be refused
 type Budget struct {
-	bytesMax       int
-	userBytesMax   int // 0: users have no shares
-	growthMax      int // see Growing
-	limits         *LimitLog
-	memoryBytesMax int    // MemoryBytesMax, for the log
-	part           string // what the budget holds, if it is only a part of MemoryBytesMax
+	bytesMax     int
+	userBytesMax int // 0: users have no shares
+	growthMax    int // see Growing
+	limitLog     *LimitLog
+	loggedMax    int    // the Config's MemoryBytesMax
+	part         string // what the budget holds, if it is only a part of MemoryBytesMax
 
 	// mu also guards the mutable fields of the accounts.
 	mu struct {
@@ -46,7 +46,7 @@ type Budget struct {
 
 // NewBudget returns the budget for a Config's MemoryBytesMax and UserMemoryBytesMax, which is 0 for no shares.
 func NewBudget(bytesMax, userBytesMax int, limits *LimitLog) *Budget {
-	b := &Budget{bytesMax: bytesMax, userBytesMax: userBytesMax, limits: limits, memoryBytesMax: bytesMax}
+	b := &Budget{bytesMax: bytesMax, userBytesMax: userBytesMax, limitLog: limits, loggedMax: bytesMax}
 	b.mu.userBytes = map[string]int{}
 	return b
 }
@@ -54,7 +54,7 @@ func NewBudget(bytesMax, userBytesMax int, limits *LimitLog) *Budget {
 // AsPart makes a new budget appear in the log as a named part of a larger MemoryBytesMax. It returns the budget.
 func (b *Budget) AsPart(name string, memoryBytesMax int) *Budget {
 	b.part = name
-	b.memoryBytesMax = memoryBytesMax
+	b.loggedMax = memoryBytesMax
 	return b
 }
 
@@ -117,33 +117,36 @@ func (a *Account) ForObjects() *Account {
 // A ceiling returns up to how many bytes one kind of request may fill a whole budget or share.
 type ceiling func(whole int) int
 
-func grantMax(whole int) int   { return whole - whole/8 }
-func regrantMax(whole int) int { return grantMax(whole) + whole/32 }
-func largeMax(whole int) int   { return whole - whole/16 }
-func reserveMax(whole int) int { return whole }
+func grantCeiling(whole int) int   { return whole - whole/8 }
+func regrantCeiling(whole int) int { return grantCeiling(whole) + whole/32 }
+func largeCeiling(whole int) int   { return whole - whole/16 }
+func reserveCeiling(whole int) int { return whole }
 
 // Grant counts the bytes of something long-lived, such as a connection, a subscription or a binding. If the bytes do
 // not fit, it counts nothing, reports the limit and returns its error.
-func (a *Account) Grant(bytes int) error { return a.report(a.addWithin(bytes, grantMax)) }
+func (a *Account) Grant(bytes int) error { return a.report(a.addWithin(bytes, grantCeiling)) }
 
 // Regrant is Grant for objects that have been granted before, such as the subscriptions of a session that returns.
-func (a *Account) Regrant(bytes int) error { return a.report(a.addWithin(bytes, regrantMax)) }
+func (a *Account) Regrant(bytes int) error { return a.report(a.addWithin(bytes, regrantCeiling)) }
 
 // Reserve is Grant for something short-lived, such as an incomplete packet. It may use the whole budget and share.
-func (a *Account) Reserve(bytes int) error { return a.report(a.addWithin(bytes, reserveMax)) }
+func (a *Account) Reserve(bytes int) error { return a.report(a.addWithin(bytes, reserveCeiling)) }
 
 // ReserveLarge is Reserve for a large message, which must leave space for ordinary messages.
-func (a *Account) ReserveLarge(bytes int) error { return a.report(a.addWithin(bytes, largeMax)) }
+func (a *Account) ReserveLarge(bytes int) error { return a.report(a.addWithin(bytes, largeCeiling)) }
 
 // Await is Reserve that waits for free space. If ctx ends first, it returns the limit's error.
 func (a *Account) Await(ctx context.Context, bytes int) error {
-	return a.awaitWithin(ctx, bytes, reserveMax)
+	return a.awaitWithin(ctx, bytes, reserveCeiling)
 }
 
-// AwaitLarge is ReserveLarge that waits for free space. Long-lived objects may hold regrantMax for ever, so the ceiling
-// rises for a message that would not fit above them.
+// AwaitLarge is ReserveLarge that waits for free space. Long-lived objects may hold regrantCeiling for ever, so the
+// ceiling rises for a message that would not fit above them.
 func (a *Account) AwaitLarge(ctx context.Context, bytes int) error {
-	return a.awaitWithin(ctx, bytes, func(whole int) int { return min(regrantMax(whole)+max(whole/32, bytes), whole) })
+	return a.awaitWithin(ctx, bytes, func(whole int) int {
+		spaceAboveObjects := max(whole/32, bytes)
+		return min(regrantCeiling(whole)+spaceAboveObjects, whole)
+	})
 }
 
 func (a *Account) awaitWithin(ctx context.Context, bytes int, limit ceiling) error {
@@ -245,9 +248,9 @@ func (a *Account) report(err error) error {
 	b := a.budget
 	switch err {
 	case ErrMemory:
-		b.limits.Reached("MemoryBytesMax", b.memoryBytesMax, a.user, "part", cmp.Or(b.part, "all"))
+		b.limitLog.Reached("MemoryBytesMax", b.loggedMax, a.user, "part", cmp.Or(b.part, "all"))
 	case ErrUserMemory:
-		b.limits.Reached("UserMemoryBytesMax", b.userBytesMax, a.user)
+		b.limitLog.Reached("UserMemoryBytesMax", b.userBytesMax, a.user)
 	}
 	return err
 }

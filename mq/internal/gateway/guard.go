@@ -95,21 +95,21 @@ func (z *Znodes) closeOrPostpone(ctx context.Context, kafka TopicLister) error {
 		return err
 	}
 	if slices.Contains(list, everybody) {
-		used, err := z.wasUsedUnguarded(ctx, kafka)
-		z.createsOpen.Store(used)
-		if used || err != nil {
+		postpone, err := z.wasUsedUnguarded(ctx, kafka)
+		z.createsOpen.Store(postpone)
+		if postpone || err != nil {
 			return err
 		}
 	}
 
-	wanted, err := z.resolveWanted(ctx)
+	resolved, err := z.resolveWanted(ctx)
 	if err != nil {
 		return err
 	}
-	if grantsOnly(list, wanted) && z.isKnownClosed(ctx, wanted) {
+	if grantsOnly(list, resolved) && z.isKnownClosed(ctx, resolved) {
 		return nil
 	}
-	return z.closeAll(ctx, wanted)
+	return z.closeAll(ctx, resolved)
 }
 
 // wasUsedUnguarded reports whether an unguarded gateway has used the tree. Any client of the ensemble could forge a
@@ -152,10 +152,10 @@ func (z *Znodes) resolveWanted(ctx context.Context) ([]zk.ACL, error) {
 // isKnownClosed reports whether the tree is certainly closed, which saves walking it at each start. A closed root is no
 // proof, since anybody can set such an ACL above open znodes. The proof is a root or a closedMark that has been closed
 // since its creation (ACL version 0), because only gateways can have created children under such a znode.
-func (z *Znodes) isKnownClosed(ctx context.Context, wanted []zk.ACL) bool {
+func (z *Znodes) isKnownClosed(ctx context.Context, resolved []zk.ACL) bool {
 	alwaysClosed := func(path string) bool {
 		list, stat, err := z.Client.ACL(ctx, path)
-		return err == nil && stat.Aversion == 0 && grantsOnly(list, wanted)
+		return err == nil && stat.Aversion == 0 && grantsOnly(list, resolved)
 	}
 	if alwaysClosed(z.Root) {
 		return true
@@ -168,7 +168,8 @@ func grantsOnly(list, wanted []zk.ACL) bool {
 	for _, entry := range list {
 		beyond := entry.Perms
 		for _, w := range wanted {
-			if w.ID == entry.ID || w == zk.WorldACL(w.Perms) {
+			forEverybody := w == zk.WorldACL(w.Perms)
+			if w.ID == entry.ID || forEverybody {
 				beyond &^= w.Perms
 			}
 		}
@@ -180,7 +181,7 @@ func grantsOnly(list, wanted []zk.ACL) bool {
 }
 
 // closeAll closes the tree level by level. The mark comes last, so that the next gateway repeats an interrupted walk.
-func (z *Znodes) closeAll(ctx context.Context, wanted []zk.ACL) error {
+func (z *Znodes) closeAll(ctx context.Context, resolved []zk.ACL) error {
 	mark := z.Path(checksDir, closedMark)
 	if err := z.Client.Delete(ctx, mark, zk.AnyVersion); Ignore(err, zk.ErrNoNode, zk.ErrNotEmpty) != nil {
 		return err
@@ -192,7 +193,7 @@ func (z *Znodes) closeAll(ctx context.Context, wanted []zk.ACL) error {
 		closers.SetLimit(closersMax)
 		for i, path := range level {
 			closers.Go(func() (err error) {
-				children[i], err = z.closeOne(ctx, path, wanted)
+				children[i], err = z.closeOne(ctx, path, resolved)
 				return Ignore(err, zk.ErrNoNode)
 			})
 		}
@@ -221,12 +222,12 @@ func (z *Znodes) forgetLogins(ctx context.Context) error {
 }
 
 // closeOne closes a znode and then lists its children, so that no other client can add one that the walk misses.
-func (z *Znodes) closeOne(ctx context.Context, path string, wanted []zk.ACL) (children []string, _ error) {
+func (z *Znodes) closeOne(ctx context.Context, path string, resolved []zk.ACL) (children []string, _ error) {
 	list, stat, err := z.Client.ACL(ctx, path)
 	if err != nil {
 		return nil, err
 	}
-	if !grantsOnly(list, wanted) {
+	if !grantsOnly(list, resolved) {
 		if stat, err = z.Client.SetACL(ctx, path, zk.AnyVersion, z.Wanted...); err != nil {
 			return nil, err
 		}
@@ -251,12 +252,15 @@ func (z *Znodes) Guard(ctx context.Context, protocol string, log *slog.Logger, s
 
 	log.Warn("the "+protocol+" gateway's znodes are open to everybody, until no gateway without an ACL is running", "root", z.Root,
 		"cure", "restart the other gateways with the same ACL")
-	for retry.Sleep(ctx, guardPeriod) == nil {
-		if z.createsOpen.Load() {
-			z.createsOpen.Store(z.mayHaveUnguarded(ctx))
-			continue // even if the flag is now clear: creations of open znodes may be in flight for a moment
+	for z.createsOpen.Load() {
+		if retry.Sleep(ctx, guardPeriod) != nil {
+			return
 		}
+		z.createsOpen.Store(z.mayHaveUnguarded(ctx))
+	}
 
+	// The first attempt waits too, because creations of open znodes may still be in flight.
+	for retry.Sleep(ctx, guardPeriod) == nil {
 		err := z.closeOpenTree(ctx)
 		switch {
 		case err == nil:
@@ -279,22 +283,23 @@ func (z *Znodes) closeOpenTree(ctx context.Context) error {
 	if _, err := z.Client.SetACL(ctx, z.Root, zk.AnyVersion, z.Wanted...); Ignore(err, zk.ErrNoAuth) != nil {
 		return err
 	}
-	wanted, err := z.resolveWanted(ctx)
+	resolved, err := z.resolveWanted(ctx)
 	if err != nil {
 		return err
 	}
-	return z.closeAll(ctx, wanted)
+	return z.closeAll(ctx, resolved)
 }
 
 // mayHaveUnguarded reports whether an unguarded gateway is running. If the ensemble cannot be read, it assumes so.
 func (z *Znodes) mayHaveUnguarded(ctx context.Context) bool {
+	inconclusive := func(err error) bool { return err != nil && !isAnyOf(err, zk.ErrNoNode, zk.ErrNoAuth) }
 	names, err := z.Children(ctx, unguardedDir)
 	if err != nil {
-		return Ignore(err, zk.ErrNoNode, zk.ErrNoAuth) != nil
+		return inconclusive(err)
 	}
 	return slices.ContainsFunc(names, func(name string) bool {
 		result, err := z.Do(ctx, zk.GetOp(z.Path(unguardedDir, name)))
 		// Only an ephemeral znode stands for a running gateway.
-		return result.Stat.EphemeralOwner != 0 || Ignore(err, zk.ErrNoNode, zk.ErrNoAuth) != nil
+		return result.Stat.EphemeralOwner != 0 || inconclusive(err)
 	})
 }

@@ -36,9 +36,9 @@ type PendingConn struct {
 	from         *Origin // nil: Origin derives it from the socket
 	loginLimiter *loginLimiter
 	since        time.Time
-	evict        context.CancelFunc
-	stopClosing  func() bool   // keeps the end of Context from closing the socket; false if it is too late
-	silentEntry  *list.Element // its entry in loginLimiter.silent
+	cancel       context.CancelFunc // ends Context
+	stopClosing  func() bool        // keeps the end of Context from closing the socket; false if it is too late
+	silentEntry  *list.Element      // its entry in loginLimiter.silent
 }
 
 // newLoginLimiter gives pending connections a sixteenth of the process's file descriptors, but 16 to 1,024 places.
@@ -53,7 +53,7 @@ func (l *loginLimiter) enter(ctx context.Context, c net.Conn) *PendingConn {
 		return nil
 	}
 	p := &PendingConn{Socket: c, loginLimiter: l, since: time.Now()}
-	p.Context, p.evict = context.WithTimeout(ctx, loginTimeout)
+	p.Context, p.cancel = context.WithTimeout(ctx, loginTimeout)
 	p.stopClosing = context.AfterFunc(p.Context, func() { _ = c.Close() })
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -90,7 +90,7 @@ func (l *loginLimiter) evictOldest() {
 	}
 	if conn := oldest.Value.(*PendingConn); time.Since(conn.since) > silenceMax {
 		l.silent.Remove(oldest)
-		conn.evict()
+		conn.cancel()
 	}
 }
 
@@ -114,7 +114,7 @@ func (p *PendingConn) LoginReceived() {
 func (p *PendingConn) Finish() bool {
 	p.LoginReceived()
 	open := p.stopClosing()
-	p.evict() // now only frees the context
+	p.cancel()
 	return open
 }
 

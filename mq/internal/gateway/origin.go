@@ -79,14 +79,15 @@ func originOf(ctx context.Context, c net.Conn) (Origin, error) {
 // forwarded is not from this machine, even if the proxy is. Nor is one that a browser makes for a page from elsewhere.
 // Comparing Origin with Host would not tell that, since any site can point its own name at loopback.
 func OriginOfRequest(r *http.Request) Origin {
-	forwarded := loopback.IsProxied(r.Header)
+	foreignPage := false
 	if page := r.Header.Get("Origin"); page != "" {
 		u, err := url.Parse(page)
-		forwarded = forwarded || err != nil || !loopback.IsHost(u.Hostname())
+		foreignPage = err != nil || !loopback.IsHost(u.Hostname())
 	}
 	own, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
-	local := loopback.IsPeer(r.RemoteAddr) || loopback.IsPrivate(own) // private: memory, a pipe or a Unix socket
-	return Origin{Address: r.RemoteAddr, Local: local && !forwarded, TLS: r.TLS, requestBytes: requestBytes(r)}
+	localPeer := loopback.IsPeer(r.RemoteAddr) || loopback.IsPrivate(own) // private: memory, a pipe or a Unix socket
+	local := localPeer && !loopback.IsProxied(r.Header) && !foreignPage
+	return Origin{Address: r.RemoteAddr, Local: local, TLS: r.TLS, requestBytes: requestBytes(r)}
 }
 
 // IsRefusedTLS reports whether an error of PendingConn.Origin comes from the TLS handshake itself. It returns false if

@@ -50,7 +50,7 @@ type PrivateTopics struct {
 	Znodes          *Znodes
 	Log             *slog.Logger
 
-	noted ownLogin // zero until noteLogin has succeeded
+	notedLogin ownLogin // zero until noteLogin has succeeded
 }
 
 // ownLogin is what a broker says of the gateway's login: see wire.GatewayTag.
@@ -60,8 +60,13 @@ type ownLogin struct {
 	barred    bool   // the setting exists, and does not exempt this login's wildcard
 }
 
+// lacksExemption reports whether the login needs a znode in loginsDir, and is not among its children.
+func (l ownLogin) lacksExemption(exempt []string) bool {
+	return l.wildcard && !slices.Contains(exempt, url.QueryEscape(l.principal))
+}
+
 // HasAuthorizer reports whether Protect has found brokers that can close the topics.
-func (p *PrivateTopics) HasAuthorizer() bool { return p.noted.principal != "" }
+func (p *PrivateTopics) HasAuthorizer() bool { return p.notedLogin.principal != "" }
 
 // Protect records this gateway's login in loginsDir if the login relies on a wildcard. It copies all recorded logins
 // into the topic config acl.KeyPrivate, which exempts them. The gateway calls it before serving, and then periodically.
@@ -75,12 +80,11 @@ func (p *PrivateTopics) Protect(ctx context.Context) error {
 	if Ignore(err, zk.ErrNoNode) != nil {
 		return err
 	}
-	noteLost := login.wildcard && !slices.Contains(exempt, url.QueryEscape(login.principal))
-	if login != p.noted || noteLost {
+	if login != p.notedLogin || login.lacksExemption(exempt) {
 		if err := p.noteLogin(ctx, login); err != nil {
 			return err
 		}
-		p.noted = login
+		p.notedLogin = login
 	}
 	if login.barred {
 		return ErrBarred
@@ -169,7 +173,7 @@ func (p *PrivateTopics) updateSetting(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if p.noted.wildcard && !slices.Contains(exempt, url.QueryEscape(p.noted.principal)) {
+	if p.notedLogin.lacksExemption(exempt) {
 		return errors.New("the znode of the gateway's login has just been deleted") // the setting would lock it out
 	}
 	wanted := acl.PrivateValue(exempt)
