@@ -25,25 +25,23 @@ func (s *Scheduler) flush() {
 	for wake.Wait(s.ctx, tick.C) {
 		s.flushDue()
 
-		s.flushed.Added.Arm(added) // the next Add signals added
-		if s.flushed.Empty() {
+		s.flushCandidates.Added.Arm(added) // the next Add signals added
+		if s.flushCandidates.Empty() {
 			wake.Wait(s.ctx, added)
 		}
 		tick.Again()
 	}
 }
 
-// flushDue syncs the logs whose flush.ms has passed.
-// s.flushed is the set of replicas whose topics may set flush.ms. Take empties it, and those that still do are put
-// back.
+// flushDue syncs the logs whose flush.ms has passed. It takes all candidates, and puts back those that still set it.
 func (s *Scheduler) flushDue() {
-	for p := range s.flushed.Take() {
+	for p := range s.flushCandidates.Take() {
 		status := p.UpkeepStatus()
 		if status.Closed || status.FlushMillis == 0 {
 			continue
 		}
 
-		s.flushed.Add(p)
+		s.flushCandidates.Add(p)
 		if now := s.cfg.Broker.Clock.Steady(); now-p.flushedAt >= status.FlushMillis {
 			p.flushedAt = now
 			_ = p.Log.Flush() // the log reports a failure to its replica
@@ -53,15 +51,18 @@ func (s *Scheduler) flushDue() {
 
 // Used queues a replica for the next checkpoint, because its log was read or written.
 func (s *Scheduler) Used(p *Replica) {
-	if !p.used.Load() && !p.used.Swap(true) { // the Load saves a write if the replica is queued already
-		s.used.Add(p)
+	if p.awaitsCheckpoint.Load() { // cheaper than the Swap
+		return
+	}
+	if queued := p.awaitsCheckpoint.Swap(true); !queued {
+		s.toCheckpoint.Add(p)
 	}
 }
 
 // checkpoint saves the checkpoints that make the next start quick.
 func (s *Scheduler) checkpoint() {
-	for p := range s.used.Take() {
-		p.used.Store(false)
+	for p := range s.toCheckpoint.Take() {
+		p.awaitsCheckpoint.Store(false)
 		if err := p.Log.Checkpoint(); p.isNewError(err) {
 			s.log.Warn("a checkpoint failed", "topic", p.Topic, "partition", p.Key.Index, "err", err)
 		}
@@ -78,21 +79,13 @@ const (
 	settleBytes  = 256 << 10
 )
 
-// settleLogs bounds what a start after a kill has to read, which would otherwise be the last segment of every log. The
-// logs with the most unsettled bytes go first.
+// settleLogs bounds what a start after a kill has to read, which would otherwise be the last segment of every log.
 func (s *Scheduler) settleLogs() {
 	for retry.Sleep(s.ctx, SettlePeriod) == nil {
 		s.cfg.Pace.WaitWhileIdle(s.ctx)
 		s.saveLastAppends()
 
-		due := map[*Replica]int64{} // the bytes that a start would have to read
-		for _, p := range s.cfg.Replicas() {
-			if n, d := p.Log.Checkpoints.RecoveryBytes(), p.Dir(); n >= settleBytes && !d.Full() && !d.InMemory() {
-				due[p] = n
-			}
-		}
-
-		for i, p := range slices.SortedFunc(maps.Keys(due), func(a, b *Replica) int { return cmp.Compare(due[b], due[a]) }) {
+		for i, p := range s.toSettle() {
 			if i == settleMax || s.ctx.Err() != nil {
 				break
 			}
@@ -101,4 +94,16 @@ func (s *Scheduler) settleLogs() {
 			}
 		}
 	}
+}
+
+// toSettle returns the logs that are worth settling, those with the most unsettled bytes first.
+func (s *Scheduler) toSettle() []*Replica {
+	unsettled := map[*Replica]int64{}
+	for _, p := range s.cfg.Replicas() {
+		bytes := p.Log.Checkpoints.RecoveryBytes()
+		if dir := p.Dir(); bytes >= settleBytes && !dir.Full() && !dir.InMemory() {
+			unsettled[p] = bytes
+		}
+	}
+	return slices.SortedFunc(maps.Keys(unsettled), func(a, b *Replica) int { return cmp.Compare(unsettled[b], unsettled[a]) })
 }

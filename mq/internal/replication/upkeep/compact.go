@@ -97,14 +97,15 @@ func (c *compactor) compact(p *Replica, nowMillis int64) {
 	before := p.Log.Size()
 	began := time.Now()
 	pace := pacer{ctx: c.ctx, since: began}
-	removed, err := p.Log.Compactor.Compact(nowMillis, p.UpkeepStatus().HighWatermark, func(bytes int) error {
+	onRead := func(bytes int) error {
 		c.progress.with(func(s *CompactionStats) {
 			s.Topic = p.Topic
 			s.Partition = p.Key.Index
 			s.BytesRead += int64(bytes)
 		})
 		return pace.read(bytes)
-	})
+	}
+	removed, err := p.Log.Compactor.Compact(nowMillis, p.UpkeepStatus().HighWatermark, onRead)
 
 	failed := err != nil && !errors.Is(err, partition.ErrClosed) && c.ctx.Err() == nil
 	c.progress.with(func(s *CompactionStats) {
@@ -113,8 +114,8 @@ func (c *compactor) compact(p *Replica, nowMillis int64) {
 		} else {
 			s.RecordsRemoved += int64(removed)
 		}
-		hasRead := s.Topic != "" // the callback above has run, so a compaction was due
-		if failed || hasRead {
+		wasDue := s.Topic != "" // only onRead sets it
+		if failed || wasDue {
 			s.Topic = ""
 			s.Partition = 0
 			s.Runs++

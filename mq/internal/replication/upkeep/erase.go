@@ -43,11 +43,14 @@ type eraser struct {
 	journalWait atomic.Int64
 }
 
-// noteEraseWait lets a topic's file.delete.delay.ms apply to the journals.
-func (e *eraser) noteEraseWait(s *brokercfg.TopicSettings) {
+// lowerJournalWait lets a topic's file.delete.delay.ms apply to the journals.
+func (e *eraser) lowerJournalWait(s *brokercfg.TopicSettings) {
 	wait := int64(s.Log.EraseWait())
-	for old := e.journalWait.Load(); wait < old && !e.journalWait.CompareAndSwap(old, wait); {
-		old = e.journalWait.Load()
+	for {
+		least := e.journalWait.Load()
+		if wait >= least || e.journalWait.CompareAndSwap(least, wait) {
+			return
+		}
 	}
 }
 
@@ -59,7 +62,7 @@ func (e *eraser) run() {
 	for wake.Wait(e.ctx, tick.C) {
 		budget := &eraseBudget{ctx: e.ctx, since: time.Now()}
 		for p := range e.replicas.Take() {
-			if e.erase(p, budget) {
+			if left := e.erase(p, budget); left {
 				e.replicas.Add(p)
 			}
 			if budget.Pace(0) != nil { // pauses if that is due, and fails when the context ends
@@ -127,7 +130,9 @@ func (b *eraseBudget) Pace(bytes int) error {
 		return nil
 	}
 
-	err := retry.Sleep(b.ctx, max(min(worked, erasePeriod), timeAtRate-worked))
+	pauseForWork := min(worked, erasePeriod)
+	pauseForRate := timeAtRate - worked
+	err := retry.Sleep(b.ctx, max(pauseForWork, pauseForRate))
 	b.since = time.Now()
 	b.bytes = 0
 	return err

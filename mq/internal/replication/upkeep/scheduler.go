@@ -45,11 +45,11 @@ type Replica struct {
 	Key   logdir.Key
 	Log   *partition.Partition
 
-	used          atomic.Bool // the replica is in Scheduler.used
-	retentionOwed atomic.Bool // the replica did not lead at the last check of retention
-	flushedAt     int64       // when flush.ms last caused a flush; Scheduler.flush owns it
-	eraseAfter    time.Time   // when to try again after erasure has failed; the eraser owns it
-	gapChecks     gapChecks   // Scheduler.thinLogs owns it
+	awaitsCheckpoint atomic.Bool // the replica is in Scheduler.toCheckpoint
+	retentionOwed    atomic.Bool // the replica did not lead at the last check of retention
+	flushedAt        int64       // when flush.ms last caused a flush; Scheduler.flush owns it
+	eraseAfter       time.Time   // when to try again after erasure has failed; the eraser owns it
+	gapChecks        gapChecks   // Scheduler.thinLogs owns it
 }
 
 // isNewError reports whether err is an error other than that the log is closed or has failed.
@@ -80,9 +80,9 @@ type Scheduler struct {
 	cfg Config
 	log *slog.Logger
 
-	used    wake.Set[*Replica] // read or written since the last checkpoint
-	flushed wake.Set[*Replica] // their topics may set flush.ms
-	thinned wake.Set[*Replica] // their topics may delete finished messages
+	toCheckpoint    wake.Set[*Replica] // read or written since the last checkpoint
+	flushCandidates wake.Set[*Replica] // their topics may set flush.ms
+	thinCandidates  wake.Set[*Replica] // their topics may delete finished messages
 	// grown are the replicas that RetainSoon has queued, usually because they have grown by a segment.
 	grown struct {
 		sync.Mutex
@@ -124,15 +124,15 @@ func (s *Scheduler) Start(wg *spawn.Group) {
 // those settings.
 func (s *Scheduler) Configure(p *Replica, settings *brokercfg.TopicSettings) {
 	if settings.FlushMillis > 0 {
-		s.flushed.Add(p)
+		s.flushCandidates.Add(p)
 	}
 	if settings.Log.Compacts {
 		s.compactor.replicas.Add(p)
 	}
 	if settings.Thins {
-		s.thinned.Add(p)
+		s.thinCandidates.Add(p)
 	}
-	s.eraser.noteEraseWait(settings)
+	s.eraser.lowerJournalWait(settings)
 }
 
 // EraseLater queues a replica whose files may hold records that its log no longer has.

@@ -48,20 +48,29 @@ func (s *Scheduler) thinLogs() {
 		began := time.Now()
 		logs := s.toThin()
 		for len(logs) > 0 && time.Since(began) < thinPeriod {
-			logs = slices.DeleteFunc(logs, func(p *Replica) bool { return !s.thin(p) })
+			var hadWork []*Replica
+			for _, p := range logs {
+				if rewritten := s.thin(p); rewritten {
+					hadWork = append(hadWork, p)
+				}
+			}
+			logs = hadWork
 		}
 	}
 }
 
-// toThin returns the replicas that get a pass in this period. It empties s.thinned, the set of candidates, and puts
-// back those that are open and whose topics are still thinned.
+// toThin returns the replicas that get a pass in this period. It takes all candidates, and puts back those that are
+// open and whose topics are still thinned.
 func (s *Scheduler) toThin() (due []*Replica) {
-	for p := range s.thinned.Take() {
+	for p := range s.thinCandidates.Take() {
 		if status := p.UpkeepStatus(); status.Closed || !status.Thins {
 			continue
 		}
-		s.thinned.Add(p)
-		if p.Dir().Failure() == nil && s.thinDue(p) {
+		s.thinCandidates.Add(p)
+		if p.Dir().Failure() != nil {
+			continue
+		}
+		if s.claimPass(p) {
 			due = append(due, p)
 		}
 	}
@@ -79,22 +88,25 @@ type gapChecks struct {
 	count   int
 }
 
-// thinDue reports whether a replica gets a pass in this period. Small logs get none, so that idle queues cost nothing.
-// But a follower that was away, or whose log has just shrunk, may still have records that its leader has removed. So
-// such a follower gets gapChecksMax passes all the same.
-func (s *Scheduler) thinDue(p *Replica) bool {
-	mp := s.thinnable(s.cfg.Image(), p)
+// claimPass reports whether a replica gets a pass in this period, and updates its gapChecks.
+func (s *Scheduler) claimPass(p *Replica) bool {
+	mp := s.thinnablePartition(s.cfg.Image(), p)
 	if mp == nil {
 		return false
 	}
-	due := p.Log.Thinner.Due()
-	if due || p.gapChecks.version != mp.Version {
+	if p.Log.Thinner.Due() {
 		p.gapChecks = gapChecks{version: mp.Version}
-	}
-	if due || p.gapChecks.count == gapChecksMax {
-		return due
+		return true
 	}
 
+	// The log is small, and idle queues should cost nothing. But a follower that was away, or whose log has just
+	// shrunk, may still have records that its leader has removed. So a follower gets gapChecksMax passes.
+	if p.gapChecks.version != mp.Version {
+		p.gapChecks = gapChecks{version: mp.Version}
+	}
+	if p.gapChecks.count == gapChecksMax {
+		return false
+	}
 	p.gapChecks.count++
 	return !p.Leads() && p.Log.LEO()-p.Log.LogStart() > 1 // the last record always stays
 }
@@ -103,7 +115,7 @@ func (s *Scheduler) thinDue(p *Replica) bool {
 func (s *Scheduler) thin(p *Replica) (rewritten bool) {
 	queues := s.cfg.Queues()
 	img := s.cfg.Image()
-	mp := s.thinnable(img, p)
+	mp := s.thinnablePartition(img, p)
 	if queues == nil || mp == nil || s.ctx.Err() != nil {
 		return false
 	}
@@ -131,9 +143,9 @@ func (s *Scheduler) thin(p *Replica) (rewritten bool) {
 	return rewritten
 }
 
-// thinnable returns the replica's partition if the replica is in sync with a leader, and the brokers of all replicas
-// know thinning, even those that are down. Otherwise it returns nil.
-func (s *Scheduler) thinnable(img *metadata.Image, p *Replica) *metadata.Partition {
+// thinnablePartition returns the replica's partition if the replica is in sync with a leader, and the brokers of all
+// replicas know thinning, even those that are down. Otherwise it returns nil.
+func (s *Scheduler) thinnablePartition(img *metadata.Image, p *Replica) *metadata.Partition {
 	t := img.TopicByID(p.Key.Topic)
 	if t == nil || int(p.Key.Index) >= len(t.Partitions) {
 		return nil
