@@ -116,6 +116,9 @@ func (cfg ConsumerConfig) withDefaults() (ConsumerConfig, error) {
 	}
 
 	for tp, offset := range cfg.Partitions {
+		if tp.Partition < 0 {
+			return cfg, fmt.Errorf("mq: ConsumerConfig.Partitions: partition %d of %s is negative", tp.Partition, tp.Topic)
+		}
 		inLog := offset >= 0 || offset == OffsetEarliest || offset == OffsetLatest
 		fromGroup := offset == OffsetCommitted && cfg.Group != ""
 		if !inLog && !fromGroup {

@@ -70,6 +70,8 @@ func sequencedBatch(r *Record, producerID int64, sequence int32) ([]byte, error)
 	switch size := batch.HeaderLen + recordSizeBound(r); {
 	case producerID < 0 || sequence < 0:
 		return nil, fmt.Errorf("mq: producer id %d or sequence number %d is negative", producerID, sequence)
+	case r.Partition < 0:
+		return nil, fmt.Errorf("mq: Record.Partition is %d, and a sequenced record must name its partition: %w", r.Partition, ErrUnknownTopicOrPartition)
 	case size > requestBytesMax:
 		return nil, ErrMessageTooLarge
 	}
@@ -106,7 +108,7 @@ func (c *Client) produceBatch(ctx context.Context, tp TopicPartition, records []
 		switch {
 		case topic != nil && topic.ErrorCode != 0:
 			return false, Error(topic.ErrorCode)
-		case topic != nil && (tp.Partition < 0 || int(tp.Partition) >= len(topic.Partitions)):
+		case topic != nil && int(tp.Partition) >= len(topic.Partitions):
 			return false, ErrUnknownTopicOrPartition
 		}
 		return false, ErrLeaderNotAvailable
