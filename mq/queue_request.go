@@ -52,7 +52,8 @@ var errNotRequest = errors.New("the message was not sent with Request")
 //   - ctx's, joined with either of those; ErrClosed; those of Producer.Send.
 func (c *Client) Request(ctx context.Context, topic string, request *Message) (reply *Message, err error) {
 	w := newRequester()
-	if _, known := c.inboxes.Load(topic); !known { // track the topic, so that c.missing below can report it
+	// Before a topic's first request, have its metadata fetched, so that a timeout can be blamed on a missing topic.
+	if _, known := c.inboxes.Load(topic); !known {
 		tracked, untrack := context.WithCancel(context.Background())
 		defer untrack()
 		c.cluster.Track(tracked, withoutCreating, nil, topic)
@@ -60,7 +61,7 @@ func (c *Client) Request(ctx context.Context, topic string, request *Message) (r
 
 	err = c.request(ctx, topic, request, w, func(m *Message, _ error) bool {
 		reply = m
-		return false
+		return false // the first reply is enough
 	})
 	if reply != nil {
 		return reply, nil
@@ -113,7 +114,7 @@ func (m *Message) Reply(ctx context.Context, reply *Message) (err error) {
 // replyRecord addresses a reply to m, which came from topic. The request cannot choose the reply topic, because the
 // responder writes there with its own permissions.
 func (m *Message) replyRecord(topic string, reply *Message) (*Record, error) {
-	number, id, _ := strings.Cut(m.replyTo, ":")
+	number, id, _ := strings.Cut(m.replyTo, ":") // the reply address is PARTITION:ID
 	partition, err := strconv.ParseUint(number, 10, 31)
 	if err != nil {
 		return nil, errNotRequest
@@ -156,7 +157,7 @@ func (c *Client) request(ctx context.Context, topic string, request *Message, w 
 	if deadline, ok := ctx.Deadline(); ok && (request.TTL == 0 || time.Until(deadline) < request.TTL) {
 		r.Headers = append(r.Headers, numberHeader(share.HeaderTTL, max(millisUp(time.Until(deadline)), 1)))
 	}
-	w.headers = r.Headers
+	w.headers = r.Headers // to tell which queues' filters match (step 4)
 	return in.request(ctx, in.producer, r, w, func(m *Message, _ error) bool {
 		h.replied = true
 		return yield(m, nil)

@@ -122,7 +122,7 @@ func (c *Client) wait(ctx context.Context, r *request) error {
 	case <-ctx.Done():
 	}
 	abandoned, err := c.abandon(r, ctx.Err())
-	if !abandoned {
+	if !abandoned { // the reply came first, and err is nil
 		<-r.ready
 	}
 	return err
@@ -162,7 +162,8 @@ func (c *Client) submit(ctx context.Context, r *request) error {
 
 	c.mu.Lock()
 	full := c.mu.outstanding >= c.cfg.OutstandingMax
-	// A callback that waits, for a slot or for its reply, must not wait behind itself, so its request is urgent.
+	// Replies are normally delivered after earlier callbacks, so a callback that waited for a slot or a reply would
+	// wait for itself. Its request is therefore urgent: it needs no slot, and its reply skips c.delivery's queue.
 	// Finding out whether the caller is a callback is slow, so submit asks only while one is running.
 	mayWait := full || r.callback == nil
 	if mayWait && c.delivery.runsCallback() {
@@ -186,8 +187,9 @@ func (c *Client) submit(ctx context.Context, r *request) error {
 	return nil
 }
 
-// bindContextLocked decides who notices the end of ctx. An asynchronous request needs a contextWatch. A waiting caller
-// gets one if it reuses the last call's context, and otherwise selects on the context itself.
+// bindContextLocked decides who notices the end of ctx: the waiting caller, by a select, or a contextWatch, which
+// abandons all requests that share the context. An asynchronous request has no waiting caller, and needs the watch. For
+// other requests the watch pays off only if the context is reused.
 func (c *Client) bindContextLocked(ctx context.Context, r *request) {
 	done := ctx.Done()
 	switch {
@@ -195,7 +197,7 @@ func (c *Client) bindContextLocked(ctx context.Context, r *request) {
 		r.skipContextSelect = true
 	case r.callback != nil:
 		c.watchContextLocked(ctx, r)
-	case done == c.mu.lastContextDone && r.typ != jute.OpAuth: // abandonAll would miss an auth request, which is not in sent
+	case done == c.mu.lastContextDone && r.typ != jute.OpAuth: // auth requests wait in a list that the watch does not search
 		r.skipContextSelect = true
 		c.watchContextLocked(ctx, r)
 	}

@@ -111,7 +111,8 @@ func (c *Clock) run(ctx context.Context, log *slog.Logger) {
 		}
 
 		before := c.Paused()
-		wait := beat.Next(period/8, period) // until a multiple of period, when the process's other timers fire too
+		// Wake at a multiple of period, when the process's other timers fire too, but not within period/8 from now.
+		wait := beat.Next(period/8, period)
 		c.expect(wait)
 		tick.Reset(wait)
 		wake.Wait(ctx, tick.C)
@@ -133,7 +134,7 @@ func (c *Clock) expect(wait time.Duration) {
 // checkLocked adds a pause that has just ended, and returns the uptime.
 func (c *Clock) checkLocked() time.Duration {
 	uptime := time.Since(c.origin)
-	lastRan := time.Duration(c.checkedUntil.Load())
+	lastRan := time.Duration(c.checkedUntil.Load()) // the last check, plus the grain in which readers made none
 	stoodStill := uptime > max(c.mu.due, lastRan)+tolerance
 	if stoodStill && c.alone.Load() {
 		c.paused.Add(int64(uptime - lastRan))

@@ -26,8 +26,8 @@ import (
 // startHooked replaces reader.start on a server with a hook.
 func (r *reader) startHooked(cl *call, body []byte) error {
 	r.untrackFetch()
-	// The hook does not see requests between brokers. On an in-memory network, "localhost" is the default host, from
-	// which the test's clients connect. So such a connection is a client's, whatever its client id.
+	// The hook sees no backups, no unsupported versions, and no requests between brokers. A broker is known by its
+	// client id, except on "localhost": on an in-memory network the test's clients connect from that host.
 	fromBroker := func() bool { return r.host != "localhost" && isBrokerID(cl.clientID) }
 	if cl.key == keyBackup || !cl.api.serves(cl.version) || fromBroker() {
 		return r.start(cl, body)
@@ -43,7 +43,7 @@ func (r *reader) startHooked(cl *call, body []byte) error {
 		return err
 	}
 	if fetches {
-		r.trackFetch(cl, r.waiting)
+		r.trackFetch(cl, r.waiting) // again, now with the wait that start may have begun
 	}
 	return nil
 }
@@ -131,7 +131,7 @@ func (r *reader) respondByHook(cl *call, req kmsg.Request, respond func(context.
 	r.untrackFetch()
 	ctx, cancel := context.WithCancel(r.server.ctx)
 	defer cancel()
-	if !r.awaitSent(cancel) {
+	if !r.awaitSent(cancel) { // the hook may block or close the connection, which must not affect earlier requests
 		return net.ErrClosed
 	}
 
@@ -144,7 +144,7 @@ func (r *reader) respondByHook(cl *call, req kmsg.Request, respond func(context.
 		return served
 	})
 
-	if resp == nil {
+	if resp == nil { // the hook wants the connection closed
 		return net.ErrClosed
 	}
 	if err := r.enqueue(cl); err != nil {
@@ -170,6 +170,7 @@ func (r *reader) awaitSent(interrupt func()) bool {
 	return !r.mu.closed && !r.mu.draining
 }
 
+// interruptLocked cancels the context of a hook that is making a response. Closing or draining the connection calls it.
 func (c *conn) interruptLocked() {
 	if c.mu.interrupt != nil {
 		c.mu.interrupt()
@@ -189,7 +190,7 @@ func (r *reader) serveCaptured(ctx context.Context, outer *call, req kmsg.Reques
 	resp := req.ResponseKind()
 
 	var serveErr error
-	if cl.key == kmsg.ApiVersions {
+	if cl.key == kmsg.ApiVersions { // as in reader.start, but without a place in the queue of responses
 		serveErr = cl.apiVersions(req.AppendTo(nil))
 	} else {
 		serveErr = r.serve(cl, req.AppendTo(nil))

@@ -22,7 +22,10 @@ import (
 // moveRetryPause is the time between attempts to listen at a newly configured address.
 const moveRetryPause = time.Second
 
-// Set holds one server's listeners. It is safe for concurrent use once Open and AcceptClients have returned.
+// Set holds one server's listeners. Open binds the initial addresses, and AcceptClients and AcceptPeers begin to serve
+// them. When a reconfiguration changes the server's addresses, FollowMembership moves the listeners in the background.
+//
+// It is safe for concurrent use once Open and AcceptClients have returned.
 type Set struct {
 	ctx     context.Context
 	cfg     *servercfg.Config
@@ -74,42 +77,6 @@ type addresses struct {
 
 func (a *addresses) equal(b *addresses) bool {
 	return slices.Equal(a.clients, b.clients) && slices.Equal(a.peers, b.peers)
-}
-
-// configuredAddresses returns the peer addresses of the committed and the pending configurations, and the client
-// addresses of the committed one.
-func (s *Set) configuredAddresses() addresses {
-	initial := s.cfg.Self()
-	var at addresses
-	for _, m := range *s.members.AddressSources.Load() {
-		if spec, ok := m.Member(s.cfg.ID); ok {
-			for _, address := range s.cfg.PeerListenAddresses(spec) {
-				if !slices.Contains(at.peers, address) {
-					at.peers = append(at.peers, address)
-				}
-			}
-		}
-	}
-
-	active, ok := s.members.Active.Load().Member(s.cfg.ID)
-	if !ok {
-		active = initial
-	}
-	// With Config.Relocate, a server may be started at other addresses than the ensemble's history has. Until that is
-	// settled, the addresses given at the start count, which AddressBook holds.
-	if s.members.Relocation.Load() != membership.InPlace {
-		active, _ = s.members.AddressBook.Load().Member(s.cfg.ID)
-		at.peers = s.cfg.PeerListenAddresses(active)
-	}
-	if len(at.peers) == 0 { // the server is no member, and may become one again
-		at.peers = s.cfg.PeerListenAddresses(initial)
-	}
-
-	// An endpoint at the member's original client port follows a reconfiguration of that port. The others stay.
-	for _, e := range s.cfg.Clients {
-		at.clients = append(at.clients, membership.FollowPort(e.Address, s.cfg.ClientAddress(), active.Client))
-	}
-	return at
 }
 
 // Addrs returns the client listeners' addresses, in the order of Config.Clients. A reconfiguration may change them.
@@ -238,8 +205,8 @@ func (s *Set) AcceptPeers() {
 	}
 }
 
-// FollowMembership moves the listeners to the currently configured addresses. The loop calls it, so it does not wait:
-// resolving a host can take arbitrarily long.
+// FollowMembership moves the listeners to the currently configured addresses. The server's event loop calls it, so it
+// does not wait: resolving a host can take arbitrarily long.
 func (s *Set) FollowMembership() {
 	at := s.configuredAddresses()
 	s.mu.Lock()
@@ -252,6 +219,42 @@ func (s *Set) FollowMembership() {
 		s.moving = true
 		s.accept.Go(s.move)
 	}
+}
+
+// configuredAddresses returns the peer addresses of the committed and the pending configurations, and the client
+// addresses of the committed one.
+func (s *Set) configuredAddresses() addresses {
+	initial := s.cfg.Self()
+	var at addresses
+	for _, m := range *s.members.AddressSources.Load() { // the configuration in force, and any newer ones
+		if spec, ok := m.Member(s.cfg.ID); ok {
+			for _, address := range s.cfg.PeerListenAddresses(spec) {
+				if !slices.Contains(at.peers, address) {
+					at.peers = append(at.peers, address)
+				}
+			}
+		}
+	}
+
+	active, ok := s.members.Active.Load().Member(s.cfg.ID)
+	if !ok {
+		active = initial
+	}
+	// With Config.Relocate, a server may be started at other addresses than the ensemble's history has. Until that is
+	// settled, the addresses given at the start count, which AddressBook holds.
+	if s.members.Relocation.Load() != membership.InPlace {
+		active, _ = s.members.AddressBook.Load().Member(s.cfg.ID)
+		at.peers = s.cfg.PeerListenAddresses(active)
+	}
+	if len(at.peers) == 0 { // the server is no member, and may become one again
+		at.peers = s.cfg.PeerListenAddresses(initial)
+	}
+
+	// An endpoint at the member's original client port follows a reconfiguration of that port. The others stay.
+	for _, e := range s.cfg.Clients {
+		at.clients = append(at.clients, membership.FollowPort(e.Address, s.cfg.ClientAddress(), active.Client))
+	}
+	return at
 }
 
 // move is a goroutine that retries until the server listens at the wanted addresses. Nothing else replaces listeners

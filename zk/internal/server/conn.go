@@ -18,10 +18,6 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
 )
 
-// The frontend is the part of the server that faces clients. The loop is the goroutine that runs Zab and applies
-// writes; it publishes a write by making it visible to reads. An output buffer beyond outputFreeBytes needs a
-// reservation from a budget that all connections share.
-
 // Reasons for closing a client's connection, for the server's log.
 var (
 	errTreeReplaced   = errors.New("zk: this server's tree was replaced by its leader's")
@@ -60,11 +56,13 @@ type saslLogin struct {
 	key  digestmd5.Key
 }
 
-// conn is one client's connection.
+// conn is one client's connection. It belongs to the frontend, the part of the server that faces clients. Three
+// goroutines work on it:
 //
-// The reader goroutine decodes requests. It serves a read itself if the client has no earlier request pending, and
-// otherwise queues it. The loop serves a queued read when the write before it is published. The writer goroutine sends
-// the output.
+//   - Its reader decodes requests. It serves a read itself if the client has no earlier request pending, and otherwise
+//     puts the read in queue.
+//   - The server's loop runs Zab and applies writes. It serves a queued read once the write before it is visible.
+//   - Its writer sends the replies and events that have gathered in output.
 //
 // Lock order: queue, then frontend.publishMu, then output, then frontend.outputBudget.
 type conn struct {
@@ -83,6 +81,7 @@ type conn struct {
 		buf           []byte
 		spare         []byte // a sent buffer, which becomes the next buf
 
+		// To grow beyond outputFreeBytes, buf needs a reservation from a budget that all connections share.
 		allowedCap            int   // how large buf may grow: outputFreeBytes plus its reservation
 		largestReadReply      int   // the largest response to a read in buf, which does not count towards OutputBytesMax
 		framesSent, bytesSent int64 // replies and events

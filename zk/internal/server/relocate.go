@@ -20,11 +20,11 @@ import (
 // The server cannot tell whether its directory was moved or copied. The originals may still run on a, b and c, and a
 // copy must never disturb them. So members.Relocation limits whom the server talks to:
 //
-//	state     when                                                the server
-//	Confined  it has moved, or takes part in a majority's move    talks only to given addresses, and serves no client
-//	MayMove   not confined, but it or a majority has new          also lets a moved member invite it to a move
-//	          addresses, or it started without stored ones
-//	InPlace   otherwise, and for good once it has settled         goes by the stored addresses
+//   - Confined: it talks only to the given addresses, and serves no client. That holds if its own address is new, or if
+//     it goes along with a majority whose addresses are new.
+//   - MayMove: it dials the stored addresses, but a moved member may invite it to go along. That holds if it is not
+//     confined although it or a majority has new addresses, or if it started without stored ones.
+//   - InPlace: it goes by the stored addresses. That holds otherwise.
 //
 // Confinement ends in one of two ways:
 //
@@ -32,7 +32,8 @@ import (
 //  2. A majority has moved, and elects a leader. That leader commits a "move": a new ensemble id, which shuts out any
 //     originals. Then it commits the given addresses as the stored ones (relocate).
 //
-// A server has settled once it is synchronized with a leader, is not confined, and its own two addresses agree.
+// A server has settled once it is synchronized with a leader, is not confined, and its own two addresses agree. It
+// then stays InPlace.
 
 // moveState is the loop's state for Config.Relocate.
 type moveState struct {
@@ -48,7 +49,7 @@ func (s *loop) recoverRelocation() {
 		return
 	}
 	stored := s.zab.Memberships().Active
-	s.moveState = moveState{noStoredConfig: stored.Version == 0}
+	s.moveState = moveState{noStoredConfig: stored.Version == 0} // version 0 was never committed
 	if m, err := membership.ParseMembership(stored.Spec); err == nil && !s.noStoredConfig {
 		s.members.Active.Store(&m)
 	}
@@ -74,7 +75,7 @@ func (s *loop) updateRelocation() bool {
 	relocation := membership.InPlace
 	switch {
 	case s.moveSettled:
-		s.members.AddressBook.Store(book.OverlaidWith(active))
+		s.members.AddressBook.Store(book.OverlaidWith(active)) // from now on the stored addresses override the given ones
 	case confined:
 		relocation = membership.Confined
 	case selfMoved || majorityMoved || s.noStoredConfig:
@@ -94,7 +95,7 @@ func (s *loop) hasApplied(m *membership.Membership) bool { return int64(s.applie
 // mustBeConfined reports whether the server may talk only to the given addresses.
 func (s *loop) mustBeConfined(active *membership.Membership, selfMoved, majorityMoved bool) bool {
 	if selfMoved {
-		return !s.reachedAtNewAddress
+		return !s.reachedAtNewAddress // being reached ends the confinement of a minority (case 1)
 	}
 	if majorityMoved && s.joinsMove(active) {
 		return true
@@ -126,15 +127,15 @@ func (s *loop) joinsMove(active *membership.Membership) bool {
 // ensemble id already. Suppose that the move was made in epoch 7. A server in epoch 6 has merely missed it, and may
 // join. A server in epoch 9 has gone on with the original ensemble since, and must stay there.
 func (s *loop) updateMoveEpoch(currentEpoch uint32) {
-	const noMove, anyMove = -1, 0
+	const noMove, anyMove = -1, 0                  // in place of the earliest epoch whose move the server may join
 	moveInOwnLog := s.identity.PendingMoves != nil // it may not be committed
 	switch relocation := s.members.Relocation.Load(); {
 	case relocation == membership.InPlace, relocation == membership.MayMove && !s.noStoredConfig:
-		s.members.MoveEpochMin.Store(noMove)
+		s.members.MoveEpochMin.Store(noMove) // it has stored addresses, and is not confined
 	case s.noStoredConfig || moveInOwnLog:
-		s.members.MoveEpochMin.Store(anyMove)
+		s.members.MoveEpochMin.Store(anyMove) // it began without a history, or its history has a move
 	default:
-		s.members.MoveEpochMin.Store(int64(currentEpoch))
+		s.members.MoveEpochMin.Store(int64(currentEpoch)) // it is confined: the example above
 	}
 }
 
@@ -149,14 +150,15 @@ func (s *loop) advanceMove() {
 		s.announceInfo()
 		s.publishStatus()
 	}
+	// A move replaces the ensemble id, so the leader waits until the old id is committed, and nothing is in flight.
 	leadsMove := s.lead != nil && s.members.Relocation.Load() == membership.Confined && s.identity.Committed
 	if leadsMove && s.pendingConfig == nil && s.applied >= s.zab.Status().LastZxid {
 		s.relocate()
 	}
 }
 
-// relocate proposes the new ensemble id and, once that is applied, the new addresses. The server must be a confined
-// leader that has applied all its proposals.
+// relocate carries out case 2, over several calls. The first proposes the new ensemble id. A later one, which finds
+// that id applied, proposes the new addresses. The server must be a confined leader that has applied all its proposals.
 func (s *loop) relocate() {
 	if !s.lead.moveProposed {
 		s.lead.moveProposed = true
@@ -164,9 +166,11 @@ func (s *loop) relocate() {
 		value := s.identity.WithMove(newID, s.zab.NextZxid())
 		s.proposeInternal(&tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: identity.MovesProperty, Value: value})
 	}
-	if s.identity.MovedAt() <= s.lead.inheritedZxid { // inheritedZxid is the last entry of earlier leaders
-		return // this leader's new ensemble id is not applied yet
+	ownMoveApplied := s.identity.MovedAt() > s.lead.inheritedZxid // which is the last entry of earlier leaders
+	if !ownMoveApplied {
+		return
 	}
+
 	m := membership.Membership{Servers: slices.Clone(s.members.Active.Load().Servers)}
 	for i := range m.Servers {
 		spec := &m.Servers[i]
@@ -178,7 +182,7 @@ func (s *loop) relocate() {
 		}
 	}
 	m.AssignElectionPorts()
-	const decidesQuorum = true
+	const decidesQuorum = true // a real reconfiguration, not one that is only published for reading
 	if err := s.proposeMembership(&m, logentry.Envelope{Origin: zab.ServerID(s.cfg.ID)}, decidesQuorum); err != nil {
 		s.log.Debug("new addresses not proposed yet", "err", err)
 		return

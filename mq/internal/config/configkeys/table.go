@@ -9,15 +9,19 @@ import (
 
 // This file is the table of keys, grouped by how they are set. It has every broker and topic config of Apache Kafka 2.8
 // with Kafka's type and default, every topic config of Kafka 4.4 with its broker-wide default, and the other keys of
-// later releases and of this broker that have an effect here.
+// later releases and of this broker that have an effect here. A row has:
 //
-// Default is Kafka's default, and ours is this broker's where the two differ. A broker's file gets Kafka's default,
-// unless the row is marked safer: there Kafka's default would risk acknowledged records.
-//
-// Name is a key's name as a broker config, and Topic its name as a topic config. A broker config can change at run time
-// if it has Topic or Dynamic. min and max bound a value in a file, dynamicMin and dynamicMax one that is set at run
-// time, and topicMin a topic's. refusal is the error for every value but the default and the Java classes in builtIn,
-// whose work the broker does itself. The types int16s, int32s and int64s are single integers.
+//	Name, Topic             the key's name as a broker config, and as a topic config
+//	Type                    int16s, int32s and int64s are single integers
+//	Default                 Kafka's default, which a broker's file gets
+//	ours                    this broker's default, if it differs; the Field's documentation says what "0" stands for
+//	safer                   a file gets ours too, because Kafka's default would risk acknowledged records
+//	Dynamic                 the broker config can change at run time, as can each that has a Topic
+//	min, max                the bounds in a file
+//	dynamicMin, dynamicMax  the bounds at run time
+//	topicMin                the lower bound for a topic
+//	refusal                 the error for every value but the default and those in builtIn
+//	builtIn                 Java classes whose work the broker does itself
 
 // Reasons to refuse a key.
 const (

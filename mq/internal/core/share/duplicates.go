@@ -12,15 +12,7 @@ import (
 //	fixed window    delivered  skipped  delivered   only a copy that is no duplicate opens one
 //
 // The partition's leader adds each id as it reads the log (addAndCheck), and drops ids when no record can repeat them
-// any more (ForgetIDs). The ids are not saved. A new leader rereads them from the log: Partition.idsReadTo is how far
-// it has come, and it has finished at Partition.firstUnread, the first offset that the group has not read.
-//
-// A record has two times: sent is when it first reached a broker, and appended is when it entered this log. They differ
-// for a delayed message. Each may be a producer's timestamp, and so be off by up to SkewMax.
-//
-// Both are wall-clock times, which need two corrections. A time from a clock that proved slow is moved forward
-// (correct, by Date, the current reading of the clock). And if the clock is set back by an hour, a copy sent a second
-// later seems an hour away from the first; dedupEntry.clockSetBack takes that hour out.
+// any more (ForgetIDs). The ids are not saved, only the offset of the oldest: a new leader rereads them from there.
 
 const (
 	// dedupEntriesMax bounds a group's remembered ids per partition; beyond it the oldest are dropped early.
@@ -29,27 +21,29 @@ const (
 	copiesMax = 1000
 )
 
-// dedupWindow holds the ids of recent records. It is a function of the log, so only an offset is saved and the next
-// leader rereads it. Delayed messages make the order of the log differ from the order of sending.
+// dedupWindow holds the ids of recent records. Entries refer to one another by consecutive numbers, which stay valid
+// when the front of the list is dropped.
 type dedupWindow struct {
 	list        []dedupEntry       // by offset
-	firstNumber int64              // the number of list[0]; entries are numbered consecutively
+	firstNumber int64              // the number of list[0]
 	newest      map[[16]byte]int64 // by the hash of an id, the number of its last entry that opens a window
-	// horizon is what ForgetIDs was told and could not apply yet: no record from the offset end on was sent before the
-	// time sent. end is 0 if there is no horizon.
+	// horizon keeps the arguments of a call of ForgetIDs until the group has read up to end. end is 0 if none waits.
 	horizon struct{ end, sent int64 }
 }
 
-// dedupEntry is one record's id, hashed, with its times in milliseconds.
+// dedupEntry is one record's id, hashed.
 type dedupEntry struct {
-	id                     [16]byte
-	offset, sent, appended int64
-	previous               int64 // the number of the last entry with this id that opens a window, or -1
-	// lastDuplicate is the number of the last duplicate that fell into this entry's fixed window, or 0 if none did. In
-	// such a duplicate it is opensNoWindow. Both entries must be dropped together: a leader that reread the duplicate
-	// without this entry would take it for the first copy.
+	id     [16]byte
+	offset int64
+	// sent is when the record first reached a broker, and appended when it entered this log, in milliseconds of the
+	// wall clock. They differ for a delayed message, so the list is not in the order of sent.
+	sent, appended int64
+	previous       int64 // the number of the last entry with this id that opens a window, or -1
+	// lastDuplicate is 0 unless a duplicate has fallen into a fixed window. If the entries 7 and 9 repeat entry 5, then
+	// entry 5 has 9 here, and the other two have opensNoWindow.
 	lastDuplicate int64
-	// clockSetBack is how far the clock was set back since it dated the record, as far as that is known.
+	// clockSetBack is how far the clock is known to have been set back since it dated the record. Jumps forward count
+	// against it, and a negative sum is ignored.
 	clockSetBack int64
 }
 
@@ -58,77 +52,6 @@ const opensNoWindow = -1
 
 // sharesFixedWindow reports whether the entry is a duplicate within a fixed window, or the first copy of such a one.
 func (e *dedupEntry) sharesFixedWindow() bool { return e.lastDuplicate != 0 }
-
-// sentByPresentClock returns the time of sending, as if the clock had not been set back since.
-func (e *dedupEntry) sentByPresentClock() int64 { return e.sent - max(e.clockSetBack, 0) }
-
-// gapTo returns the time between the sending of this entry's record and that of a record which was just read.
-func (e *dedupEntry) gapTo(next *dedupEntry) int64 {
-	sent := e.sentByPresentClock()
-	if next.clockSetBack > 0 { // both were dated before the clock was set back
-		sent = e.sent
-	}
-	return max(sent-next.sent, next.sent-sent)
-}
-
-// step adjusts the entries after the wall clock has jumped by some milliseconds.
-func (s *dedupWindow) step(by int64, date Date) {
-	for i := range s.list {
-		s.list[i].clockSetBack -= by
-		s.list[i].correct(date)
-	}
-}
-
-// correct converts the entry's times to the present clock, if they come from a clock that is known to have been slow.
-func (e *dedupEntry) correct(date Date) {
-	if sent := date.Correct(e.sent); sent != e.sent {
-		e.sent = sent
-		e.clockSetBack = setBackSince(sent, date.Now)
-	}
-	e.appended = date.Correct(e.appended)
-}
-
-// oldest returns the offset of the first entry, or fallback if the window is empty.
-func (s *dedupWindow) oldest(fallback int64) int64 {
-	if len(s.list) == 0 {
-		return fallback
-	}
-	return s.list[0].offset
-}
-
-// drop removes the first n entries.
-func (s *dedupWindow) drop(n int) {
-	for i := range s.list[:n] {
-		if id := s.list[i].id; s.newest[id] == s.firstNumber+int64(i) {
-			delete(s.newest, id)
-		}
-	}
-	s.list = s.list[n:]
-	s.firstNumber += int64(n)
-	if len(s.list) == 0 {
-		s.list = nil
-		s.newest = nil
-	}
-}
-
-// forget drops entries from the front of the list, and stops at the first window that was opened after the time upTo.
-// It never cuts the list between an entry and that entry's lastDuplicate, and so may drop fewer.
-func (s *dedupWindow) forget(upTo int64) (dropped int) {
-	lastDependent := int64(0) // the highest lastDuplicate so far
-	for i := range s.list {
-		e := &s.list[i]
-		windowIsOpen := e.lastDuplicate != opensNoWindow && e.sentByPresentClock() > upTo
-		if windowIsOpen {
-			break
-		}
-		lastDependent = max(lastDependent, e.lastDuplicate)
-		if mayCutAfter := lastDependent <= s.firstNumber+int64(i); mayCutAfter {
-			dropped = i + 1
-		}
-	}
-	s.drop(dropped)
-	return dropped
-}
 
 // addAndCheck adds a record's id, and reports whether an earlier record with that id was sent less than the duplicate
 // window before or after it.
@@ -140,7 +63,7 @@ func (s *dedupWindow) addAndCheck(date Date, r *Record, headers queueHeaders, g 
 	number := s.firstNumber + int64(len(s.list))
 	e := dedupEntry{id: [16]byte(sum[:]), offset: r.Offset, sent: headers.sentAt(&r.Record), appended: headers.appendedAt(&r.Record), previous: -1}
 	e.correct(date)
-	e.clockSetBack = setBackSince(e.appended, date.Now)
+	e.clockSetBack = setBackSince(e.appended, date.Now) // an append in the future shows that the clock was set back
 
 	if at, seen := s.newest[e.id]; seen {
 		e.previous = at
@@ -167,7 +90,9 @@ func (s *dedupWindow) earlierCopy(e *dedupEntry, window int64) *dedupEntry {
 	number := e.previous
 	for compared := 0; number >= s.firstNumber && compared < copiesMax; compared++ {
 		other := &s.list[number-s.firstNumber]
-		if other.appended+2*SkewMax <= e.sent-window { // this copy is too old, and the remaining ones are older
+		// This copy and all earlier ones were sent by the time of its append, so none matches if that lies before the
+		// window. Either time may be a producer's timestamp, and so be off by SkewMax.
+		if other.appended+2*SkewMax <= e.sent-window {
 			return nil
 		}
 		if other.gapTo(e) < window {
@@ -179,6 +104,7 @@ func (s *dedupWindow) earlierCopy(e *dedupEntry, window int64) *dedupEntry {
 }
 
 // ForgetIDsAt returns when the window of the oldest id ends, or Never. It returns 0 while ids are still to be reread.
+// Receivers may have windows of their own, so the longest counts.
 func (p *Partition) ForgetIDsAt() int64 {
 	switch {
 	case p.rereadsIDs():
@@ -189,9 +115,10 @@ func (p *Partition) ForgetIDsAt() int64 {
 	return p.recentIDs.list[0].sentByPresentClock() + p.settings.longestWindow()
 }
 
-// ForgetIDs drops the ids that no record can repeat any more. The caller knows that no record from the offset end on
-// was sent before the time sent. A delayed message that still waits was sent in the past, so the ids from around its
-// send time must stay.
+// ForgetIDs drops the ids that no record can repeat any more. The arguments are a horizon: the caller knows that no
+// record from the offset end on was sent before the time sent, not even a delayed message that still waits.
+//
+// With end 500, sent 12:00 and a window of 10 minutes, the ids up to 11:50 go once the group has read up to offset 500.
 func (p *Partition) ForgetIDs(end, sent int64) {
 	s := &p.recentIDs
 	// A backlog is the records of a busy key that wait only in the log. The next leader needs the ids to find the
@@ -200,15 +127,94 @@ func (p *Partition) ForgetIDs(end, sent int64) {
 		return
 	}
 
-	// A horizon applies once the group has read up to its end. A lagging group keeps its old horizon until then,
-	// because it would never reach an end that kept moving.
-	if s.horizon.end == 0 || end <= p.firstUnread {
+	// A new horizon replaces a waiting one only if the group has reached it already. A lagging group would never reach
+	// an end that kept moving.
+	noneWaits := s.horizon.end == 0
+	if noneWaits || end <= p.firstUnread {
 		s.horizon.end = end
 		s.horizon.sent = sent
 	}
-	if s.horizon.end <= p.firstUnread && p.idsReadTo == p.firstUnread {
+	if s.horizon.end <= p.firstUnread && p.idsReadTo == p.firstUnread { // reached, and no id is left to reread
 		dropped := s.forget(s.horizon.sent - p.settings.longestWindow())
 		p.needsSave = p.needsSave || dropped > 0
 		s.horizon.end = 0
 	}
+}
+
+// forget drops entries from the front of the list, and stops at the first window that was opened after the time upTo.
+//
+// It keeps the first copy of a fixed window until that copy's lastDuplicate can go too. A leader that reread only the
+// duplicate would take it for a first copy.
+func (s *dedupWindow) forget(upTo int64) (dropped int) {
+	lastDependent := int64(0) // the highest lastDuplicate so far
+	for i := range s.list {
+		e := &s.list[i]
+		windowIsOpen := e.lastDuplicate != opensNoWindow && e.sentByPresentClock() > upTo
+		if windowIsOpen {
+			break
+		}
+		lastDependent = max(lastDependent, e.lastDuplicate)
+		if mayCutAfter := lastDependent <= s.firstNumber+int64(i); mayCutAfter {
+			dropped = i + 1
+		}
+	}
+	s.drop(dropped)
+	return dropped
+}
+
+// oldest returns the offset of the first entry, or fallback if the window is empty.
+func (s *dedupWindow) oldest(fallback int64) int64 {
+	if len(s.list) == 0 {
+		return fallback
+	}
+	return s.list[0].offset
+}
+
+// drop removes the first n entries.
+func (s *dedupWindow) drop(n int) {
+	for i := range s.list[:n] {
+		if id := s.list[i].id; s.newest[id] == s.firstNumber+int64(i) {
+			delete(s.newest, id)
+		}
+	}
+	s.list = s.list[n:]
+	s.firstNumber += int64(n)
+	if len(s.list) == 0 {
+		s.list = nil
+		s.newest = nil
+	}
+}
+
+// The rest of this file keeps the entries' times comparable when the wall clock jumps. Say a record is sent at 10:00,
+// the clock is set back by an hour, and a copy follows a minute later, at 9:01. The first entry's clockSetBack is then
+// an hour: by the present clock it was sent at 9:00, and the gap is one minute.
+
+// sentByPresentClock returns the time of sending, as if the clock had not been set back since.
+func (e *dedupEntry) sentByPresentClock() int64 { return e.sent - max(e.clockSetBack, 0) }
+
+// gapTo returns the time between the sending of this entry's record and that of a record which was just read.
+func (e *dedupEntry) gapTo(next *dedupEntry) int64 {
+	sent := e.sentByPresentClock()
+	if next.clockSetBack > 0 { // both were dated before the clock was set back
+		sent = e.sent
+	}
+	return max(sent-next.sent, next.sent-sent)
+}
+
+// step adjusts the entries after the wall clock has jumped by some milliseconds, which are negative for a jump back.
+func (s *dedupWindow) step(by int64, date Date) {
+	for i := range s.list {
+		s.list[i].clockSetBack -= by
+		s.list[i].correct(date)
+	}
+}
+
+// correct moves the entry's times forward if they come from a clock that proved slow. date has the present time, and
+// the history of such clocks.
+func (e *dedupEntry) correct(date Date) {
+	if sent := date.Correct(e.sent); sent != e.sent {
+		e.sent = sent
+		e.clockSetBack = setBackSince(sent, date.Now) // the old value belonged to the uncorrected time
+	}
+	e.appended = date.Correct(e.appended)
 }

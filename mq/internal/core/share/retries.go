@@ -37,6 +37,9 @@ const (
 //	RetriesFirst  retries      new records           retries, if any left
 //	NewFirst      new records  retries, if any left
 //	NewOnly       new records
+//
+// A partition may hold its retries back even from a pass that wants them (requeuedComesFirst). So they get a last pass
+// if the fetch would otherwise stay empty.
 func (prefers Preference) Passes(pass func(Preference) (got, retriesLeft bool)) {
 	got, retriesLeft := pass(prefers)
 	if !got && prefers == RetriesFirst {
@@ -47,8 +50,8 @@ func (prefers Preference) Passes(pass func(Preference) (got, retriesLeft bool)) 
 	}
 }
 
-// dueInThisRound is the due time of a retry that a member has fetched, and given back unhandled. It is long past,
-// and puts the retry back into the current round.
+// dueInThisRound is a special entry.due, for a retry that a member has fetched and given back unhandled. As a time it
+// is long past, so there is no backoff. As a mark it tells add that the retry has not had its turn in this round.
 const dueInThisRound = 1
 
 // retries lists the offsets of a Partition's entries in the phase retryable.
@@ -70,7 +73,7 @@ func (r *retries) add(e *entry) {
 }
 
 // nextRetry returns the retry that a pass is to look at next. It returns false if there is none, or the pass takes new
-// records.
+// records. Either way it sets f.RetriesLeft, for Passes.
 func (p *Partition) nextRetry(f *Fetch) (offset int64, ok bool) {
 	hasRetries := len(p.retries.round)+len(p.retries.nextRound) > 0
 	f.RetriesLeft = hasRetries && f.Mode != Alone // Alone takes only suspects of a crash
@@ -91,7 +94,7 @@ func (p *Partition) firstRetryOfPass(f *Fetch) (offset int64, ok bool) {
 	if !retriesHaveTurn || p.requeuedComesFirst(f) {
 		return 0, false
 	}
-	f.retriesScannedTo = 0
+	f.retriesScannedTo = 0 // look at the round from its start
 	if offset, ok := p.firstOfRound(f); ok {
 		return offset, true
 	}

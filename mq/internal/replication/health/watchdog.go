@@ -18,12 +18,15 @@ import (
 )
 
 // A broker can keep its ZooKeeper session although its disk hangs (stalls) or its links to other brokers are cut. Such
-// a broker is sick. Each broker writes the faults that it sees to its report, a znode, and the diagnosis tells from all
-// reports who is sick. A sick broker resigns: healthy replicas take over its partitions.
+// a broker is sick, and resigns: healthy replicas take over its partitions. At each tick the watchdog takes three
+// steps:
 //
-// A visit tells every replica's state machine (its core) the state of the session and of its disk. session.unconfirmed
-// counts the ticks since the ensemble may last have heard of the session. The session has lapsed when other brokers may
-// have taken over.
+//  1. It observes the disks, the links and the session (Check). The session has "lapsed" if the ensemble has not
+//     confirmed it for so long that other brokers may have taken over.
+//  2. While something is wrong, it tells each replica's state machine, the core, what it has found (visit).
+//  3. It publishes the faults in the broker's report, a znode (sendReport).
+//
+// The reports of all brokers come back in the metadata as Image.Diagnosis, which says who is sick.
 
 // Tick is the time between two calls of Watchdog.Check. The replicas' cores count time in the same ticks.
 const Tick = 100 * time.Millisecond
@@ -34,9 +37,11 @@ func Ticks(d time.Duration) int { return int((d + Tick - 1) / Tick) }
 const (
 	// visitTicks is how often the watchdog visits all replicas while something is wrong in the cluster.
 	visitTicks = 5
-	// stuckTicks is how long the watchdog waits before it acts on a second sign of trouble. See diskWatch.blocksAll,
-	// sessionWatch.update and Watchdog.isolatedByStall.
+	// stuckTicks is how long a delay must last to count as trouble: in applying an image, in confirming the session, or
+	// in reconnecting to ZooKeeper.
 	stuckTicks = 10
+	// fetchSlackTicks is how much longer than ReplicaFetchWaitMax a fetch may take on a healthy link.
+	fetchSlackTicks = 5
 	// reportedPartitionsMax bounds the partitions that a report lists. A fault that affects more of them is reported
 	// for all partitions.
 	reportedPartitionsMax = 10_000
@@ -98,12 +103,12 @@ type Watchdog struct {
 	servingOnStalled int
 
 	// Other goroutines use the remaining fields.
-	fetchRound   atomic.Int64 // see RepeatFetches
+	fetchRound   atomic.Int64 // counts the calls of RepeatFetches
 	unreported   atomic.Bool  // a directory has stalled, and the broker's report of that is on its way
-	sharedStall  atomic.Bool  // see checkSharedStall
+	sharedStall  atomic.Bool  // other brokers' stalls are probably this broker's too
 	sickness     atomic.Pointer[string]
 	resignations atomic.Int64
-	clients      atomic.Pointer[clientView] // nil unless the session has lapsed
+	clients      atomic.Pointer[clientView] // what clients are told while the session has lapsed; otherwise nil
 }
 
 // New returns a watchdog whose probes end with ctx.
@@ -116,7 +121,7 @@ func New(ctx context.Context, cfg Config) *Watchdog {
 			all: make([]disk, len(cfg.Dirs.All())),
 		},
 		links: linkWatch{
-			self: self, quietTicks: Ticks(cfg.Broker.ReplicaFetchWaitMax) + 5, spawn: cfg.Go, peers: map[int32]*link{},
+			self: self, quietTicks: Ticks(cfg.Broker.ReplicaFetchWaitMax) + fetchSlackTicks, spawn: cfg.Go, peers: map[int32]*link{},
 			probe: func(img *metadata.Image, broker int32) probeState { return probe(ctx, cfg.Dialer, img, self, broker) },
 		},
 		session: sessionWatch{timeout: cfg.Broker.ZookeeperSessionTimeout},
@@ -133,7 +138,8 @@ func (w *Watchdog) Check(now int) {
 
 	disksChanged := w.disks.check(now)
 	stallUndiagnosed := w.disks.stalled() && img.Diagnosis.Disk(w.self) == ""
-	w.unreported.Store(stallUndiagnosed && img.Resignations()) // no report comes unless all live brokers support reports
+	reportIsComing := stallUndiagnosed && img.Resignations() // a feature: all live brokers write and read reports
+	w.unreported.Store(reportIsComing)
 	w.checkSharedStall(img, session)
 
 	w.fetchers = w.cfg.Fetchers(w.fetchers[:0])
@@ -141,36 +147,37 @@ func (w *Watchdog) Check(now int) {
 	w.tickSession(session, linkTrouble)
 	lapseChanged := w.checkLapse(img)
 
-	sameImage := w.diagnosis == &img.Diagnosis
+	sameImage := w.diagnosis == &img.Diagnosis // spares the comparison
 	diagnosisChanged := !sameImage && !w.diagnosis.Equal(&img.Diagnosis)
 	w.diagnosis = &img.Diagnosis
 	w.act(now, img, session, disksChanged || lapseChanged || diagnosisChanged)
 }
 
-// act sends the report. Before that it visits the replicas if a finding has changed, or every visitTicks from the start
-// of any trouble until a visit has seen its end.
+// act takes steps 2 and 3. It visits the replicas at once if a finding has changed. Otherwise it does so every
+// visitTicks while there is trouble, and once more after the trouble has ended.
 func (w *Watchdog) act(now int, img *metadata.Image, session *zksession.Session, changed bool) {
-	sessionInDoubt := w.session.lapsed || w.session.unconfirmed > 1
+	sessionInDoubt := w.session.lapsed || w.session.unconfirmed > 1 // in ticks; a prompt confirmation may span one
 	troubled := sessionInDoubt || w.disks.fault() != "" || !img.Diagnosis.Empty()
 	if troubled {
-		w.cfg.Pace.Wake()
+		w.cfg.Pace.Wake() // keeps a test's cluster from slowing its timers down as if it were idle
 	}
 
-	const relist = true
+	const samePartitions, relistPartitions = false, true
 	revisit := (troubled || w.troubledAtVisit) && now-w.visitedAt >= visitTicks
 	if !changed && !revisit {
-		w.sendReport(session, !relist)
+		w.sendReport(session, samePartitions)
 		return
 	}
 	w.troubledAtVisit = troubled
 	w.visitedAt = now
 	w.visit()
-	w.sendReport(session, relist)
+	w.sendReport(session, relistPartitions)
 	w.noteSickness(img)
 }
 
-// Quiet reports whether the watchdog has nothing to time: as of the last Check the broker is healthy and the only one,
-// and its disks are not in use. If so, their next use signals activity. Only the caller of Check may call it.
+// Quiet reports whether the calls of Check may pause: as of the last one the broker is healthy and the only one, and
+// its disks are not in use. If so, the next use of a disk sends on the channel activity. Only the caller of Check may
+// call it.
 func (w *Watchdog) Quiet(activity chan<- struct{}) bool {
 	alone := len(w.links.peers) == 0
 	sessionConfirmed := w.reportSession != nil && w.session.unconfirmed == 0
@@ -180,8 +187,8 @@ func (w *Watchdog) Quiet(activity chan<- struct{}) bool {
 	return !slices.ContainsFunc(w.disks.all, func(d disk) bool { return !d.dir.Quiet(activity) })
 }
 
-// checkSharedStall tells the replicas and the controller whether other brokers' stalls are probably this broker's too.
-// Stalled brokers then keep their partitions.
+// checkSharedStall tells the replicas and the controller whether other brokers' stalls are probably this broker's too,
+// as when they share a disk. A takeover would not help then, so stalled brokers keep their partitions.
 func (w *Watchdog) checkSharedStall(img *metadata.Image, session *zksession.Session) {
 	slow := slices.ContainsFunc(w.disks.all, func(d disk) bool { return d.dir.Slow() })
 	others := !img.Diagnosis.Empty() && slices.ContainsFunc(img.BrokerIDs(), func(id int32) bool {
@@ -196,15 +203,15 @@ func (w *Watchdog) checkSharedStall(img *metadata.Image, session *zksession.Sess
 	}
 }
 
-// sendReport passes the broker's report to the controller core, if it has changed. With relist, it lists the affected
-// partitions anew.
+// sendReport has the broker's report written, if it has changed. session.Controller does that on every broker, elected
+// or not. With relist, sendReport lists the affected partitions anew.
 func (w *Watchdog) sendReport(session *zksession.Session, relist bool) {
 	if session == nil {
 		return
 	}
 
 	r := zklayout.Report{Incarnation: session.Incarnation(), Disk: w.disks.fault(), Partitions: w.report.Partitions}
-	r.Unreached, r.Acknowledged = w.links.findings()
+	r.Unreached, r.Acknowledged = w.links.findings() // whom this broker cannot reach, and who reports that of it
 	if relist || r.Disk != w.report.Disk {
 		r.Partitions = w.affectedPartitions()
 	}
@@ -216,7 +223,8 @@ func (w *Watchdog) sendReport(session *zksession.Session, relist bool) {
 	}
 }
 
-// affectedPartitions lists the partitions in directories with a fault. It returns nil if that is all or none of them.
+// affectedPartitions lists the partitions in directories with a fault. It returns nil if there is no fault, or if the
+// fault is to be reported for all partitions.
 func (w *Watchdog) affectedPartitions() map[zklayout.ID][]int32 {
 	anyHealthy := slices.ContainsFunc(w.disks.all, func(d disk) bool { return d.fault == "" && d.dir.Failure() == nil })
 	// With blocksAll, a stalled directory holds up the metadata, and thereby the healthy directories too.
@@ -286,8 +294,10 @@ func (w *Watchdog) ConfigureCore(key logdir.Key, cfg replicastate.Config) replic
 		o := replicastate.HealthView{Broker: w.self, Diagnosis: &w.cfg.View.Image().Diagnosis, Unreported: w.unreported.Load(), SharedStall: w.sharedStall.Load()}
 		return o.Fitness(broker, key.Topic, key.Index)
 	}
-	// The longest time until the reports show a fault, and the longest pause between a healthy follower's fetches.
+	// The longest time until the reports show a cut link: a fetch becomes overdue, a probe gets no response, the other
+	// broker acknowledges the report of that, and the brokers act.
 	cfg.DiagnosisTicks = w.links.quietTicks + unreachedTicks + acknowledgeTicks + Ticks(diagnosisSlack)
+	// The longest pause between a healthy follower's fetches, as the core sees them.
 	cfg.FetchTicks = 2*w.links.quietTicks + visitTicks
 	return cfg
 }
@@ -307,7 +317,8 @@ func (w *Watchdog) QuietPeriod() time.Duration { return time.Duration(w.links.qu
 // partition only once in a session, so its leader would otherwise not see that the follower is still there.
 func (w *Watchdog) RepeatFetches() { w.fetchRound.Add(1) }
 
-// FollowerFetched records that a follower has sent a request. The result changes with each call of RepeatFetches.
+// FollowerFetched records that a follower has sent a request at the tick now. A result that differs from the last one
+// tells the follower's fetch session that RepeatFetches was called.
 func (w *Watchdog) FollowerFetched(now int64) (round int64) {
 	if w.links.fetchedAt.Load() != now+1 { // plus one, so that 0 means no fetch
 		w.links.fetchedAt.Store(now + 1)

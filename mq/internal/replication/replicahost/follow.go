@@ -23,7 +23,7 @@ import (
 
 // takeFetched applies a leader's fetch response to this follower: it appends, truncates or resets the log, as the core
 // decides. It returns true if the next fetch should come after a pause. With syncNow it waits for the sync.
-func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchResponseTopicPartition, syncNow bool) (failed bool) {
+func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchResponseTopicPartition, syncNow bool) (backOff bool) {
 	// If the leader cannot read its log here, a repair may put its own batches into the response.
 	p.repair.Patch(req, rp)
 	p.lockLog()
@@ -38,12 +38,12 @@ func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchRespo
 	decisionEffects := p.drainLocked()
 	p.mu.Unlock()
 
-	failed = action.Kind == replicastate.Stale || resp.Code != kerr.None
+	backOff = action.Kind == replicastate.Stale || resp.Code != kerr.None
 	if err := p.applyAction(action, req.LeaderEpoch, rp, syncNow); err != nil {
-		failed = true
+		backOff = true
 		p.logFollowError(err)
 	}
-	if resp.Code == kerr.None && resp.DivergingEpoch < 0 {
+	if resp.Code == kerr.None && resp.DivergingEpoch < 0 { // this log agrees with the leader's
 		p.followStart(resp.LogStart)
 		justCaughtUp := req.Offset < resp.HighWatermark && resp.HighWatermark <= p.log.LEO()
 		if justCaughtUp {
@@ -54,20 +54,20 @@ func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchRespo
 	p.mu.Lock()
 	changeEffects := p.drainLocked()
 	// A replica that had lost records may have caught up with a leader that lacks them too. Its saved high watermark is
-	// then too high.
+	// then above the value to save now (Checkpoint), so the file of watermarks has to be written again.
 	if p.mu.savedWatermarkMax > p.mu.core.Checkpoint() {
 		p.shared.watermarks.dirty.Store(true)
 	}
 	p.mu.Unlock()
-	p.applyRole()
+	p.applyRole() // the core may have taken a new role, such as Failed; applying it needs the locked log
 	p.unlockLog()
 
-	// applyRole has dealt with any new role.
+	// applyRole has dealt with any new role, so carryOut need not.
 	decisionEffects.roleChanged = false
 	changeEffects.roleChanged = false
 	p.carryOut(&decisionEffects)
 	p.carryOut(&changeEffects)
-	return failed
+	return backOff
 }
 
 // responseForCore converts a partition's part of a fetch response. The log is locked.
@@ -132,7 +132,7 @@ func (p *Replica) applyAction(action replicastate.Action, epoch int32, rp *kmsg.
 
 func (p *Replica) appendFetched(epoch int32, records []byte, syncNow bool) (err error) {
 	switch {
-	case p.dir.Load().Refuses(p.topic):
+	case p.dir.Load().Refuses(p.topic): // for lack of space
 		err = logdir.ErrFull
 	case syncNow:
 		_, err = p.log.AppendAsFollowerNow(epoch, records)

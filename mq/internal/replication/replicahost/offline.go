@@ -55,7 +55,7 @@ func (m *offlineReporter) run() {
 			}
 		}
 		writing.Wait()
-		_ = retry.Sleep(m.ctx, zksession.RetryPause)
+		_ = retry.Sleep(m.ctx, zksession.RetryPause) // a failed write has asked for the next round already
 	}
 }
 
@@ -86,12 +86,13 @@ func (m *offlineReporter) neededAmendment(img *metadata.Image, t *metadata.Topic
 		if !m.unopenedIsOffline(mp, key) {
 			return nil
 		}
-		const untrusted = false
+		const untrusted = false // no loss of records is known
 		return m.listOffline(img, mp, untrusted)
 	}
 
-	// A failed replica may have lost acknowledged records if its topic relaxes flush, and so acknowledges them before
-	// they are synced, or if its directory was unmounted or replaced.
+	// An open replica is listed if its directory has failed, or if it is untrusted: it may have lost acknowledged
+	// records. That is so if the directory was unmounted or replaced, or after a failure in a topic that relaxes flush,
+	// and so acknowledges records before they are synced. Any other failed log is not listed, and is reopened later.
 	switch d := p.dir.Load(); {
 	case d.Failure() != nil:
 		untrusted := d.Relaxes(t.ID) || errors.Is(d.Failure(), logdir.ErrVanished)

@@ -18,7 +18,7 @@ const (
 	erasePeriod = time.Second
 	// eraseRetry is the pause after the erasure of a log has failed.
 	eraseRetry = 30 * time.Second
-	// A journal of packed partitions is erased as often as the topics ask for, within these bounds.
+	// These bound the time between two erasures of the journals; see eraser.
 	journalPauseMin = 5 * time.Second
 	journalPauseMax = 20 * time.Second
 	// eraseBytesPerSecond bounds how fast a broker reads, and so writes, the files that it rewrites.
@@ -39,7 +39,8 @@ type eraser struct {
 	dirs *logdir.Set
 
 	replicas wake.Set[*Replica] // their files may hold deleted records
-	// journalWait is the least partition.Settings.EraseWait that a replica has had in this run, in nanoseconds.
+	// journalWait is the time between two erasures of the journals, in nanoseconds. It begins at journalPauseMax, and
+	// only falls: to the shortest wait that a replica's topic has asked for.
 	journalWait atomic.Int64
 }
 
@@ -89,12 +90,12 @@ func (e *eraser) erase(p *Replica, budget *eraseBudget) (left bool) {
 	}
 
 	left, err := p.Log.Eraser.Erase(budget)
-	if !p.isNewError(err) || e.ctx.Err() != nil {
+	if !p.isNewError(err) || e.ctx.Err() != nil { // success, a closed or failed log, or a shutdown
 		return left
 	}
 
 	p.eraseAfter = time.Now().Add(eraseRetry)
-	if !p.ReportDamage(err) {
+	if isDamage := p.ReportDamage(err); !isDamage {
 		e.log.Warn(eraseFailed, "topic", p.Topic, "partition", p.Key.Index, "err", err)
 	}
 	return true

@@ -10,17 +10,19 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
-// After a crash the log may have lost its tail, while the files beside it still describe that tail. Invariant: once
-// Open returns, none of those files (checkpoints, ages, producers) refers to an offset above the log end, because other
-// batches will get those offsets.
+// Recovery rebuilds a partition's state: the producers, transactions and leader epochs that result from applying the
+// log's batches in order. Three kinds of files lie beside the log:
+//
+//   - checkpoints, which are saved states;
+//   - ages, which has times of appends;
+//   - the "inherited" producers: those of the batches that were deleted below some offset.
+//
+// After a crash the log may have lost a tail that these files still describe. Invariant: once Open returns, none of
+// them refers to an offset above the log end, because other batches will get those offsets.
 //
 //  1. The wal recovers its segments, and syncs them.
 //  2. rebuild replays the batches, from the newest checkpoint that matches the log.
 //  3. recover removes what the other files say about higher offsets.
-//
-// A "state" is the result of applying the log's batches in order: the producers, transactions and leader epochs. A
-// checkpoint is a saved state. The "inherited" producers are those of the batches that were deleted below some offset,
-// and have a file of their own.
 
 // recover opens the log and rebuilds the state from it. Only Open calls it.
 func (p *Partition) recover() (err error) {
@@ -43,7 +45,7 @@ func (p *Partition) recover() (err error) {
 		return p.recoverEmpty(l)
 	}
 
-	last, _ := l.Last()
+	last, _ := l.Last() // like first, a batch's base offset
 	logStart := max(p.store.meta.logStart, int64(first))
 	st, err := p.Checkpoints.rebuild(l, int64(first), int64(last)+1)
 	if err != nil {
@@ -108,8 +110,8 @@ func (p *Partition) recoverEmpty(l *wal.Log) error {
 func (cp *Checkpointer) rebuild(l *wal.Log, first, end int64) (*state, error) {
 	st := cp.newestUsable(l, first, end)
 
-	// The producers of deleted batches come from a file (producers_inherit.go), and are added when the replay reaches
-	// that file's offset. The file is outdated if the checkpoint is newer, or if later batches have been deleted too.
+	// The inherited producers are added when the replay, which begins at st.end, reaches inherited.below. If it begins
+	// beyond that offset, they count only if no checkpoint supersedes them, and the log start has not passed them.
 	inherited := cp.store.dir.loadInherited()
 	noCheckpointFits := st.lastBatchOffset < 0
 	upToDate := inherited.below >= st.end || (noCheckpointFits && inherited.below >= cp.store.meta.logStart)
@@ -120,7 +122,8 @@ func (cp *Checkpointer) rebuild(l *wal.Log, first, end int64) (*state, error) {
 	if err := replay(l, st, min(inherited.below, end)); err != nil {
 		return st, err
 	}
-	// end bounds only the base offsets, so the last replayed batch may have taken st.end beyond it.
+	// The log must reach inherited.below: either more batches follow, or the last one has taken st.end that far. A last
+	// batch with the offsets 10 to 14 makes end 11, but st.end 15.
 	logReachesFile := inherited.below < end || inherited.below <= st.end
 	if logReachesFile {
 		st.inherit(inherited)
@@ -155,10 +158,13 @@ func (s *state) fits(l *wal.Log, logStart, end int64) bool {
 		return false
 	}
 	h, err := headerAt(l, s.lastBatchOffset)
-	// Erase changes the checksum of a batch that begins below the log start.
+	if err != nil {
+		return false
+	}
+	// Erasing the deleted records of a batch that begins below the log start changes its checksum.
 	reduced := s.lastBatchOffset < logStart && h.BaseOffset == s.lastBatchOffset && h.LeaderEpoch == s.lastEpoch
 	sameBatch := h.CRC == s.lastCRC || reduced
-	return err == nil && sameBatch && h.NextOffset() == s.end
+	return sameBatch && h.NextOffset() == s.end
 }
 
 // headerAt returns the header of the batch with the given base offset.
