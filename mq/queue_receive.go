@@ -20,13 +20,15 @@ import (
 //  1. Queue.startReceiver stores the queue's settings, and starts a group member for each priority.
 //  2. The members' sessions fetch messages in the background. Each message comes as a lease, which tracks its lock.
 //  3. Handlers call next, which chooses a priority and hands out its oldest message.
-//  4. When Shutdown or Close begins, drain ends the receiver as soon as the handed-out messages are settled.
-//  5. end waits for the last verdicts to be sent, and for the members to leave the group.
+//  4. When Shutdown or Close begins, drain stops the receiver as soon as the handed-out messages are settled.
+//  5. end waits for the last verdicts (acknowledgements) to be sent, and for the members to leave the group.
 //
-// A verdict is the acknowledgement of a message. Queue.untilDrain is a context that ends when Shutdown or Close begins.
+// It stops in stages, each of which is the end of a context:
 //
-// A "suspect" is a message that may have crashed a process. During an "isolation" the receiver runs only suspects, one
-// at a time, and the Client's isolationGate holds back its other receivers (queue_isolation.go).
+//	context       ends                                             from then on
+//	q.untilDrain  when Shutdown or Close begins                    no message is fetched or handed out
+//	r.ctx         with the caller's context, or in fail or end     running handlers are cancelled too
+//	r.netCtx      when end has finished waiting, or gives up       no request is sent
 
 // Receive calls handle for messages, on QueueConfig.Concurrency goroutines, until ctx ends. The result of handle is the
 // message's verdict:
@@ -63,7 +65,7 @@ func (q *Queue) Receive(ctx context.Context, handle func(ctx context.Context, m 
 
 	r, err := q.startReceiver(ctx, q.cfg.Concurrency)
 	if r == nil {
-		return q.c.ignoreClosedInShutdown(err)
+		return q.c.ignoreClosedInShutdown(err) // err is nil if ctx has ended
 	}
 	w := &workers{r: r, handle: q.c.withHandleHook(OperationQueue, q.cfg.Name, handle), done: make(chan struct{})}
 	w.running.Store(int32(q.cfg.Concurrency))
@@ -102,7 +104,8 @@ func (q *Queue) Messages(ctx context.Context) iter.Seq2[*Message, error] {
 			return
 		}
 		defer r.endOnce()
-		unhook := context.AfterFunc(q.untilDrain, func() { // Close and Shutdown do not wait for the loop's body
+		// Close and Shutdown must not wait for the loop's body, so another goroutine then ends the stopped receiver.
+		unhook := context.AfterFunc(q.untilDrain, func() {
 			<-r.ctx.Done()
 			_ = r.endOnce()
 		})
@@ -136,7 +139,7 @@ func (r *receiver) yieldMessages(yield func(*Message, error) bool) bool {
 				return false
 			}
 			r.mu.Lock()
-			l.bodyReturned = true
+			l.bodyReturned = true // without QueueConfig.Credit, the lock is no longer renewed
 			r.mu.Unlock()
 		}
 	}
@@ -152,7 +155,7 @@ type receiver struct {
 	members       []*shareMember  // by priority; guarded by mu
 	lastAgreement share.Agreement // the combined configuration of all receivers; belongs to the member of priority 0
 	callerCtx     context.Context
-	// ctx ends when handlers are to stop, netCtx when no more requests may be sent.
+
 	ctx, netCtx       context.Context
 	cancel, cancelNet context.CancelFunc
 	wg                sync.WaitGroup
@@ -187,7 +190,7 @@ type receiver struct {
 
 // startReceiver starts a receiver for the given number of handler goroutines. It returns nil, nil if ctx has ended.
 func (q *Queue) startReceiver(ctx context.Context, handlers int) (*receiver, error) {
-	q.c.senderChecks.receiversBegun.Add(1)
+	q.c.senderChecks.receiversBegun.Add(1) // averts a false warning that the queue has no receiver
 	q.mu.Lock()
 	if q.untilDrain.Err() != nil {
 		q.mu.Unlock()
@@ -245,7 +248,7 @@ func (r *receiver) start(configs configsByName, limits share.Limits) {
 	q := r.q
 	r.onVivarium = configs.vivarium()
 	r.lastAgreement.Limits = limits
-	r.clock.reported = configs.hasRegistry()
+	r.clock.reported = configs.hasRegistry() // the releases that register receivers also report their time
 	supported, _ := q.cfg.supportedBy(configs)
 	r.hasLetters = supported.DeadLetters != ""
 	r.noteDeliveriesMax(configs.deliveriesMax())
@@ -268,6 +271,103 @@ func (r *receiver) start(configs configsByName, limits share.Limits) {
 	r.scheduleDrain()
 }
 
+// next waits for a message, for ErrNoMessage, or for the error about one that was left unsettled. It returns nil, nil
+// after a stop. previous is the message that the caller has just finished, or nil.
+func (r *receiver) next(previous *lease) (*lease, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	defer r.endEmptyCheckLocked()
+	r.pace.Done += btoi(previous != nil)
+	for !r.stopped() {
+		if len(r.unsettledErrs) > 0 {
+			err := r.unsettledErrs[0]
+			r.unsettledErrs = r.unsettledErrs[1:]
+			return nil, err
+		}
+		// A handler is free, so fetching resumes, unless another receiver has paused this one (see nextMemberLocked).
+		if r.handlersStalled && !r.pausedForOtherIsolation() {
+			r.handlersStalled = false
+			r.routeLocked()
+		}
+
+		if r.atUnsettledLimitLocked() {
+			r.wakeHandlers.Wait()
+			continue
+		}
+		r.isolation.stuck = false // a handler asks for a message, so not all of them hang
+		m := r.nextMemberLocked()
+		if m == nil {
+			if queueEmpty := r.advanceEmptyCheckLocked(); queueEmpty {
+				return nil, ErrNoMessage
+			}
+			r.waitLocked()
+			continue
+		}
+
+		l := m.ready[0]
+		m.ready[0] = nil
+		m.ready = m.ready[1:]
+		if l.handOutLocked() { // false if, for example, the lock has expired since the fetch
+			r.handedOutTotal++
+			return l, nil
+		}
+	}
+	return nil, nil
+}
+
+// waitLocked waits as an idle handler, for which the sessions may fetch.
+func (r *receiver) waitLocked() {
+	r.idleHandlers++
+	r.reportBusyLocked()
+	for _, m := range r.members {
+		for _, s := range m.sessions {
+			s.pausedForBusyHandlers = false
+			if s.pendingFetch == nil {
+				s.sendLocked()
+			}
+		}
+	}
+	r.wakeHandlers.Wait()
+	r.idleHandlers--
+	r.reportBusyLocked()
+}
+
+// nextMemberLocked returns the member whose message is next, or nil if none is ready or a higher priority is expected.
+//
+// A message that may have crashed a process is a "suspect". During an "isolation" a receiver runs only suspects, one at
+// a time, and the Client's isolationGate holds back its other receivers (queue_isolation.go).
+func (r *receiver) nextMemberLocked() *shareMember {
+	if r.isolation.active {
+		if l := r.isolation.suspect; l != nil && l.awaitsHandlerLocked() {
+			return l.member
+		}
+		return nil
+	}
+	if !r.passesIsolationGateLocked() {
+		return nil
+	}
+
+	// One bit for each priority, from the lowest up: it has a fetched message, or is likely to get one soon.
+	var ready, expected uint
+	for level, m := range r.members {
+		if len(m.ready) > 0 {
+			ready |= 1 << level
+		} else if len(r.members) > 1 && m.awaitsResponseLocked() { // choosing now could cost this priority its turn
+			return nil
+		} else if ready != 0 && m.expectsMessagesLocked() { // only a priority above a ready one is worth waiting for
+			expected |= 1 << level
+		}
+	}
+
+	if r.q.cfg.StrictPriorities {
+		r.priorityTurns = share.Turns{} // without a count of past turns, the highest priority always wins
+	}
+	if level, ok := r.priorityTurns.Next(ready, expected); ok {
+		return r.members[level]
+	}
+	return nil
+}
+
 // scheduleDrain arranges for one call of drain, when the queue begins to drain or the receiver ends.
 func (r *receiver) scheduleDrain() {
 	r.wg.Add(1)
@@ -282,16 +382,17 @@ func (r *receiver) scheduleDrain() {
 	})
 }
 
-// drain runs when the receiver stops, and wakes the goroutines that wait for messages. After Shutdown has begun, it
-// ends the receiver once the messages that were handed out are settled.
+// drain polls until r.ctx ends, and ends it once the handed-out messages are settled. Each pass wakes the sessions and
+// the handlers, so that they notice the stop. If r.ctx has ended already, that wake-up is all that drain does.
 func (r *receiver) drain() {
 	for {
 		r.mu.Lock()
 		r.wakeIdleSessionsLocked()
 		r.wakeHandlers.Broadcast()
+		// A verdict "awaits confirmation" if it could still be resent to a new leader, which needs a running receiver.
 		drained := r.handedOut == 0 && !r.settleWaitsLocked() && !r.awaitsConfirmationLocked()
 		if drained {
-			r.failLocked(ErrClosed)
+			r.failLocked(ErrClosed) // ends r.ctx, and so this loop
 		}
 		r.mu.Unlock()
 		if retry.Sleep(r.ctx, sessionTick) != nil {
@@ -311,13 +412,6 @@ func (r *receiver) settleWaitsLocked() bool {
 		}
 	}
 	return false
-}
-
-// noteDeliveriesMax records the group's limit, unless that is 0.
-func (r *receiver) noteDeliveriesMax(limit int) {
-	if limit > 0 {
-		r.deliveriesMax.Store(int32(limit))
-	}
 }
 
 // loseVerdict fails a verdict that no broker has confirmed. A running Client.Shutdown reports that a finished message
@@ -377,7 +471,7 @@ func (r *receiver) end() error {
 	r.wg.Wait()
 	r.cancelNet()
 	if r.isolation.active {
-		r.q.c.isolationGate.Store(nil)
+		r.q.c.isolationGate.Store(nil) // lets the Client's other receivers go on
 	}
 
 	for _, m := range r.members {
@@ -409,94 +503,9 @@ func (r *receiver) routeLocked() {
 	}
 }
 
-// next waits for a message, for ErrNoMessage, or for the error about one that was left unsettled. It returns nil, nil
-// after a stop. previous is the message that the caller has just finished, or nil.
-func (r *receiver) next(previous *lease) (*lease, error) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	defer r.endEmptyCheckLocked()
-	r.pace.Done += btoi(previous != nil)
-	for !r.stopped() {
-		if len(r.unsettledErrs) > 0 {
-			err := r.unsettledErrs[0]
-			r.unsettledErrs = r.unsettledErrs[1:]
-			return nil, err
-		}
-		if r.handlersStalled && !r.pausedForOtherIsolation() {
-			r.handlersStalled = false
-			r.routeLocked()
-		}
-
-		if r.atUnsettledLimitLocked() {
-			r.wakeHandlers.Wait()
-			continue
-		}
-		r.isolation.stuck = false // a handler asks for a message, so not all of them hang
-		m := r.nextMemberLocked()
-		if m == nil {
-			if queueEmpty := r.advanceEmptyCheckLocked(); queueEmpty {
-				return nil, ErrNoMessage
-			}
-			r.waitLocked()
-			continue
-		}
-
-		l := m.ready[0]
-		m.ready[0] = nil
-		m.ready = m.ready[1:]
-		if l.handOutLocked() {
-			r.handedOutTotal++
-			return l, nil
-		}
+// noteDeliveriesMax records the group's limit, unless that is 0.
+func (r *receiver) noteDeliveriesMax(limit int) {
+	if limit > 0 {
+		r.deliveriesMax.Store(int32(limit))
 	}
-	return nil, nil
-}
-
-// waitLocked waits as an idle handler, for which the sessions may fetch.
-func (r *receiver) waitLocked() {
-	r.idleHandlers++
-	r.reportBusyLocked()
-	for _, m := range r.members {
-		for _, s := range m.sessions {
-			s.pausedForBusyHandlers = false
-			if s.pendingFetch == nil {
-				s.sendLocked()
-			}
-		}
-	}
-	r.wakeHandlers.Wait()
-	r.idleHandlers--
-	r.reportBusyLocked()
-}
-
-// nextMemberLocked returns the member whose message is next, or nil if none is ready or a higher priority is expected.
-func (r *receiver) nextMemberLocked() *shareMember {
-	if r.isolation.active {
-		if l := r.isolation.suspect; l != nil && l.awaitsHandlerLocked() {
-			return l.member
-		}
-		return nil
-	}
-	if !r.passesIsolationGateLocked() {
-		return nil
-	}
-
-	var ready, expected uint // one bit for each priority
-	for level, m := range r.members {
-		if len(m.ready) > 0 {
-			ready |= 1 << level
-		} else if len(r.members) > 1 && m.awaitsResponseLocked() { // choosing now could cost this priority its turn
-			return nil
-		} else if ready != 0 && m.expectsMessagesLocked() { // only a priority above a ready one is worth waiting for
-			expected |= 1 << level
-		}
-	}
-
-	if r.q.cfg.StrictPriorities {
-		r.priorityTurns = share.Turns{} // without a count of past turns, the highest priority always wins
-	}
-	if level, ok := r.priorityTurns.Next(ready, expected); ok {
-		return r.members[level]
-	}
-	return nil
 }

@@ -21,7 +21,9 @@ import (
 //  2. The reader matches replies to the sent requests (client_read.go).
 //  3. The session goroutine pings, and ends a connection that has fallen silent (client_keepalive.go).
 //
-// A lease is our server's confirmation that the session was renewed at a certain time (client_lease.go).
+// One goroutine at a time has the "turn" to write. Client.mu.writerIdle says that none has it. The goroutine that
+// clears the flag takes the turn, and either calls writeNow or passes the turn to the writer through wake. collect sets
+// the flag again when nothing is left to write.
 
 const (
 	replyHeaderBytes  = 16
@@ -37,7 +39,7 @@ type clientConn struct {
 	nc net.Conn
 
 	// Owned by the current reader goroutine; see client_read.go.
-	readerTurn  atomic.Uint64 // the current reader's turn, and the bit turnInCallbacks
+	readerTurn  atomic.Uint64 // identifies the current reader; also has the bit turnInCallbacks
 	unparsed    []byte        // the part of buf that is not yet parsed
 	bytesToSkip int           // bytes of an oversize reply still to come
 
@@ -64,7 +66,7 @@ type clientConn struct {
 	lastRead, lastWrite atomic.Int64 // ns since openedAt; lastWrite is when the write began
 	writing             atomic.Bool  // that write has not returned
 	pingDue             atomic.Bool
-	lease               clientLease
+	lease               clientLease // when the server last confirmed the session; see client_lease.go
 
 	// Owned by whoever has the turn to write: the writer goroutine, or a caller that found it idle; see writeNow.
 	wake   chan struct{} // passes the turn to the writer goroutine

@@ -63,7 +63,7 @@ func (z *Znodes) Prepare(ctx context.Context, kafka TopicLister, dirs ...string)
 		return z.explain(err)
 	}
 
-	for _, dir := range slices.Concat(dirs, []string{narrowDir, unguardedDir}) {
+	for _, dir := range slices.Concat(dirs, []string{narrowDir, unguardedDir}) { // topics.go uses narrowDir
 		if err := z.Client.EnsurePath(ctx, z.Path(dir), z.ACL()...); err != nil {
 			return z.explain(err)
 		}
@@ -150,8 +150,11 @@ func (z *Znodes) resolveWanted(ctx context.Context) ([]zk.ACL, error) {
 }
 
 // isKnownClosed reports whether the tree is certainly closed, which saves walking it at each start. A closed root is no
-// proof, since anybody can set such an ACL above open znodes. The proof is a root or a closedMark that has been closed
-// since its creation (ACL version 0), because only gateways can have created children under such a znode.
+// proof, since anybody can set such an ACL above open znodes. But under a znode that has been closed since its creation
+// (ACL version 0), only gateways can have created children. That gives two proofs:
+//
+//  1. The root has always been closed, so gateways have created the whole tree.
+//  2. checksDir and closedMark have always been closed, so a gateway has created the mark, at the end of closeAll.
 func (z *Znodes) isKnownClosed(ctx context.Context, resolved []zk.ACL) bool {
 	alwaysClosed := func(path string) bool {
 		list, stat, err := z.Client.ACL(ctx, path)

@@ -84,7 +84,7 @@ func RepairDataDir(fsys vfs.FS, dataDir, dataLogDir string, apply bool) (out Dat
 	}
 	hasPeers := len(scan.Voters) > 1
 	intact := len(out.Damage) == 0
-	justRepaired := scan.Salvaged // no server has used the result yet
+	justRepaired := scan.Salvaged // no server has used an earlier repair's result yet, so the advice is repeated
 	switch {
 	case intact && !justRepaired:
 		return out, nil
@@ -170,6 +170,7 @@ func (r *replayer) Entry(e zab.Entry, guessed bool) {
 		return
 	}
 
+	// An entry's envelope has the digest that the original tree had at an earlier zxid, DigestZxid.
 	digest, known := r.digests[env.DigestZxid]
 	confirmsGuesses := known && digest == env.Digest && !guessed
 	if confirmsGuesses {
@@ -178,7 +179,7 @@ func (r *replayer) Entry(e zab.Entry, guessed bool) {
 	}
 	t.Apply(int64(e.Zxid), &r.txn, &r.res)
 	if guessed {
-		clear(r.digests)
+		clear(r.digests) // a digest from before this guess cannot confirm it
 		r.unconfirmed = append(r.unconfirmed, "kept with one byte corrected, which only its checksum confirms: "+string(logentry.AppendText(nil, e)))
 	}
 	if len(r.unconfirmed) > 0 {

@@ -26,8 +26,7 @@ import (
 )
 
 // This file builds, starts and stops a server. A Server has what all goroutines share. A loop is a Server plus the
-// state of the one goroutine that runs Zab, and front is the part that faces clients. front.steppedAside is set while
-// the server refuses clients because of its disk. disk.reserves is space that is kept back for a full disk.
+// state of the one goroutine that runs Zab.
 
 // Start recovers a server from its data directory and starts it. It returns as soon as the server listens for peers and
 // clients; Ready waits for a leader. The context bounds only the start.
@@ -89,7 +88,7 @@ func newServer(cfg servercfg.Config) *loop {
 		s.stats.Lookings.Store(1) // counts the election with which it starts
 	}
 
-	s.front = newFrontend(s.env)
+	s.front = newFrontend(s.env) // the part that faces clients
 	s.front.attachTestHooks(s.expireNow)
 	s.disk = &diskWriter{
 		env:      s.env,
@@ -142,9 +141,10 @@ func (s *loop) initLoop() {
 
 // start starts every goroutine that lasts as long as the server.
 func (s *loop) start() {
-	s.disk.reserves.Begin()
+	s.disk.reserves.Begin() // keeps space back for the time when the disk is full
 	for _, spec := range s.cfg.Servers {
-		s.peers.Connect(spec, !s.cfg.Relocate) // with Relocate, recoverRelocation has chosen the addresses
+		authoritative := !s.cfg.Relocate // with Relocate, the addresses that recoverRelocation has chosen prevail
+		s.peers.Connect(spec, authoritative)
 	}
 	s.Listeners.AcceptPeers() // before the loop, which may move the listeners
 	s.goroutines.Go(s.scrub)
@@ -165,7 +165,9 @@ func (s *Server) Shutdown(ctx context.Context) error {
 // Quiesce is Shutdown without the final Close: the server still serves its peers.
 func (s *Server) Quiesce(ctx context.Context) {
 	s.Listeners.CloseClients()
-	if state, _ := s.disk.condition.State(); s.front.steppedAside.isSet() || state == diskhealth.Full || state == diskhealth.Failing {
+	state, _ := s.disk.condition.State()
+	refusesClients := s.front.steppedAside.isSet() // because of its disk
+	if refusesClients || state == diskhealth.Full || state == diskhealth.Failing {
 		return // pending requests cannot complete
 	}
 	s.shutdown.Lock()
@@ -196,7 +198,7 @@ func (s *Server) Quiesce(ctx context.Context) {
 
 // Close stops the server at once and waits until it has. What was acknowledged is durable already. Idempotent.
 func (s *Server) Close() error {
-	s.pace.Wake()
+	s.pace.Wake() // a test may have slowed an idle cluster's timers
 	s.stop(ErrServerClosed)
 	s.closeOnce.Do(func() {
 		s.closeErr = s.release()

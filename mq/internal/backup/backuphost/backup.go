@@ -189,6 +189,7 @@ func (b *backup) Serve(dst []byte, req *backupwire.Args) []byte {
 	return resp.AppendTo(dst)
 }
 
+// serve checks that a step comes in order, performs it, and appends the body of its response.
 func (b *backup) serve(dst []byte, req *backupwire.Args) ([]byte, error) {
 	if b.ended != nil {
 		return nil, b.ended
@@ -199,7 +200,7 @@ func (b *backup) serve(dst []byte, req *backupwire.Args) ([]byte, error) {
 	if tooLate || notBegun {
 		return nil, fmt.Errorf("step %d of a backup is out of order", req.Op)
 	}
-	if req.Op == backupwire.Copy {
+	if req.Op == backupwire.Copy { // the client polls with it, so it does not advance nextStep
 		return b.awaitCopy(dst)
 	}
 
@@ -216,7 +217,7 @@ func (b *backup) serve(dst []byte, req *backupwire.Args) ([]byte, error) {
 		if b.resumeAppends == nil {
 			return nil, errors.New("another backup is taking its cut")
 		}
-		b.pinLeaders()
+		b.pinLeaders() // leaders may have moved since Begin
 		b.addUnserved()
 		return dst, nil
 	case backupwire.Snapshot:
@@ -227,6 +228,7 @@ func (b *backup) serve(dst []byte, req *backupwire.Args) ([]byte, error) {
 		return b.readZnodes(dst)
 	}
 
+	// The remaining steps read one partition.
 	l := b.logs[req.Part]
 	switch {
 	case l == nil || l.Problem != "":
@@ -268,9 +270,11 @@ func (b *backup) pinLeaders() {
 	}
 }
 
-// addUnserved adds the partitions that this broker should lead but has not pinned to b.logs, with a Problem, because
-// the client takes a partition that is not listed for empty. It returns what it has seen in the metadata: the cluster's
-// leaders, and a partition without a leader that serves, if any.
+// addUnserved finds the partitions that this broker should lead but has not pinned. It adds them to b.logs with a
+// Problem, because the client would take an unlisted partition for empty.
+//
+// The same walk yields the response to Begin, by which the client avoids a cut that must fail: the brokers that lead,
+// and a partition that no leader serves, if any.
 func (b *backup) addUnserved() (seen backupwire.Begun) {
 	img := b.view.Image()
 	for _, t := range img.Topics.All() {
@@ -318,7 +322,7 @@ func (b *backup) cut(dst []byte) ([]byte, error) {
 	logs := make([]backupwire.Log, 0, len(b.logs))
 	for _, l := range b.logs {
 		logs = append(logs, l.Log)
-		if l.Problem != "" || l.Start == l.End {
+		if l.Problem != "" || l.Start == l.End { // no batches will be read
 			l.unpin()
 		}
 	}

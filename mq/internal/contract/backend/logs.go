@@ -185,13 +185,13 @@ type FileRegion struct {
 	From    io.WriterTo
 }
 
-// EndsFetch reports whether a leader's response for a partition ends the follower's outstanding fetch of it. Between
-// our brokers, SnapshotID.EndOffset carries ReadResult.Erased.
+// EndsFetch reports whether a leader's response for a partition ends the follower's outstanding fetch of it, so that
+// the follower must send its next position. Between our brokers, SnapshotID.EndOffset carries ReadResult.Erased.
 func EndsFetch(p *kmsg.FetchResponseTopicPartition) bool {
 	return len(p.RecordBatches) > 0 || p.ErrorCode != 0 || p.DivergingEpoch.Epoch >= 0 || p.SnapshotID.EndOffset > 0
 }
 
-// EndsFetch is the leader's side of the function EndsFetch. n is the number of record bytes.
+// EndsFetch is the same test on the leader, for a result with n bytes of records. The two tests must agree.
 func (r *ReadResult) EndsFetch(n int) bool {
 	return n > 0 || r.Code != kerr.None || r.DivergingEpoch >= 0 || r.Erased > 0
 }

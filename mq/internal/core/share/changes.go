@@ -7,12 +7,13 @@ import "slices"
 // The caller loops: while Unsaved, it takes the Change, has the Store write it, and calls Saved. A request that depends
 // on a change remembers its number, and waits until IsSaved.
 //
-// An entry's fate is Open (still to be delivered), Done, or a reason to give the record up. A new fate takes effect
-// only once it is saved: the entry's offset moves from Partition.decided to beingSaved, and Saved then updates the
-// entry's phase, such as free or gone. A record that is given up is "dying" until its dead letter is written.
+// An entry's "fate" is Open (still to be delivered), Done, or a reason to give the record up. A new fate takes effect
+// only once it is saved. Say that change 4 is saved, and a member accepts the record at offset 70:
 //
-// A "suspect" is a record that may have been in flight during a crash. First deliveries need no write, so each change
-// announces a "window": how many further records may be handed out. After a crash the next leader suspects those.
+//	after       decided  beingSaved  sentChange  savedChange  the entry
+//	the accept  [70]     []          4           4            has the fate Done
+//	Change      []       [70]        5           4            is listed in change 5
+//	Saved       []       []          5           5            is gone
 
 // ForceChange makes sure that another change is sent, even an empty one, and returns its number. The Store's response
 // shows whether this Partition still owns the state.
@@ -21,7 +22,7 @@ func (p *Partition) ForceChange() int64 {
 	return p.sentChange + 1
 }
 
-// saveEntry includes an entry in the next change, and returns the number of that change.
+// saveEntry includes an entry in the next change, without deciding its fate. It returns the number of that change.
 func (p *Partition) saveEntry(e *entry) int64 {
 	p.alsoToSave = append(p.alsoToSave, e.offset)
 	return p.ForceChange()
@@ -35,13 +36,19 @@ func (p *Partition) Unsaved() bool {
 
 // Change returns the next change and its number, if Unsaved. The caller retries until it is stored, then calls Saved.
 func (p *Partition) Change() (State, int64) {
-	// Recall is the first offset whose message id still counts for the detection of duplicates.
-	s := State{Next: p.firstUnread, Recall: p.recentIDs.oldest(p.idsReadTo), Backlogged: p.backlogs.records}
-	s.Window = p.window.announce(p.firstUnread)
-	s.Dropped = p.stats.dropped
-	s.Provisional = p.provisional             // describes the records that were read without a fetch
-	s.Reclaimable = p.window.sent.reclaimable // members may ask the next leader for their locks in the window
-	s.ReservedUntil = p.window.reservedUntil
+	s := State{
+		Next:        p.firstUnread,
+		Recall:      p.recentIDs.oldest(p.idsReadTo), // message ids from this offset on detect duplicates
+		Backlogged:  p.backlogs.records,
+		Dropped:     p.stats.dropped,
+		Provisional: p.provisional, // the records that the leader has read by itself, and not for a fetch
+	}
+
+	// A first delivery needs no write. Instead each change announces a window: how many further records may be handed
+	// out. After a crash those are "suspects": they may have been in flight, and may have caused the crash.
+	s.Window = p.window.announce(p.firstUnread) // sets p.window.sent
+	s.Reclaimable = p.window.sent.reclaimable   // members may ask the next leader for their locks in the window
+	s.ReservedUntil = p.window.reservedUntil    // until when the suspects wait for such members
 	// Suspects from an earlier crash that are still unread have no entries, so they are saved as a range.
 	if p.window.suspectsEnd > p.firstUnread {
 		s.SuspectsEnd = p.window.suspectsEnd
@@ -62,6 +69,7 @@ func (p *Partition) Change() (State, int64) {
 		s.add(p.savedForm(&p.entries[i]))
 	}
 
+	// The change is now in flight, and the next one starts empty.
 	spare := p.beingSaved[:0]
 	p.beingSaved = p.decided
 	p.decided = spare
@@ -85,7 +93,7 @@ func (p *Partition) savedForm(e *entry) Run {
 	r.Crashes = e.crashes
 	r.Claimant = e.claimant
 	r.Renewal = int64(e.renewal)
-	if p.settings.LongJobs { // a feature that brokers of earlier releases lack
+	if p.settings.LongJobs { // LastError is part of this feature, which earlier releases lack
 		r.LastError = p.stats.lastError(e.offset)
 	}
 	r.HasBacklog = p.backlogAfter(e) != nil // later records of the same key wait, and have no entries
@@ -96,19 +104,22 @@ func (p *Partition) savedForm(e *entry) Run {
 	}
 	r.Due = e.due // the time of a retry, or the batch id of a dead letter
 	if r.waits() {
-		r.AsOf = e.asOf // lets a later leader correct a Due that a wrong clock has chosen
+		r.AsOf = e.asOf // a reading of the clock that chose Due, by which a later leader can correct it
 	}
 	return r
 }
 
-// addLockToRun makes a locked entry's run what the next leader should see if this one crashes. The lock of a Plain
-// member leaves no trace, unless it is durable.
+// addLockToRun makes a locked entry's run what the next leader should see if this one crashes:
+//
+//  1. If locks are durable, or the holder runs suspects one at a time ("isolates"), the delivery was interrupted.
+//  2. Otherwise, if the holder is a gateway (Relaying), the record is a suspect.
+//  3. Otherwise the lock leaves no trace.
 func (p *Partition) addLockToRun(r *Run, e *entry) {
-	if p.settings.DurableLocks || e.mode.isolates() { // isolates: the member runs suspects alone
+	if p.settings.DurableLocks || e.mode.isolates() {
 		r.Count = p.deliveriesIfInterrupted(e)
 		r.Crashes = p.crashesIfInterrupted(e)
 	} else if e.mode == Relaying {
-		r.Crashes = max(e.crashes, 1) // any change of leader makes suspects of the records that a gateway holds
+		r.Crashes = max(e.crashes, 1) // the crash count marks a suspect
 	}
 
 	if p.settings.DurableLocks {
@@ -122,17 +133,17 @@ func (p *Partition) addLockToRun(r *Run, e *entry) {
 // Saved records that the Store has the last change, and lets the fates in that change take effect. It returns the
 // records that the broker has given up by itself, for example because they expired. No member has rejected those, so
 // only the caller can report them.
-func (p *Partition) Saved(now int64) (unjudged []GivenUp) {
+func (p *Partition) Saved(now int64) (givenUp []GivenUp) {
 	p.savedChange = p.sentChange
 	p.window.saved = p.window.sent
 	freeBefore := len(p.freeOffsets)
 	for _, offset := range p.beingSaved {
 		e := p.entryAt(offset)
 		if e.fateToReport != nothingToReport {
-			unjudged = countGivenUp(unjudged, e)
+			givenUp = countGivenUp(givenUp, e)
 			e.fateToReport = nothingToReport
 		}
-		p.enterPhase(now, e)
+		p.enterPhase(now, e) // acts on the fate; appends to freeOffsets if the record can be delivered again
 	}
 	if len(p.freeOffsets) > freeBefore {
 		slices.Sort(p.freeOffsets)
@@ -141,7 +152,7 @@ func (p *Partition) Saved(now int64) (unjudged []GivenUp) {
 		p.entries = slices.DeleteFunc(p.entries, func(e entry) bool { return e.phase == gone })
 		p.goneCount = 0
 	}
-	return unjudged
+	return givenUp
 }
 
 // IsSaved reports whether the change with this number is saved.
@@ -153,5 +164,6 @@ func (p *Partition) Idle() bool { return p.lockCount == 0 && p.AllWritten() }
 // AllWritten reports whether every change is saved, and every dead letter written.
 func (p *Partition) AllWritten() bool {
 	allSaved := !p.needsSave && p.sentChange == p.savedChange
-	return allSaved && len(p.dying)+len(p.dyingWithBatchID) == 0
+	unwrittenLetters := len(p.dying) + len(p.dyingWithBatchID)
+	return allSaved && unwrittenLetters == 0
 }

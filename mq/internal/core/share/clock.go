@@ -11,6 +11,12 @@ import (
 // Times to live and duplicate windows go by the brokers' clocks, but a record's timestamp is its sender's. Where the
 // two differ, the leader adds the time of the append to the record as a header. So it is replicated and copied with the
 // record, other consumers keep the sender's timestamp, and brokers of earlier releases have nothing new to read.
+//
+// A record thus has two times besides its timestamp. They differ only for a message that was delayed:
+//
+//	appendedAt  when it entered this log         its time to live counts from here
+//	sentAt      when it first reached a broker   its duplicate window counts from here
+
 const (
 	// HeaderAppended holds "A@T": the record with the timestamp T was appended at the time A. On a record with another
 	// timestamp, such as one that a program has forwarded with its headers, it means nothing.
@@ -21,6 +27,51 @@ const (
 	// SkewMax is by how many milliseconds a timestamp may differ from the time of the append and still stand for it.
 	SkewMax = 250
 )
+
+// Stamp returns a batch's records with a HeaderAppended on each that needs one, or nil if nothing changes. section is
+// decompressed and valid. Stamp trusts a header that the sender provides, as in a copied record, but removes one that
+// only repeats the timestamp.
+func Stamp(now int64, h *batch.Header, section []byte) (*batch.Builder, error) {
+	if !bytes.Contains(section, []byte(HeaderPrefix)) {
+		return nil, nil
+	}
+	var b batch.Builder
+	var headers []batch.RecordHeader
+	changed := false
+	for r := batch.NewReader(*h, section); r.Next(); {
+		rec := Record{Record: r.Record()}
+		headers = headers[:0]
+		for k, v, rest, ok := rec.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+			headers = append(headers, batch.RecordHeader{Key: string(k), Value: v})
+		}
+		parsed := queueHeadersOf(&rec, "") // "" is the topic, on which no time in this file depends
+		at, given := AppendedAt(parsed.appended, rec.Timestamp)
+		timed := parsed.ttl > 0 || len(parsed.id) > 0 // a time to live or a duplicate window counts from the append
+		needsStamp := !given && timed && Skewed(rec.Timestamp, now)
+		redundant := given && at == rec.Timestamp
+		if needsStamp || redundant {
+			changed = true
+			headers = slices.DeleteFunc(headers, func(h batch.RecordHeader) bool { return h.Key == HeaderAppended })
+		}
+		if needsStamp {
+			headers = append(headers, appendedHeader(now, rec.Timestamp))
+		}
+		if err := b.Append(rec.Timestamp, rec.Key, rec.Value, headers); err != nil {
+			return nil, err
+		}
+	}
+
+	if !changed {
+		return nil, nil
+	}
+	return &b, nil
+}
+
+// appendedHeader returns the header that AppendedAt reads.
+func appendedHeader(now, timestamp int64) batch.RecordHeader {
+	value := append(strconv.AppendInt(nil, now, 10), '@')
+	return batch.RecordHeader{Key: HeaderAppended, Value: strconv.AppendInt(value, timestamp, 10)}
+}
 
 // Skewed reports whether a timestamp differs from now by more than SkewMax.
 func Skewed(timestamp, now int64) bool { return timestamp < now-SkewMax || timestamp > now+SkewMax }
@@ -38,8 +89,7 @@ func AppendedAt(header []byte, timestamp int64) (at int64, ok bool) {
 	return at, true
 }
 
-// appendedAt returns the time of the record's append. queueHeaders has the record's parsed headers. This file passes no
-// topic to queueHeadersOf, because the times do not depend on it.
+// appendedAt returns the time of the record's append. queueHeaders has the record's parsed headers.
 func (h queueHeaders) appendedAt(r *batch.Record) int64 {
 	at, _ := AppendedAt(h.appended, r.Timestamp)
 	return at
@@ -67,7 +117,8 @@ func SentAt(r *Record) (at int64, hasID bool) {
 	return headers.sentAt(&r.Record), len(headers.id) > 0
 }
 
-// DelayedSince is SentAt for a message that still waits. Its HeaderDelayed is negative after the clock was set back.
+// DelayedSince is SentAt for a delayed message that still waits. Unlike SentAt it also heeds a negative HeaderDelayed,
+// which such a message has after the clock was set back.
 func DelayedSince(r *Record) (at int64, hasID bool) {
 	if headers := queueHeadersOf(r, ""); headers.delayed < 0 {
 		return r.Timestamp - headers.delayed, len(headers.id) > 0
@@ -75,52 +126,7 @@ func DelayedSince(r *Record) (at int64, hasID bool) {
 	return SentAt(r)
 }
 
-// appendedHeader returns the header that AppendedAt reads.
-func appendedHeader(now, timestamp int64) batch.RecordHeader {
-	value := append(strconv.AppendInt(nil, now, 10), '@')
-	return batch.RecordHeader{Key: HeaderAppended, Value: strconv.AppendInt(value, timestamp, 10)}
-}
-
-// Stamp returns a batch's records with a HeaderAppended on each that needs one, or nil if nothing changes. section is
-// decompressed and valid. Stamp trusts a header that the sender provides, as in a copied record, but removes one that
-// only repeats the timestamp.
-func Stamp(now int64, h *batch.Header, section []byte) (*batch.Builder, error) {
-	if !bytes.Contains(section, []byte(HeaderPrefix)) {
-		return nil, nil
-	}
-	var b batch.Builder
-	var headers []batch.RecordHeader
-	changed := false
-	for r := batch.NewReader(*h, section); r.Next(); {
-		rec := Record{Record: r.Record()}
-		headers = headers[:0]
-		for k, v, rest, ok := rec.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
-			headers = append(headers, batch.RecordHeader{Key: string(k), Value: v})
-		}
-		parsed := queueHeadersOf(&rec, "")
-		at, given := AppendedAt(parsed.appended, rec.Timestamp)
-		timed := parsed.ttl > 0 || len(parsed.id) > 0 // a time to live or a duplicate window counts from the append
-		needsStamp := !given && timed && Skewed(rec.Timestamp, now)
-		redundant := given && at == rec.Timestamp
-		if needsStamp || redundant {
-			changed = true
-			headers = slices.DeleteFunc(headers, func(h batch.RecordHeader) bool { return h.Key == HeaderAppended })
-		}
-		if needsStamp {
-			headers = append(headers, appendedHeader(now, rec.Timestamp))
-		}
-		if err := b.Append(rec.Timestamp, rec.Key, rec.Value, headers); err != nil {
-			return nil, err
-		}
-	}
-
-	if !changed {
-		return nil, nil
-	}
-	return &b, nil
-}
-
-// ArrivedAt returns when a record was appended, by its HeaderAppended or else its timestamp.
+// ArrivedAt is appendedAt for a record whose headers are not parsed yet.
 func ArrivedAt(r *Record) int64 { return queueHeadersOf(r, "").appendedAt(&r.Record) }
 
 // TTL returns the record's time to live in milliseconds, or 0.

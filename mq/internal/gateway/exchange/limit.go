@@ -13,9 +13,14 @@ import (
 )
 
 // A shared queue is stored in a topic, to which all gateways append, and the brokers know nothing of its limits. So a
-// gateway measures the queue for each batch. It then either refuses the messages that do not fit (storeWhatFits), or
-// stores all and consumes the oldest under its own login, b.own (dropHead). Only "ready" messages count: those that no
-// consumer holds.
+// gateway enforces them:
+//
+//  1. Publications gather in a batch, which one goroutine per queue takes (startLimiterLocked).
+//  2. measure counts the queue's "ready" messages, those that no consumer holds, and their bytes.
+//  3. As x-overflow says, storeWhatFits refuses the messages that do not fit, or all are stored and dropHead consumes
+//     the oldest. Either first gives consumers a moment to make space.
+//
+// The gateway measures and drops under its own login, b.own.
 
 // limiter applies x-max-length and x-max-length-bytes to a shared queue, one batch of messages at a time. Gateways take
 // turns under a lock, because two gateways that each dropped the same excess would lose confirmed messages.
@@ -33,7 +38,7 @@ type limiter struct {
 }
 
 const (
-	// sizesMax is the x-max-length of a queue with x-max-length-bytes, which bounds limiter.sizes.
+	// sizesMax bounds limiter.sizes. So a queue with x-max-length-bytes is also limited to this many messages.
 	sizesMax = 1 << 20
 	// drainTime is how long a queue with consumers may be over its limit without getting shorter. A message that a
 	// consumer takes at once must not count.
@@ -98,10 +103,10 @@ func (q *queue) storeWithinLimits(batch []put) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if q.deletedLocked() {
-		err = nil
+		err = nil // a message for a deleted queue is dropped without an error
 	}
 
-	q.countSizesLocked()
+	q.chargeSizesLocked()
 	b.warnOfCluster("cannot apply the limit of a queue", err, "queue", q.def.Name)
 	for i, p := range batch {
 		if i >= len(outcomes) {
@@ -128,27 +133,11 @@ func (q *queue) applyOverflow(ctx context.Context, batch []put) (outcomes []erro
 	}
 
 	outcomes = q.storeAll(ctx, batch)
+	// Take the lock only if there is something to drop. After an error, excess is 0 too.
 	if excess, err := q.excess(ctx); excess == 0 {
 		return outcomes, err
 	}
 	return outcomes, lock.run(ctx, func() error { return q.dropHead(ctx) })
-}
-
-// countSizesLocked counts limiter.sizes in the budget, even if they do not fit: without them each batch would read the
-// whole queue.
-func (q *queue) countSizesLocked() {
-	l := &q.limiter
-	l.closeAccount()
-	if !q.gone {
-		l.account = q.b.budget.CommonAccount()
-		l.account.Charge(4 * cap(l.sizes)) // an int32 each
-	}
-}
-
-func (l *limiter) closeAccount() {
-	if l.account != nil {
-		l.account.Close()
-	}
 }
 
 // storeAll appends messages, and waits for their outcomes.
@@ -167,9 +156,11 @@ func (q *queue) storeAll(ctx context.Context, batch []put) []error {
 	return outcomes
 }
 
-// storeWhatFits returns the outcomes of the first messages of a batch, and an error for the rest.
+// storeWhatFits stores the messages that fit, and refuses the others with errOverflow. After an error, outcomes covers
+// only the first messages of the batch.
 func (q *queue) storeWhatFits(ctx context.Context, batch []put) (outcomes []error, _ error) {
-	for waited := false; len(outcomes) < len(batch); {
+	waited := false // consumers have had drainTime since messages were last stored
+	for len(outcomes) < len(batch) {
 		messages, bytes, err := q.measure(ctx)
 		if err != nil {
 			return outcomes, err
@@ -228,8 +219,11 @@ func (q *queue) dropHead(ctx context.Context) error {
 		if len(taken) == 0 {
 			return takeErr
 		}
-		if err := q.dropExcess(ctx, taken); err != nil || excess <= creditWindow {
+		if err := q.dropExcess(ctx, taken); err != nil {
 			return err
+		}
+		if excess <= creditWindow { // this round has asked for the whole excess
+			return nil
 		}
 		excess, err = q.excess(ctx)
 	}
@@ -238,7 +232,8 @@ func (q *queue) dropHead(ctx context.Context) error {
 
 // excessAfterDraining is like excess, but first gives the consumers time for as long as they reduce the excess.
 func (q *queue) excessAfterDraining(ctx context.Context) (int, error) {
-	for previous := math.MaxInt; ; {
+	previous := math.MaxInt
+	for {
 		excess, err := q.excess(ctx)
 		draining := excess > 0 && excess < previous && q.hasReadyConsumer()
 		if !draining || retry.Sleep(ctx, drainTime) != nil {
@@ -276,9 +271,9 @@ func (q *queue) dropExcess(ctx context.Context, taken []*item) error {
 	return nil
 }
 
-// countNewerThan returns the number and the bytes of the messages that are newer than head. It counts by offsets where
-// it can. Otherwise a consumer that takes a newer message meanwhile would make head fit, and then get head out of
-// order.
+// countNewerThan returns the number and the bytes of the messages that are newer than head. Where it can, it counts by
+// offsets, which include the messages that consumers have taken meanwhile. measure omits those, so head might seem to
+// fit, be given back, and be delivered after newer messages.
 func (q *queue) countNewerThan(ctx context.Context, head *mq.Message) (messages int, bytes int64, _ error) {
 	ends, err := q.b.own.kafka.ListOffsets(ctx, q.def.Topic, mq.OffsetLatest)
 	// Offsets give no count across several partitions, or across the topics of several priorities.
@@ -286,7 +281,7 @@ func (q *queue) countNewerThan(ctx context.Context, head *mq.Message) (messages 
 		return q.measure(ctx)
 	}
 	l := &q.limiter
-	newer := min(max(int(l.sizesEnd-head.Offset-1), 0), len(l.sizes))
+	newer := min(max(int(l.sizesEnd-head.Offset-1), 0), len(l.sizes)) // how many cached sizes lie after head
 	for _, size := range l.sizes[len(l.sizes)-newer:] {
 		bytes += int64(size)
 	}
@@ -303,7 +298,8 @@ func (q *queue) excess(ctx context.Context) (n int, _ error) {
 	if err != nil {
 		return 0, err
 	}
-	unmeasured := messages - len(q.limiter.sizes) // the oldest messages, whose sizes are not in bytes
+	// Take messages away, oldest first, until the rest fits. sizes and bytes cover only the newest messages.
+	unmeasured := messages - len(q.limiter.sizes)
 	for ; n < messages && q.overLimit(messages-n, bytes); n++ {
 		if n >= unmeasured {
 			bytes -= int64(q.limiter.sizes[n-unmeasured])
@@ -338,6 +334,8 @@ func (q *queue) readSizes(ctx context.Context, n int) error {
 	end := ends[0].Offset
 	n = min(n, sizesMax)
 
+	// The cache helps if it has the first wanted record. With end 100 and n 30, a cache of offsets 60 to 89 gains 90
+	// to 99, and then loses 60 to 69.
 	unread := end - l.sizesEnd // negative if the topic was created again
 	cacheHelps := unread >= 0 && unread < int64(n) && len(l.sizes)+int(unread) >= n
 	if !cacheHelps {
@@ -389,4 +387,21 @@ func (l *limiter) appendSizes(ctx context.Context, kafka *mq.Client, partition m
 		l.sizesEnd = min(max(position, l.sizesEnd), end)
 	}
 	return nil
+}
+
+// chargeSizesLocked charges limiter.sizes to the budget, even if they do not fit: without them each batch would read
+// the whole queue.
+func (q *queue) chargeSizesLocked() {
+	l := &q.limiter
+	l.closeAccount()
+	if !q.gone {
+		l.account = q.b.budget.CommonAccount()
+		l.account.Charge(4 * cap(l.sizes)) // an int32 each
+	}
+}
+
+func (l *limiter) closeAccount() {
+	if l.account != nil {
+		l.account.Close()
+	}
 }

@@ -9,16 +9,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
-// To settle a message is to end the gateway's hold on it, in one of three ways:
+// A source hands one queue's messages (items) to this gateway's consumers. To settle a message is to end the source's
+// hold on it, in one of three ways:
 //   - accept: the message leaves its queue;
 //   - requeue: the message returns to its queue, and its delivery counts;
 //   - give back: the message returns to its queue as if it had never been fetched.
 //
-// An exclusive queue, whose source has no receiver, settles in memory. A shared queue sends the brokers a verdict: the
-// argument of mq.Message.Settle. The next request of the connection waiter waits until the brokers have saved it.
+// An exclusive queue lives in memory, and settles there. A shared queue is stored in a topic, from which s.receiver
+// fetches and locks messages. It settles by sending the brokers a verdict: the argument of mq.Message.Settle.
 //
-// A source hands one queue's messages, the items, to this gateway's consumers. For a shared queue, which is stored in a
-// topic, it fetches and locks them through a receiver.
+// The parameter waiter is the client connection whose next request must wait until the verdict is saved, or noWaiter.
 
 // acceptVerdict is the nil error, with which mq.Message.Settle accepts a message.
 var acceptVerdict error
@@ -116,7 +116,7 @@ func (s *source) settle() {
 		b.mu.Lock()
 		returned := 0
 		for _, v := range batch {
-			s.heldLocks -= len(v.items)
+			s.heldLocks -= len(v.items) // the verdict has ended their locks at the brokers
 			if v.verdict != acceptVerdict {
 				returned += len(v.items)
 			}
@@ -139,7 +139,7 @@ func sendVerdicts(ctx context.Context, batch []settlement) {
 		stored  *mq.Message
 		verdict error
 	}
-	var last []unsent // one for each partition
+	var last []unsent // each partition's latest verdict, held back until a later one takes its place
 	for _, v := range batch {
 		for _, it := range v.items {
 			next := unsent{it.stored, v.verdict}

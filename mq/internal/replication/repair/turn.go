@@ -12,14 +12,139 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
-// The damaged replicas of a partition are repaired one at a time, in the order of a list in the partition's state. A
-// repair that makes no progress moves to the end of the list, because the next replica may have the records that it
-// lacks. The first replica in the list has the turn: it quarantines its files, which moves them out of the log's way,
-// and copies the log anew. Invariant: a replica's files are quarantined only after a write to ZooKeeper has confirmed
-// its turn, and only if the disk has space for a second copy.
+// The damaged replicas of a partition are repaired one at a time. They queue in State.Damaged in ZooKeeper, and the
+// first "has the turn". This file takes a damaged replica (type damage) to the start of its new copy (type newCopy):
 //
-// A damage is a replica whose damaged files are still in place, and a newCopy one whose files are quarantined. In a
-// round, each repair takes one step.
+//  1. In each round of Repairer.Run, requestTurn checks whether the metadata gives the replica the turn.
+//  2. takeTurn claims disk space for a second copy, and confirms the turn by a write to ZooKeeper.
+//  3. The broker calls QuarantineGranted, which moves the damaged files aside. The empty replica then copies the log
+//     from the leader (verify.go).
+//
+// A repair that makes no progress moves to the end of the queue (passTurn), because the next replica may have the
+// records that it lacks.
+
+// requestTurn calls takeTurn if a damaged replica seems to have the turn, and an attempt is due.
+func (r *Repairer) requestTurn(rd *round, d *damage) {
+	t, mp := r.assigned(rd.img, d.key)
+	if mp == nil { // the replica is no longer assigned to this broker
+		r.endRepair(d.key, d, nil)
+		return
+	}
+	// The last replica in sync has nobody to copy from, and gets no turn. Its log continues in a new segment.
+	if p := r.cfg.Find(d.key); p != nil && !d.sealed && r.isLastCopy(mp) {
+		d.sealed = true
+		_ = p.Log.Integrity.SealDamage() // the log reports a lasting failure to its replica
+	}
+
+	if !r.hasTurn(rd.img, mp) || d.dir.Failure() != nil {
+		d.progress = progress{} // waiting for the turn or for the directory does not count as being stuck
+		return
+	}
+	if stuck := d.progress.note(0); stuck { // until the copy begins, its position stays 0
+		r.passTurn(rd, t, d.key)
+	}
+	// If the turn has just gone to another replica, takeTurn learns that from ZooKeeper.
+	if !time.Now().Before(d.notBefore) {
+		r.takeTurn(rd, t, mp, d)
+	}
+}
+
+// hasTurn reports whether the image, which may be stale, gives this broker the turn. It changes nothing.
+func (r *Repairer) hasTurn(img *metadata.Image, mp *metadata.Partition) bool {
+	_, turn := replicastate.BeginRepair(mp.State, r.self, repairers(img, mp))
+	return turn
+}
+
+// repairers returns a function that reports whether a broker counts in a partition's queue of repairs: it is live,
+// supports repairs, and is assigned the partition.
+func repairers(img *metadata.Image, mp *metadata.Partition) func(int32) bool {
+	return func(b int32) bool {
+		return img.Brokers[b] != nil && img.Features[b].Repairs && slices.Contains(mp.Replicas, b)
+	}
+}
+
+// takeTurn claims the disk space for a new copy, and confirms the turn in ZooKeeper. If both succeed, it queues the
+// replica for QuarantineGranted.
+func (r *Repairer) takeTurn(rd *round, t *metadata.Topic, mp *metadata.Partition, d *damage) {
+	bytes := d.dir.StoredBytes(d.key)
+	_, free := d.dir.Size()
+	fits := rd.space.claim(d.dir, free, bytes)
+	d.noSpace.Store(!fits)
+	if !fits {
+		d.claimedBytes = 0
+		d.notBefore = time.Now().Add(repairRetry)
+		return
+	}
+
+	// The state as ZooKeeper has it decides: the image may be from before the replica last joined the ISR.
+	granted, _ := rd.session.AmendState(rd.ctx, t, d.key.Index, func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
+		return replicastate.BeginRepair(s, r.self, repairers(rd.img, mp))
+	}) // after an error, the next round tries again
+	if granted != nil {
+		d.claimedBytes = bytes
+		d.notBefore = time.Now().Add(repairRetry) // in case the files cannot be quarantined
+		r.table.grant(d)
+		r.cfg.ApplySoon() // has the broker call QuarantineGranted
+	}
+}
+
+// QuarantineGranted closes the damaged replicas whose turn has come, using closeReplica, and quarantines their files.
+// It adds their topics to topics; the caller then opens the empty replicas. Nobody else may open or close replicas
+// meanwhile.
+func (r *Repairer) QuarantineGranted(img *metadata.Image, topics map[string]struct{}, closeReplica func(logdir.Key)) {
+	granted, more := r.table.takeGranted()
+	if more {
+		r.cfg.ApplySoon() // another call takes the rest
+	}
+
+	var working bulkio.Group
+	defer working.Wait()
+	for _, d := range granted {
+		_, mp := r.assigned(img, d.key)
+		// Since the grant, the repair may have ended, the replica been reassigned, or the topic deleted.
+		if current, _ := r.table.of(d.key); current != d || mp == nil || img.Tombstones[d.key.Topic] != nil {
+			continue
+		}
+		if r.hasTurn(img, mp) {
+			topics[d.topic] = struct{}{}
+			working.Go(func() { r.quarantine(d, closeReplica) })
+		}
+	}
+}
+
+// quarantine closes a replica, moves its files aside, and records its newCopy.
+func (r *Repairer) quarantine(d *damage, closeReplica func(logdir.Key)) {
+	if d.dir.Vanished() { // the directory is unmounted or replaced, so its files are missing and not damaged
+		return
+	}
+
+	c := &newCopy{topic: d.topic, key: d.key, dir: d.dir}
+	if p := r.cfg.Find(d.key); p != nil {
+		c.dir = p.Dir()
+		closeReplica(d.key)
+	}
+
+	c.oldHighWatermark = c.dir.SavedWatermark(d.key)
+	if err := c.dir.Quarantine(d.key); err != nil {
+		r.log.Warn("a damaged replica cannot be quarantined yet", "topic", d.topic, "partition", d.key.Index, "err", err,
+			"cure", logdir.DiskCure)
+		c.dir.ProbeSoon()
+		return
+	}
+
+	c.expectedBytes = c.dir.DamagedBytes(d.key)
+	r.cfg.Dirs.AllowNewCopy(d.key) // forgets that damage has kept the replica from opening
+	r.table.begin(c)
+}
+
+// passTurn lets the partition's next repair begin, if another one waits.
+func (r *Repairer) passTurn(rd *round, t *metadata.Topic, key logdir.Key) {
+	if len(t.Partitions[key.Index].State.Damaged) > 1 {
+		_, _ = rd.session.AmendState(rd.ctx, t, key.Index, func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
+			return replicastate.PassTurn(s, r.self)
+		}) // tried again after stuckMax
+	}
+}
 
 // progress measures for how long a repair has stood still.
 type progress struct {
@@ -58,11 +183,12 @@ func (s *spaceClaims) claim(dir *logdir.Dir, free, bytes int64) bool {
 	return true
 }
 
-// countClaims returns the space that the repairs under way still need in each directory.
+// countClaims returns the space that the repairs under way still need in each directory. Each round starts its
+// spaceClaims from this count.
 func (r *Repairer) countClaims(damaged []*damage, copying []*newCopy) map[*logdir.Dir]int64 {
 	claimed := map[*logdir.Dir]int64{}
 	for _, d := range damaged {
-		if !time.Now().Before(d.notBefore) { // the replica claims its space again in this round
+		if !time.Now().Before(d.notBefore) { // the claim has run out; takeTurn may renew it in this round
 			d.claimedBytes = 0
 		}
 		claimed[d.dir] += d.claimedBytes
@@ -75,123 +201,4 @@ func (r *Repairer) countClaims(damaged []*damage, copying []*newCopy) map[*logdi
 		claimed[c.dir] += max(rest, 0)
 	}
 	return claimed
-}
-
-// repairers returns a function that reports whether a broker counts in a partition's queue of repairs.
-func repairers(img *metadata.Image, mp *metadata.Partition) func(int32) bool {
-	return func(b int32) bool {
-		return img.Brokers[b] != nil && img.Features[b].Repairs && slices.Contains(mp.Replicas, b)
-	}
-}
-
-// hasTurn reports whether the image, which may be stale, gives this broker the turn. It changes nothing.
-func (r *Repairer) hasTurn(img *metadata.Image, mp *metadata.Partition) bool {
-	_, turn := replicastate.BeginRepair(mp.State, r.self, repairers(img, mp))
-	return turn
-}
-
-// requestTurn tries to take a damaged replica's turn by a write to ZooKeeper, and queues the replica for
-// QuarantineGranted if that succeeds. The last replica in sync gets no turn: its log continues in a new segment.
-func (r *Repairer) requestTurn(rd *round, d *damage) {
-	t, mp := r.assigned(rd.img, d.key)
-	if mp == nil {
-		r.endRepair(d.key, d, nil)
-		return
-	}
-	if p := r.cfg.Find(d.key); p != nil && !d.sealed && r.isLastCopy(mp) {
-		d.sealed = true
-		_ = p.Log.Integrity.SealDamage() // the log reports a lasting failure to its replica
-	}
-
-	if !r.hasTurn(rd.img, mp) || d.dir.Failure() != nil {
-		d.progress = progress{}
-		return
-	}
-	if stuck := d.progress.note(0); stuck { // until the copy begins, its position stays 0
-		r.passTurn(rd, t, d.key)
-	}
-	if !time.Now().Before(d.notBefore) {
-		r.takeTurn(rd, t, mp, d)
-	}
-}
-
-// takeTurn claims the disk space for a new copy, and confirms the turn in ZooKeeper.
-func (r *Repairer) takeTurn(rd *round, t *metadata.Topic, mp *metadata.Partition, d *damage) {
-	bytes := d.dir.StoredBytes(d.key)
-	_, free := d.dir.Size()
-	fits := rd.space.claim(d.dir, free, bytes)
-	d.noSpace.Store(!fits)
-	if !fits {
-		d.claimedBytes = 0
-		d.notBefore = time.Now().Add(repairRetry)
-		return
-	}
-
-	// The state as ZooKeeper has it decides: the image may be from before the replica last joined the ISR.
-	granted, _ := rd.session.AmendState(rd.ctx, t, d.key.Index, func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
-		return replicastate.BeginRepair(s, r.self, repairers(rd.img, mp))
-	}) // after an error, the next round tries again
-	if granted != nil {
-		d.claimedBytes = bytes
-		d.notBefore = time.Now().Add(repairRetry) // in case the files cannot be quarantined
-		r.table.grant(d)
-		r.cfg.ApplySoon()
-	}
-}
-
-// passTurn lets the partition's next repair begin, if another one waits.
-func (r *Repairer) passTurn(rd *round, t *metadata.Topic, key logdir.Key) {
-	if len(t.Partitions[key.Index].State.Damaged) > 1 {
-		_, _ = rd.session.AmendState(rd.ctx, t, key.Index, func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
-			return replicastate.PassTurn(s, r.self)
-		}) // tried again after stuckMax
-	}
-}
-
-// QuarantineGranted closes the damaged replicas whose turn has come, using closeReplica, and quarantines their files.
-// It adds their topics to topics; the caller then opens the empty replicas. Nobody else may open or close replicas
-// meanwhile.
-func (r *Repairer) QuarantineGranted(img *metadata.Image, topics map[string]struct{}, closeReplica func(logdir.Key)) {
-	granted, more := r.table.takeGranted()
-	if more {
-		r.cfg.ApplySoon()
-	}
-
-	var working bulkio.Group
-	defer working.Wait()
-	for _, d := range granted {
-		_, mp := r.assigned(img, d.key)
-		// Since the grant, the repair may have ended, the replica been reassigned, or the topic deleted.
-		if current, _ := r.table.of(d.key); current != d || mp == nil || img.Tombstones[d.key.Topic] != nil {
-			continue
-		}
-		if r.hasTurn(img, mp) {
-			topics[d.topic] = struct{}{}
-			working.Go(func() { r.quarantine(d, closeReplica) })
-		}
-	}
-}
-
-func (r *Repairer) quarantine(d *damage, closeReplica func(logdir.Key)) {
-	if d.dir.Vanished() { // the directory is unmounted or replaced, so its files are missing and not damaged
-		return
-	}
-
-	c := &newCopy{topic: d.topic, key: d.key, dir: d.dir}
-	if p := r.cfg.Find(d.key); p != nil {
-		c.dir = p.Dir()
-		closeReplica(d.key)
-	}
-
-	c.oldHighWatermark = c.dir.SavedWatermark(d.key)
-	if err := c.dir.Quarantine(d.key); err != nil {
-		r.log.Warn("a damaged replica cannot be quarantined yet", "topic", d.topic, "partition", d.key.Index, "err", err,
-			"cure", logdir.DiskCure)
-		c.dir.ProbeSoon()
-		return
-	}
-
-	c.expectedBytes = c.dir.DamagedBytes(d.key)
-	r.cfg.Dirs.AllowNewCopy(d.key)
-	r.table.begin(c)
 }

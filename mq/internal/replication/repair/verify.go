@@ -14,18 +14,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
 )
 
-// The disk that has damaged a replica may damage its new copy too, and the leader may lack records that the old files
-// have. Invariant: the old files are deleted only after both have been checked.
+// This file ends a repair. The replica's damaged files, the "old files", have been moved aside (turn.go), and it
+// fetches a new copy of the log. The disk may damage that copy too, and the leader may lack records that the old files
+// have. Invariant: the old files are deleted only after both risks have been checked.
 //
 //  1. advance waits until the new copy has caught up with the leader.
 //  2. readBack reads the copy back from the disk.
 //  3. compareOldFiles finds the records that only the old files have.
 //  4. saveMissing sets those records aside in a file for the operator, and verify then deletes the old files.
 //
-// Steps 2 and 3 read only repairStepBytes at a time, and continue in the next round.
-//
-// A patch consists of batches from the old files that the leader cannot read, and fills that gap in the new copy. The
-// damaged replicas of a partition are repaired in turn, and a copy that makes no progress passes its turn on.
+// Repairer.Run calls advance once in each round. Steps 2 and 3 read only repairStepBytes, and go on in the next round.
 
 // pastEnd is an offset beyond the end of any log. A read position has it when nothing is left to read.
 const pastEnd = math.MaxInt64
@@ -60,22 +58,23 @@ func (r *Repairer) advance(rd *round, c *newCopy) (more bool) {
 
 	p.copy.Store(nil)
 	r.completed.Add(1)
-	if !c.dir.JournalDamaged() {
+	if !c.dir.JournalDamaged() { // a journal, which many small partitions share, is reported as a whole
 		r.log.Info("a damaged replica is repaired", "topic", c.topic, "partition", c.key.Index, "bytes", p.Log.Size())
 	}
 	r.endRepair(c.key, nil, c)
 	return false
 }
 
-// helpCatchUp is advance for a copy that still fetches: it prepares a patch if one is wanted, and passes the turn on if
-// the log has stopped growing. p is nil if the replica is not open.
+// helpCatchUp is advance for a copy that still fetches. Where the leader cannot read its own log, helpCatchUp prepares
+// a "patch": the same batches from the old files (patch.go). If the log has stopped growing, it lets the partition's
+// next damaged replica be repaired first. p is nil if the replica is not open.
 func (r *Repairer) helpCatchUp(rd *round, t *metadata.Topic, c *newCopy, p *Replica) (more bool) {
 	end := int64(0)
 	if p != nil {
 		end = p.Log.LEO()
 		more = c.preparePatch(p.Log.Erased(), r.log)
 	}
-	c.verifiedOffset = 0 // the log may yet be truncated
+	c.verifiedOffset = 0 // readBack must start over, since the log may yet be truncated
 	if stuck := c.progress.note(end); stuck {
 		r.passTurn(rd, t, c.key)
 	}
@@ -88,7 +87,8 @@ func (c *newCopy) hasCaughtUp(p *Replica) bool {
 		return false
 	}
 	condition := p.Condition()
-	return !condition.Failed && condition.Verified && !p.Patched()
+	caughtUp := !condition.Failed && condition.Verified
+	return caughtUp && !p.Patched() // Patched: the log ends in a patch that the leader has yet to confirm
 }
 
 // verify takes the next step with a copy that has caught up: it reads the copy back from the disk, keeps the records
@@ -109,7 +109,7 @@ func (r *Repairer) verify(c *newCopy, p *Replica, mp *metadata.Partition) (done 
 
 // readBack verifies the next part of the new copy on the disk, and reports whether it has verified all of it.
 func (c *newCopy) readBack(p *Replica) (done bool, err error) {
-	if c.verifiedOffset == 0 {
+	if c.verifiedOffset == 0 { // the first call fixes how far to read
 		c.caughtUpEnd = p.Log.LEO()
 		if err := p.Log.Flush(); err != nil {
 			return false, err
@@ -147,9 +147,10 @@ func (r *Repairer) compareOldFiles(c *newCopy, p *Replica) (done bool, err error
 		}
 	}
 
-	// Queues remove finished messages from a log, and those gaps are no loss. So a comparison that has found gaps is
-	// repeated once, without the finished offsets.
-	if old.missing.Gaps && !old.saved && len(old.missing.Finished) == 0 {
+	// Gaps are records that are missing from the middle of the copy. Queues remove finished messages from a log, which
+	// is no loss. So a comparison that has found gaps is repeated once, without the finished offsets.
+	firstComparison := !old.saved && len(old.missing.Finished) == 0
+	if old.missing.Gaps && firstComparison {
 		finished, err := r.cfg.Finished(c.key)
 		if err != nil {
 			return false, err
@@ -163,18 +164,22 @@ func (r *Repairer) compareOldFiles(c *newCopy, p *Replica) (done bool, err error
 	return true, nil
 }
 
-// saveMissing sets aside the records that the new copy lacks, if they may have been acknowledged, as a follower does
-// before it truncates its log. The old files are kept for good if not all those records could be set aside, or if they
-// fill gaps in the leader's log.
+// saveMissing preserves the records that the new copy lacks, if they may have been acknowledged:
+//
+//  1. It copies them to a file for the operator, and sets old.saved.
+//  2. If that file is incomplete, or the copy has gaps, it sets old.keep and keeps the old files for good.
+//
+// If the second step fails, these flags make the next call resume there.
 func (r *Repairer) saveMissing(c *newCopy, p *Replica, mp *metadata.Partition) error {
 	old := &c.old
-	// A comparison of logs lists a replica as overruled if it may have records that the leader lacks. Joining the ISR
-	// removes a replica from that list, so a member may have been overruled too.
+	// State.Overruled lists the replicas that may have acknowledged records which the leader lacks. Joining the ISR
+	// removes a replica from that list, so a member of the ISR may have been listed.
 	overruled := slices.Contains(mp.State.Overruled, r.self) || slices.Contains(mp.State.ISR, r.self)
 	leaderIncomplete := slices.Contains(mp.State.Damaged, mp.State.Leader) || old.missing.Gaps
-	mayBeAcknowledged := overruled || leaderIncomplete || old.missing.From < c.oldHighWatermark
+	wereCommitted := old.missing.From < c.oldHighWatermark
+	mayBeAcknowledged := overruled || leaderIncomplete || wereCommitted
 	nothingMissing := old.missing.End == 0
-	mustSave := mayBeAcknowledged || old.keep // keep is left from an earlier call, which has failed half way
+	mustSave := mayBeAcknowledged || old.keep
 	if nothingMissing || !mustSave {
 		return nil
 	}

@@ -12,31 +12,32 @@ import (
 )
 
 // A starting broker may have lost records that its place in an ISR promises. Invariant: it has left all such ISRs
-// before it registers, and so before it can be elected (R9).
+// before it registers, and so before it can be elected (R9 in .github/IDS.md). The last member of an ISR cannot leave.
+// It is listed as "untrusted" instead, and only an unclean election lets it lead.
 //
-//  1. It compares its directories with those of its last registration, and leaves the ISRs of untrusted data.
+//  1. The broker leaves the ISRs for which it may have lost records while it was down. Either a directory of its last
+//     registration is gone or replaced, or the machine has rebooted and the topic is "relaxed": it acknowledges
+//     records before they are synced.
 //  2. It opens its replicas, and leaves the ISRs of those that are damaged or cannot be opened.
-//  3. It records the current boot in each directory. After a crash before that, the next start repeats the steps.
-//
-// A "relaxed" topic acknowledges records before they are synced, so a reboot of the machine may lose some. Each
-// directory therefore lists its relaxed topics, and names the boot during which it was written. A replica that may have
-// lost records is "untrusted", and only an operator can have it elected.
+//  3. It records the machine's current boot in each directory, by which the next start detects a reboot. After a crash
+//     before that, the next start repeats the steps.
 
 // Recover opens the replicas of a starting broker before it registers, and takes it out of the ISRs in which its data
 // cannot be trusted. former are the directories of its last registration, and incarnation is the one that it is about
 // to register with.
 func (h *Host) Recover(ctx context.Context, s *zksession.Session, former []zklayout.Directory, incarnation int64) error {
-	// Each directory has an identity file, by which the broker recognizes it as one of former. Replace the damaged ones
-	// where that is safe. findLastCopy tells whether this broker has the only in-sync copy of some partition.
+	// Step 1 recognizes directories by their identity files, so damaged ones are first replaced where that is safe.
+	// That depends on whether this broker has the only in-sync copy of some partition (findLastCopy).
 	if err := h.dirs.MendIdentities(former, h.trust.findLastCopy); err != nil {
 		return err
 	}
-	h.forgotten.set(h.FindForgotten()) // topics that are on the disk, but unknown to ZooKeeper
+	h.forgotten.set(h.FindForgotten()) // notes the topics that are on the disk, but unknown to ZooKeeper
+
 	// Step 1. Judge says for each replica what it may have lost with a directory that is missing or not trusted.
 	if err := h.trust.leaveUntrusted(ctx, s, h.dirs.Scan(former, incarnation).Judge); err != nil {
 		return err
 	}
-	// After a reboot, the replicas of relaxed topics have now left their ISRs, so the lists of those topics start over.
+	// Each directory lists its relaxed topics for step 1. After a reboot that list has now served, and starts over.
 	if err := h.dirs.ClearLostRelaxed(); err != nil {
 		return err
 	}
@@ -56,7 +57,8 @@ func (h *Host) Recover(ctx context.Context, s *zksession.Session, former []zklay
 	if err := h.dirs.Each((*logdir.Dir).NoteBoot); err != nil {
 		return err
 	}
-	// A directory's file of high watermarks lists its replicas, and must not list one that now lives in another.
+
+	// A replica may have moved between directories. The old one's file of high watermarks must no longer list it.
 	if h.dirs.Several() {
 		return h.dirs.Each(h.watermarks.save)
 	}
@@ -66,17 +68,17 @@ func (h *Host) Recover(ctx context.Context, s *zksession.Session, former []zklay
 // openReplicas opens the broker's replicas, and brings their partitions' states in line with what it finds.
 func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 	img := h.view.Image()
-	h.relaxed.listOnDisk(img, img.TopicNames())
-	h.openAll(img, s.Incarnation())
+	h.relaxed.listOnDisk(img, img.TopicNames()) // for step 1 of the next start
+	h.openAll(img, s.Incarnation())             // concurrently, and ignoring errors
 	for _, name := range img.TopicNames() {
-		h.applyTopic(img, name, s.Incarnation())
+		h.applyTopic(img, name, s.Incarnation()) // configures the replicas; retries and logs those that failed
 	}
 
 	// ZooKeeper's leader epoch may have fallen behind a log's, and a log refuses to lead in an earlier epoch.
 	if err := h.raiseEpochs(ctx, s, img); err != nil {
 		return err
 	}
-	if err := h.repairs.LeaveISRs(ctx, s, img); err != nil {
+	if err := h.repairs.LeaveISRs(ctx, s, img); err != nil { // those of the damaged replicas
 		return err
 	}
 	// A log is "salvaged" if an operator has had it rewritten without its unreadable batches. Such a log lacks records,
@@ -126,7 +128,8 @@ func (h *Host) leaveISRIfUnopened(ctx context.Context, s *zksession.Session, img
 	if len(mp.State.ISR) > 1 || !h.cfg.TopicSettings(img, t).Durable {
 		return h.trust.leaveISR(ctx, s, t, index, lossUnknownText)
 	}
-	if slices.Equal(mp.State.ISR, []int32{h.self}) && len(mp.Replicas) > 1 { // an unclean election can choose another replica
+	// The last row. The operator is told only if an unclean election has another replica to choose.
+	if slices.Equal(mp.State.ISR, []int32{h.self}) && len(mp.Replicas) > 1 {
 		h.trust.logOffline(t.Name, index, lossUnknownText)
 	}
 	return nil

@@ -39,11 +39,14 @@ func (tc *trustCheck) findLastCopy() string {
 	return ""
 }
 
-// leaveUntrusted takes the broker out of every ISR for which its data may have changed since it joined (R9): the
-// directory is a different one, or the machine went down while the topic relaxed flush. If the broker has the last copy
-// and an operator has accepted it with vivarium repair, the broker stays, and is no longer untrusted.
+// leaveUntrusted takes the broker out of every ISR for which it may have lost records. judge says of each replica:
 //
-// judge returns at most one of: the trusted directory with a replica's files, or what the replica may have lost.
+//	loss     it may have lost these records, for example with a replaced directory; the broker leaves
+//	home     this trusted directory has its files; the broker leaves only if it may have lost unsynced records
+//	neither  nothing is known to be lost; the broker stays
+//
+// If the broker has the last copy and an operator has accepted that with vivarium repair, the broker stays in any case,
+// and is no longer untrusted.
 func (tc *trustCheck) leaveUntrusted(ctx context.Context, s *zksession.Session, judge func(logdir.Key) (home *logdir.Dir, loss string)) error {
 	img := tc.view.Image()
 	for _, name := range img.TopicNames() {
@@ -59,12 +62,12 @@ func (tc *trustCheck) leaveUntrusted(ctx context.Context, s *zksession.Session, 
 				continue
 			}
 
-			d, loss := judge(key)
-			lostPageCache := d != nil && !d.PageCacheSurvived()
+			home, loss := judge(key)
+			lostPageCache := home != nil && !home.PageCacheSurvived()
 			// A topic relaxes flush if it acknowledges records before they are synced. The directory keeps a note of
 			// that, since the setting may have changed meanwhile.
-			if lostPageCache && (!settings.Durable || d.Relaxes(t.ID)) {
-				loss = tc.lostUnsynced(d, key, &settings)
+			if lostPageCache && (!settings.Durable || home.Relaxes(t.ID)) {
+				loss = tc.lostUnsynced(home, key, &settings)
 			}
 			acceptedByOperator := p.LastCopyOn(tc.self) && tc.dirs.HasConsent(key)
 			if acceptedByOperator {
@@ -147,7 +150,8 @@ func (tc *trustCheck) acceptComplete(ctx context.Context, ends map[logdir.Key]lo
 		_, err := session.AmendState(ctx, t, key.Index, func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
 			next := s.Clone()
 			next.Untrusted = slices.DeleteFunc(next.Untrusted, func(b int32) bool { return b == tc.self })
-			return next, s.LeaderEpoch == beforeOutage.leaderEpoch && !next.Equal(s)
+			sameEpoch := s.LeaderEpoch == beforeOutage.leaderEpoch // a later leader may have taken more records
+			return next, sameEpoch && !next.Equal(s)
 		})
 		if err != nil {
 			return err

@@ -11,6 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// This file finds damage in a partition's files (Scrub), and remembers it across restarts (DamagedFile). It mends only
+// the small files beside the log. Package repair replaces a damaged log with a copy from another broker.
+
 // DamagedFile exists in a partition's directory while the partition is known to be damaged. It holds the cause as text.
 const DamagedFile = "damaged"
 
@@ -18,7 +21,8 @@ const DamagedFile = "damaged"
 // help; another copy may.
 func IsDamage(err error) bool { return errors.Is(err, ErrCorrupt) || packfs.IsDamage(err) }
 
-// Create makes an empty partition in a directory of its own. That overrides what a journal may hold of it.
+// Create makes an empty partition in a directory of its own. A small partition may otherwise be "packed" into a
+// journal that it shares with others (package packfs). The new directory overrides what the journal holds of it.
 func Create(cfg Config) error {
 	if err := vfs.MakeDir(cfg.FS, cfg.Dir); err != nil {
 		return err
@@ -94,7 +98,7 @@ func (ig *Integrity) SealDamage() error {
 	if err := l.Roll(); err != nil {
 		return err
 	}
-	ig.checkpoints.recoveryBytes.Add(1) // forces the next call to act, even if nothing was appended
+	ig.checkpoints.recoveryBytes.Add(1) // AdvanceRecoveryPoint does nothing while this count is 0
 	return ig.checkpoints.AdvanceRecoveryPoint()
 }
 
@@ -134,7 +138,7 @@ func (ig *Integrity) rewriteDamagedFiles() error {
 	ig.store.upkeepMu.lock()
 	defer ig.store.upkeepMu.unlock()
 	if has, _ := ig.HasFiles(); !has || ig.store.usable() != nil {
-		return ig.store.usable()
+		return ig.store.usable() // nil if the partition merely has no files
 	}
 
 	for _, f := range ig.sideFiles() {

@@ -15,24 +15,39 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// This file saves the sessions of connected clients in their znodes: periodically (saveSessions), and when a
+// connection calls save.
+//
 // QoS 2 saves a session twice for each message, which is costly if the session has many subscriptions. Such a session
-// is split: its progress, the offsets and open exchanges, goes to a small znode of its own.
+// is "split": its progress, the offsets and open exchanges, goes to a small znode of its own.
 //
 // Invariant: a progress znode counts only if the session's znode names it and has a lower serial number.
 //  1. The first save of a split writes the whole session, with the name of the progress znode.
 //  2. Later saves write only the progress, each with a higher serial number.
 //  3. A change of the subscriptions, or the end of the connection, writes the whole session without that name.
 //  4. sweepProgress deletes the progress znodes that no connection and no session uses.
-//
-// A progress znode is named after its connection's fence, a znode that exists while the connection holds the session's
-// lock. A durable session is one that outlasts its connection. The feed reads the Kafka topics and offers their records
-// to the sessions.
 
 // splitFilterBytes is the size of its subscriptions from which a session that uses QoS 2 is split.
 const splitFilterBytes = 2 << 10
 
-// wantsSave reports whether the stored session is worth bringing up to date. tailRecords counts the records that the
-// gateway has read, and shows whether the logs have grown since the last save.
+// saveSessions saves sessions periodically. That bounds the messages that clients receive again after a crash, and the
+// records that their next gateway must read.
+func (b *backend) saveSessions() {
+	for retry.Sleep(b.ctx, checkPeriod) == nil {
+		var saving errgroup.Group
+		saving.SetLimit(workers)
+		tailRecords := b.feed.tailRecords.Load()
+		for _, c := range b.conns() {
+			if c.wantsSave(tailRecords) {
+				saving.Go(func() error { return c.save(c.ctx) })
+			}
+		}
+		_ = saving.Wait() // a failed save has stopped its connection
+	}
+}
+
+// wantsSave reports whether a durable session, one that outlasts its connection, is due for a periodic save.
+// tailRecords counts the records that the gateway has read, and shows whether the logs have grown since the last save.
 func (c *conn) wantsSave(tailRecords int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -40,6 +55,7 @@ func (c *conn) wantsSave(tailRecords int64) bool {
 		return false
 	}
 
+	// Even a session that receives nothing is saved now and then, so that its offsets stay near the ends of the logs.
 	outdated := c.mu.savedTailRecords != tailRecords && time.Since(c.mu.saved) > idleSavePeriod
 	mustUnsplit := c.mu.split && !c.b.allReadSplitSessions() // a gateway of an earlier release has appeared
 	return c.mu.dirty || outdated || mustUnsplit
@@ -79,7 +95,8 @@ func (c *conn) snapshot(scope snapshotScope) (_ *session.State, whole bool) {
 	f := c.b.feed
 	now := time.Now()
 
-	// The feed must offer no message between the reading of the offsets and the snapshot of the queue.
+	// The feed reads the Kafka topics, and offers their records to the sessions. The offsets that it has reached must
+	// match the session's queue in the snapshot, so c.mu is locked before f.mu is released.
 	f.mu.Lock()
 	offered := f.offeredLocked(c)
 	c.mu.Lock()
@@ -91,22 +108,26 @@ func (c *conn) snapshot(scope snapshotScope) (_ *session.State, whole bool) {
 
 	s := c.mu.session
 	state := &session.State{ClientID: c.info.ID, Owner: c.lock.owner, Expiry: c.mu.expiry, Saved: c.b.dates.later()}
-	// Publications that await PUBREL were written to this cluster. One that is restored from a backup has another id.
+	// ReceivedCount counts the publications that await PUBREL. Note the cluster that has their records: a cluster that
+	// is restored from a backup has another id.
 	if c.durable && s.ReceivedCount() > 0 {
 		state.Cluster = c.b.clusterID
 	}
+
+	// ProgressOnly: the session uses QoS 2, and its subscriptions are as in the last whole snapshot.
 	worthSplitting := c.durable && s.ProgressOnly() && s.FilterBytes() >= splitFilterBytes
 	c.mu.split = scope == progressIfPossible && worthSplitting && c.b.allReadSplitSessions()
 	if c.mu.split {
 		c.lock.serial++
-		state.Progress = c.lock.fence
+		state.Progress = c.lock.fence // the progress znode's name, which is unique to this connection
 		state.Serial = c.lock.serial
-		if c.lock.namesProgress { // an earlier save has split the session
+		if c.lock.namesProgress { // step 2: an earlier save has split the session
 			s.SnapshotProgress(state, offered)
 			return state, false
 		}
 	}
 
+	// The whole session: step 1 if it is split, and otherwise a plain save or step 3.
 	state.Will = c.mu.will
 	s.Snapshot(state, offered)
 	if !c.durable { // it is stored only so that a sweeper can send its will and end its shared subscriptions
@@ -133,8 +154,8 @@ func (s *store) deleteProgressIfUnused(ctx context.Context, fence string) error 
 	return err
 }
 
-// usesProgress reports whether a progress znode is still needed. The znode is named after the fence of the connection
-// that wrote it, and that fence exists as long as the connection holds the session's lock.
+// usesProgress reports whether a progress znode is still needed, by its connection or by the stored session. It is
+// named after the connection's "fence", a znode that exists while the connection holds the session's lock.
 func (s *store) usesProgress(ctx context.Context, fence string) (bool, error) {
 	if _, err := s.Do(ctx, zk.ExistsOp(s.Path(fencesDir, fence))); !errors.Is(err, zk.ErrNoNode) {
 		return true, err
@@ -145,20 +166,4 @@ func (s *store) usesProgress(ctx context.Context, fence string) (bool, error) {
 	}
 	state, _, err := s.readState(ctx, s.Path(sessionsDir, sessionadmin.ZnodeName(progress.ClientID)))
 	return state != nil && state.Progress == fence, err
-}
-
-// saveSessions saves sessions periodically. That bounds the messages that clients receive again after a crash, and the
-// records that their next gateway must read.
-func (b *backend) saveSessions() {
-	for retry.Sleep(b.ctx, checkPeriod) == nil {
-		var saving errgroup.Group
-		saving.SetLimit(workers)
-		tailRecords := b.feed.tailRecords.Load()
-		for _, c := range b.conns() {
-			if c.wantsSave(tailRecords) {
-				saving.Go(func() error { return c.save(c.ctx) })
-			}
-		}
-		_ = saving.Wait() // a failed save has stopped its connection
-	}
 }
