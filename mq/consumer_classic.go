@@ -23,10 +23,8 @@ import (
 //  3. The member sends heartbeats until the group rebalances or removes it.
 //  4. It revokes all its partitions, and joins again.
 //
-// The leader also starts a rebalance when topics change. For that, assignedCounts has the partition counts for which it
-// made the assignment; other members have nil. resumedTopics is set only in a restarted static member that may be the
-// leader without having made the assignment. Timeouts use client.running(), a clock that leaves out pauses of a process
-// which also runs a broker.
+// The leader also joins again when a topic's partition count differs from g.assignedCounts, the counts for which the
+// assignment was made. In other members that map is nil.
 
 // Both errors ask for another join.
 var (
@@ -66,17 +64,19 @@ func (g *consumerGroup) joinAndAssign(ctx context.Context) error {
 
 	stop := g.startHeartbeats(ctx)
 	defer stop()
-	if err := g.consumer.assign(ctx, partitions, nil, nil); err != nil {
+	if err := g.consumer.assign(ctx, partitions, nil, nil); err != nil { // starts at the committed offsets
 		return err
 	}
-	if g.resumedTopics != nil {
+	if g.resumedTopics != nil { // joinOnce has found that this member may lead without having assigned
 		g.resumeLeadership(ctx)
 	}
 	return nil
 }
 
-// revokeAll commits and gives up all partitions before the next join.
+// revokeAll commits and gives up all partitions before the next join. It leaves half of the rebalance timeout for that
+// join.
 func (g *consumerGroup) revokeAll(ctx context.Context) {
+	// running() is a clock that leaves out the pauses of a process which also runs a broker.
 	ctx, cancel := g.consumer.client.running().WithTimeout(ctx, g.consumer.cfg.RebalanceTimeout/2)
 	defer cancel()
 	stop := g.startHeartbeats(ctx)
@@ -84,8 +84,8 @@ func (g *consumerGroup) revokeAll(ctx context.Context) {
 	g.consumer.unassign(ctx, g.consumer.Assignment(), partitionsRevoked)
 }
 
-// startHeartbeats sends heartbeats until stop is called, so that the session survives a long loop body or callback. It
-// ignores their errors, which keepSession or the next join will see.
+// startHeartbeats sends heartbeats until stop is called, so that the session survives while the consumer waits for the
+// program's code. It ignores their errors, which keepSession or the next join will see.
 func (g *consumerGroup) startHeartbeats(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -154,18 +154,20 @@ func (g *consumerGroup) joinOnce(ctx context.Context) ([]TopicPartition, error) 
 	}
 	g.setMembership(joined.Generation, joined.MemberID)
 
+	// A static member (KIP-345) that restarts keeps its place in the group, and the earlier assignment stays. If it was
+	// the leader, it still has to watch the topics. resumedTopics tells resumeLeadership which ones.
 	g.assignedCounts = nil
 	g.resumedTopics = nil
 	var assignments []kmsg.SyncGroupRequestGroupAssignment
 	restartedStatic := req.MemberID == "" && cfg.InstanceID != ""
 	switch {
-	case joined.SkipAssignment: // a restarted static leader, whose earlier assignment still applies
+	case joined.SkipAssignment: // a restarted static leader
 		_, g.resumedTopics = g.members(ctx, joined)
 	case joined.LeaderID == joined.MemberID:
 		if assignments, err = g.assignAll(ctx, joined); err != nil {
 			return nil, err
 		}
-	case restartedStatic && req.Version < joinGroupVersionKIP814: // perhaps the leader; see resumeLeadership
+	case restartedStatic && req.Version < joinGroupVersionKIP814: // this version does not tell it whether it leads
 		g.resumedTopics = cfg.Topics
 	}
 	return g.syncGroup(ctx, joined, assignments)
@@ -232,6 +234,7 @@ func (g *consumerGroup) assignAll(ctx context.Context, joined *kmsg.JoinGroupRes
 
 	g.assignedCounts = g.partitionCounts(topics)
 	var assigned map[string][]TopicPartition
+	// The assignor may be the program's code. callback.run lets it call Close without a deadlock.
 	g.consumer.callback.run(func() { assigned = g.consumer.cfg.assignors()[i].Assign(members, existingTopics(g.assignedCounts)) })
 	parts := make([]kmsg.SyncGroupRequestGroupAssignment, 0, len(members))
 	for _, m := range members {
@@ -264,9 +267,9 @@ func (g *consumerGroup) members(ctx context.Context, joined *kmsg.JoinGroupRespo
 // (KIP-814).
 const joinGroupVersionKIP814 = 9
 
-// resumeLeadership makes a restarted static member watch the partition counts, as a leader does. The member may be the
-// leader without knowing it, because older coordinators hide that fact to keep it from assigning. When the topics have
-// unassigned partitions the member joins again, which starts a rebalance if it is the leader.
+// resumeLeadership rebuilds assignedCounts in a restarted static member that may be the leader, by counting the
+// partitions that the group's members hold. If the topics have other counts, keepSession makes the member join again,
+// which starts a rebalance if it is the leader.
 func (g *consumerGroup) resumeLeadership(ctx context.Context) {
 	ctx, cancel := g.consumer.client.running().WithTimeout(ctx, g.consumer.client.cfg.RequestTimeout)
 	defer cancel()
@@ -293,7 +296,7 @@ func (g *consumerGroup) resumeLeadership(ctx context.Context) {
 // track makes the client follow the metadata of all members' topics, instead of the topics of the previous call.
 func (g *consumerGroup) track(topics []string) {
 	if g.untrack != nil {
-		defer g.untrack()
+		defer g.untrack() // the previous call's; deferred, so that topics in both calls stay tracked throughout
 	}
 	var ctx context.Context
 	ctx, g.untrack = context.WithCancel(g.consumer.ctx)
@@ -378,7 +381,7 @@ func (g *consumerGroup) heartbeat(ctx context.Context) error {
 	if id := g.consumer.cfg.InstanceID; id != "" {
 		req.InstanceID = &id
 	}
-	return g.coordinator.once(ctx, 0, req, func(resp kmsg.Response) error {
+	return g.coordinator.once(ctx, 0, req, func(resp kmsg.Response) error { // 0: the coordinator responds at once
 		return codeError(resp.(*kmsg.HeartbeatResponse).ErrorCode)
 	})
 }

@@ -11,9 +11,12 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/redial"
 )
 
-// A response does not prove that the session lives, since its server may have lost the leader. So our servers also send
-// leases: the times at which the session was renewed. leaseAge(now, floor) is the time since the last renewal, or since
-// floor if that is later. With other servers it is 0.
+// Each connection has a goroutine, keepAlive, that notices when the connection is dead. Whenever its timer fires, it
+// checks the timeouts, probes the network if a response is overdue, and pings if that is due.
+//
+// A response does not prove that the session lives, since its server may have lost the leader. So our servers also tell
+// when the session was last renewed, which is its "lease". An old lease counts like silence. leaseAge(now, floor) is
+// the time since that renewal, or since floor if that is later. With other servers it is 0.
 
 const (
 	checkPeriod = 5 * time.Second // the longest time between two checks of a connection
@@ -110,7 +113,7 @@ func (l *liveness) checkTimeouts(now int64) (left time.Duration, alive bool) {
 func (l *liveness) probeIfOverdue(ctx context.Context, now int64) {
 	cn := l.cn
 	lastRead := cn.lastRead.Load()
-	if lastRead != l.readAtProbe {
+	if lastRead != l.readAtProbe { // the server has been heard since, so a running probe is needless
 		l.probe.Stop()
 	}
 	awaitsPing := l.pingedAt > lastRead
@@ -131,6 +134,7 @@ func (l *liveness) probeIfOverdue(ctx context.Context, now int64) {
 func (l *liveness) pingIfDue(now int64) time.Duration {
 	cn := l.cn
 	sinceWrite := time.Duration(now - cn.lastWrite.Load())
+	// The lease's age counts from the last ping at the earliest, so a lease that stays old causes one ping per period.
 	untilPing := l.pingPeriod - max(sinceWrite, cn.leaseAge(now, l.pingedAt))
 	if untilPing >= beat.Slack(l.pingPeriod) { // an aligned timer may fire this much too early
 		return untilPing
@@ -138,7 +142,7 @@ func (l *liveness) pingIfDue(now int64) time.Duration {
 
 	l.pingedAt = now
 	cn.pingDue.Store(true)
-	cn.wakeIdle()
+	cn.wakeIdle() // the writer goroutine sends the ping
 	return l.pingPeriod
 }
 

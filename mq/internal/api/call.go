@@ -41,11 +41,15 @@ type call struct {
 	// decodedBytes is how many bytes req has taken from the budget Server.decodeBudget. It keeps them until the handler
 	// returns or its background work ends.
 	decodedBytes int64
-	// inline lets the goroutine that responds block on the socket, as only the connection's own goroutines may. A
-	// handler clears it before it hands the call to any other goroutine.
+	// inline and eager say what the goroutine that responds does once it is the response's turn:
+	//
+	//	inline      it writes, and may block on the socket
+	//	only eager  it may try a write that does not block, which saves waking the writer
+	//	neither     it wakes the writer
+	//
+	// A call begins as inline. A handler clears that before it hands the call to a goroutine that must not block.
 	inline bool
-	// eager makes the goroutine that responds try a write that does not block, which saves waking the writer.
-	eager bool
+	eager  bool
 	// nextRequestArrived reports that the next request had begun to arrive when this one was read.
 	nextRequestArrived bool
 	// waiting is set by the handler of a request that waits for data.
@@ -64,7 +68,8 @@ type call struct {
 	regions []backend.FileRegion // the parts of buf that are only reserved, and are sent from log files
 	// responseBytes is how many bytes a fetch response has taken from the budget Server.responseBudget.
 	responseBytes int64
-	// relayedBytes is how many bytes a relay response has taken from the budget relays.buffered.
+	// relayedBytes is the same for the budget relays.buffered, of messages that pass between clients without being
+	// stored (relay.go).
 	relayedBytes int64
 	// captured takes the response instead of the connection, if a test's hook has made the call.
 	captured chan []byte

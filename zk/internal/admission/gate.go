@@ -21,6 +21,11 @@ import (
 // A server that is not in the ensemble's configuration must prove that it knows the join secret, by an HMAC over a
 // nonce. A listed member need not, so that the secret can be introduced one server at a time. To keep others from
 // posing as a member, the Gate keeps a ledger: the ids that have proved the secret, with their certificates' names.
+//
+// If both servers have a secret, this exchange follows the dialer's hello:
+//  1. The acceptor sends a nonce.
+//  2. The dialer sends its HMAC.
+//  3. If that is right, the acceptor sends its own HMAC and its ledger, from which the dialer completes its own.
 
 const (
 	// LedgerFile is the ledger's name in a server's directory.
@@ -106,9 +111,11 @@ func (g *Gate) Admit(p Peer) error {
 	return nil
 }
 
-// impersonates reports whether a peer without a proof is impersonating the member whose id it claims. Without
-// certificates a member that went back to an older release looks the same, so in that case the ledger counts only once
-// every member is in it.
+// impersonates reports whether a peer without a proof poses as the member whose id it claims. It may also be the real
+// member, gone back to an older release.
+//   - If the id has never proved the secret, the peer passes.
+//   - If the peer shows a certificate, its names must be the recorded ones.
+//   - Otherwise nothing tells the two apart. The peer passes until every member is in the ledger.
 func (g *Gate) impersonates(id uint8, shown certNamesHash) bool {
 	proved := g.ledger()
 	recorded, hasProved := proved[id]
@@ -139,7 +146,7 @@ func (g *Gate) record(id uint8, shown certNamesHash, theirs ledger) {
 	g.mu.Lock()
 	old, next := g.mu.ledger, ledger{}
 	maps.Copy(next, theirs)
-	maps.Copy(next, old)
+	maps.Copy(next, old) // this server's own entries win
 	next[id] = shown
 	g.mu.ledger = next
 	g.mu.Unlock()

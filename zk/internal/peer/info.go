@@ -10,10 +10,11 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// Info describes a server's history. The server sends it in the handshake, and again after a change:
+// Info describes a server's history, which is its snapshot and log. The server sends it in the handshake, and again
+// after a change:
 //
 //	length(2) flags(1) incarnation(8) serial(4) ensemble(16) votersHash(8) accepted(4) current(4) last(8)
-//	voters(1) id(1)… directory [moves(1) move… [features(1)]]
+//	voters(1) id(1)… directoryLength(2) directory [moves(1) move… [features(1)]]
 //
 // Later versions may add flags, or append fields, which length includes.
 type Info struct {
@@ -26,18 +27,18 @@ type Info struct {
 	// leader or have no data.
 	Accepted, Current uint32
 	Last              zab.Zxid
-	// Voters are the servers whose votes have counted for the sender's history. If it lists only one server, and that
-	// is not the sender, then the sender has copied its history from that server, which knows the real voters. The
-	// field is valid only with InfoVoters.
+	// Voters are the servers whose votes have ever counted for the sender's history. The field is valid only with
+	// InfoVoters. One case is special: a single id that is not the sender's names the server from which the sender has
+	// copied its history, and which knows the real voters.
 	Voters    []zab.ServerID
 	Directory string          // for error messages
 	Moves     []identity.Move // the changes of the ensemble's id, one for each move to new addresses
 	Features  byte
 }
 
-// These are the flags and features of an Info, and the bounds of its encoding.
+// The bits of Info.Flags.
 const (
-	InfoCommitted  = 1 << iota // Ensemble is committed
+	InfoCommitted  = 1 << iota // the log entry that sets the id in Ensemble is committed
 	InfoEmpty                  // there is no history
 	InfoVoters                 // Voters is known
 	InfoConfigured             // the history names the voters, see Config.ReconfigEnabled
@@ -46,9 +47,12 @@ const (
 	InfoMoving                 // it may join a move of its ensemble (Config.Relocate)
 
 	InfoJoinSecret = 1 << 7 // the server has a Config.PeerJoinSecret
+)
 
-	FeatureClocks = 1 // it reads reports of clocks among the heartbeats
+// FeatureClocks is a bit of Info.Features: the server reads reports of clocks among the heartbeats.
+const FeatureClocks = 1
 
+const (
 	infoHead         = 1 + 8 + 4 + 16 + 8 + 4 + 4 + 8 + 1 // the least number of bytes after the length
 	infoBytesMax     = 8 << 10
 	infoDirectoryMax = 4 << 10
@@ -163,9 +167,8 @@ func (info *Info) MovedFrom(id identity.EnsembleID) zab.Zxid {
 // vote returns the vote that the server casts for itself, without its id.
 func (info *Info) vote() zab.Vote { return zab.Vote{Epoch: info.Current, Zxid: info.Last} }
 
-// HoldsAll reports whether the sender, whose id is given, holds every acknowledged write. That is certain only if it
-// was the sole voter, or no server has voted yet. One of several voters may lack writes, and a newcomer's vote could
-// make it the leader.
+// HoldsAll reports whether the sender, whose id is given, is certain to hold every acknowledged write: it was the sole
+// voter, or no server has voted yet. One of several voters may lack writes that the others have acknowledged.
 func (info *Info) HoldsAll(id int64) bool {
 	return info.Has(InfoVoters) && (len(info.Voters) == 0 || (len(info.Voters) == 1 && info.Voters[0] == zab.ServerID(id)))
 }

@@ -26,8 +26,8 @@ import (
 // Each incoming connection has one goroutine (receive). After the handshake it replaces the peer's older connection and
 // starts sending heartbeats. Then it decodes frames, and delivers those that arrived together as one batch.
 //
-// A frame is a length of 4 bytes, a kind of 1 byte, and the body; the length includes the kind. Frames flow one way:
-// this server sends its own over a Link, a connection that it dials. The loop is the server's event loop.
+// A frame is a length of 4 bytes, a kind of 1 byte, and the body; the length includes the kind. Only heartbeats go back
+// on this connection. This server sends its own frames over a Link, a connection that it dials.
 
 const (
 	peerHelloTimeout = 10 * time.Second
@@ -43,18 +43,18 @@ func (t *Transport) Accept(l net.Listener) {
 			_ = conn.Close()
 			continue
 		}
-		slot := gate.Enter(conn)
+		slot := gate.Enter(conn) // counts the connection against the process's file descriptors
 		t.host.Go(func() { t.receive(conn, slot) })
 	}
 }
 
-// receive is the goroutine of one incoming connection: it reads frames and hands them to the loop.
+// receive is the goroutine of one incoming connection: it reads frames and hands them to the server's event loop.
 func (t *Transport) receive(conn net.Conn, slot *descriptors.Slot) {
 	defer slot.Release()
 	from, err := t.receiveFrom(conn, slot)
 	_ = conn.Close()
 
-	wasCurrent := t.receivers.remove(from, conn)
+	wasCurrent := t.receivers.remove(from, conn) // false if it was refused, or a newer connection has replaced it
 	if wasCurrent {
 		t.host.Log.Debug("connection from peer ended", "peer", from, "err", err)
 		t.reportDown(from)
@@ -89,14 +89,14 @@ func (t *Transport) receiveFrom(raw net.Conn, slot *descriptors.Slot) (zab.Serve
 	t.deliverInfo(id, info)
 	linkToSender := t.Link(id)
 	if linkToSender != nil {
-		linkToSender.redialIfStale()
+		linkToSender.redialIfStale() // a peer that dials anew may have moved to another machine
 	}
 	if info != nil { // a peer of protocol version 2 sends no Info, and may never read heartbeats
 		ctx, cancel := context.WithCancel(t.ctx)
 		defer cancel()
 		wallClock := t.host.Clock
 		if info.Features&FeatureClocks == 0 {
-			wallClock = nil
+			wallClock = nil // the peer cannot read heartbeats that report this server's clock
 		}
 		t.host.Go(func() { heartbeat.Send(ctx, conn, t.host.Pace, wallClock, t.host.DiskBudget) })
 	}
@@ -114,6 +114,7 @@ func (r *peerReader) readFrames(info *Info, linkToSender *Link) error {
 		if batchEnded {
 			r.deliver()
 			if linkToSender != nil {
+				// Tell the outgoing link that its peer is alive.
 				linkToSender.framesArrived.Store(true)
 				linkToSender.signsOfLife.Add(1)
 			}
@@ -140,7 +141,8 @@ type peerReader struct {
 	from      zab.ServerID
 	pending   []Event // not yet passed to the loop
 
-	// The slabs allocate once for all frames of a batch.
+	// The slabs allocate once for all frames of a batch. For that, Take is told how many more to expect: as many frames
+	// of the present size as the buffered bytes would hold.
 	bodies   slab.Bytes
 	messages slab.Values[zab.Message]
 	works    slab.Values[Work]

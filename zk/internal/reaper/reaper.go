@@ -10,8 +10,16 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
-// The leader deletes expired TTL znodes and empty containers. A write is misdated if a slow clock gave it an mtime that
-// is too early. Such a znode looks older than it is, so the Reaper spares it while its time to live may not be over.
+// The leader deletes expired TTL znodes and empty containers. A znode's age follows from its mtime, but the wall clock
+// can jump. So a scan makes two lists. Take a znode with a TTL of one minute:
+//
+//   - It is "due" if its mtime is more than a minute ago. The exception is a "misdated" znode, to which a slow clock
+//     gave too early an mtime (misdated.go). That one is spared while its minute may not be over.
+//   - It is "overdue" if it is not due, although this leader has seen it unchanged for over a minute of uptime. That
+//     happens if the clock was set back, say by a day, after the write.
+//
+// A container that never had a child expires likewise, with ContainerNeverUsedMax as its TTL. A container that has lost
+// its last child is due at any age.
 
 // reapGrace bounds the time from an election to the first scan. A leader may not last a whole ContainerCheckInterval,
 // but clients that refresh their TTL znodes need a moment to reconnect.
@@ -26,11 +34,6 @@ type Host struct {
 }
 
 // Reaper scans the leader's tree, and proposes the deletions at a limited rate. It is not safe for concurrent use.
-//
-// The wall clock can jump, so a znode can expire in two ways:
-//   - It is due if it has expired by the wall clock, unless its mtime is known to be too early; see misdated.go. A
-//     container that has lost its last child is due as well.
-//   - It is overdue if this leader has seen it unchanged for its whole time to live, measured in uptime.
 type Reaper struct {
 	host Host
 
@@ -40,7 +43,7 @@ type Reaper struct {
 	seen    map[int64]time.Duration // by mzxid: the uptime at which a scan first found the znode
 	tokens  float64                 // how many deletions may be proposed now
 
-	misdated    misdated // nil until a scan needs it, and again after a jump of the wall clock
+	misdated    misdated // the misdated writes; nil until a scan needs them, and again after a jump of the wall clock
 	checkedZxid int64    // the last zxid that misdated covers
 	clockOffset int64    // wall clock minus uptime, in ms; a change reveals a jump
 }
@@ -78,32 +81,17 @@ func (r *Reaper) Tick(now time.Duration, leads bool) {
 	r.proposeDeletions(neverUsed)
 }
 
-// proposeDeletions adds one tick's tokens to the bucket, and spends a token on each deletion.
-func (r *Reaper) proposeDeletions(neverUsed int64) {
-	cfg := r.host.Config
-	r.tokens = min(r.tokens, 1) + float64(cfg.ContainersPerMinute)*float64(cfg.TimerTick())/float64(time.Minute)
-	for ; r.tokens >= 1 && len(r.due) > 0; r.tokens-- {
-		op := jute.Op{Type: jute.OpDeleteContainer, Path: r.due[0], TTL: neverUsed}
-		r.due = r.due[1:]
-		r.host.Propose(&tree.Txn{Kind: tree.KindOp, Features: tree.FeatureInternal, Op: op})
-	}
-	for ; r.tokens >= 1 && len(r.overdue) > 0; r.tokens-- {
-		m := r.overdue[0]
-		r.overdue = r.overdue[1:]
-		r.reapOverdue(m)
-	}
-}
-
 // scan fills due and overdue. neverUsed is the age in ms at which a container that never had a child expires.
 func (r *Reaper) scan(now time.Duration, neverUsed int64) {
 	date := r.host.Date()
 	offset := date - now.Milliseconds()
-	clockJumped := max(offset-r.clockOffset, r.clockOffset-offset) > disorderMax
+	clockJumped := max(offset-r.clockOffset, r.clockOffset-offset) > disorderMax // by more than sound clocks differ
 	if clockJumped {
 		r.clockOffset = offset
 		r.misdated = nil
 	}
 
+	// ExpiringNodes lists the znodes that go by age. n.Due judges by the mtime alone, so check for misdated ones.
 	t := r.host.Tree()
 	var notDue []tree.ExpiringNode
 	spared := map[string]bool{}
@@ -119,12 +107,14 @@ func (r *Reaper) scan(now time.Duration, neverUsed int64) {
 		}
 	}
 
+	// Reapable lists those with n.Due again, and also the containers that have lost their last child.
 	r.due = slices.DeleteFunc(t.Reapable(nil, date, neverUsed), func(path string) bool { return spared[path] })
 	r.findOverdue(notDue, now)
 }
 
-// updateMisdated searches the tree for misdated writes, unless the last search still holds for the write mzxid. The
-// clock may have jumped back and forth between two scans, so a new write needs a new search.
+// updateMisdated makes r.misdated valid for the write mzxid. It searches the tree if there is no result yet, or if
+// neither the last search nor the last scan has met that write: the clock may have jumped back and forth between two
+// scans, which clockOffset does not show.
 func (r *Reaper) updateMisdated(t *tree.Tree, mzxid, date int64) {
 	_, seenBefore := r.seen[mzxid]
 	isNew := !seenBefore && mzxid > r.checkedZxid
@@ -137,11 +127,11 @@ func (r *Reaper) updateMisdated(t *tree.Tree, mzxid, date int64) {
 // busy reports whether the last scan has left something to propose.
 func (r *Reaper) busy() bool { return len(r.due)+len(r.overdue) > 0 }
 
-// findOverdue lists the znodes that this leader has seen unchanged for their whole time to live, although their mtime
-// looks recent or is not trusted. That happens if the clock was set back before or after their last change.
-func (r *Reaper) findOverdue(expiring []tree.ExpiringNode, now time.Duration) {
-	seen := make(map[int64]time.Duration, len(expiring))
-	for _, m := range expiring {
+// findOverdue adds to r.overdue the znodes that this leader has seen unchanged for their whole time to live. A change
+// gives a znode a new mzxid, and so restarts its time in r.seen.
+func (r *Reaper) findOverdue(notDue []tree.ExpiringNode, now time.Duration) {
+	seen := make(map[int64]time.Duration, len(notDue))
+	for _, m := range notDue {
 		since, ok := r.seen[m.Mzxid]
 		if !ok {
 			since = now
@@ -152,6 +142,24 @@ func (r *Reaper) findOverdue(expiring []tree.ExpiringNode, now time.Duration) {
 		}
 	}
 	r.seen = seen
+}
+
+// proposeDeletions adds one tick's tokens to the bucket, and spends a token on each deletion.
+func (r *Reaper) proposeDeletions(neverUsed int64) {
+	cfg := r.host.Config
+	// At most one unused token carries over, so an idle time allows no burst.
+	r.tokens = min(r.tokens, 1) + float64(cfg.ContainersPerMinute)*float64(cfg.TimerTick())/float64(time.Minute)
+	for ; r.tokens >= 1 && len(r.due) > 0; r.tokens-- {
+		// deleteContainer serves TTL znodes too. Its field TTL is the lifetime of a container that never had a child.
+		op := jute.Op{Type: jute.OpDeleteContainer, Path: r.due[0], TTL: neverUsed}
+		r.due = r.due[1:]
+		r.host.Propose(&tree.Txn{Kind: tree.KindOp, Features: tree.FeatureInternal, Op: op})
+	}
+	for ; r.tokens >= 1 && len(r.overdue) > 0; r.tokens-- {
+		m := r.overdue[0]
+		r.overdue = r.overdue[1:]
+		r.reapOverdue(m)
+	}
 }
 
 // reapOverdue proposes to delete an overdue znode. A deleteContainer would go by the mtime, so this is a plain delete,

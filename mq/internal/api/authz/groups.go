@@ -11,7 +11,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// The rules for groups and their offsets.
+// The ACL rules for groups and their offsets. A rule runs before its request's handler, and returns whether the handler
+// is to run. If not, the client gets the response denied, which the rule has filled in. Rules work in three ways:
+//   - permits decides on a whole request, and stores the error code.
+//   - removeDenied takes the denied items out of a request, and returns a refusal for each. mergeDenied has those added
+//     to the handler's response, and returns false if all items were denied.
+//   - amend registers a change to the handler's response, such as hiding topics.
 
 func (a *Access) findCoordinator(req *kmsg.FindCoordinatorRequest, denied *kmsg.FindCoordinatorResponse) bool {
 	check := func(key *string) kerr.Code {
@@ -100,7 +105,7 @@ func (a *Access) consumerGroupDescribe(req *kmsg.ConsumerGroupDescribeRequest, d
 	amend(a, func(resp *kmsg.ConsumerGroupDescribeResponse) {
 		for i := range resp.Groups {
 			g := &resp.Groups[i]
-			a.Narrow(&g.AuthorizedOperations, acl.Group, g.Group)
+			a.Narrow(&g.AuthorizedOperations, acl.Group, g.Group) // leaves only the client's own operations
 			if slices.ContainsFunc(g.Members, hasHiddenTopic) {
 				*g = refusal(&g.Group, int16(kerr.TopicAuthorizationFailed))
 			}

@@ -5,10 +5,13 @@ import (
 	"strings"
 )
 
-// Most paths are Apache Kafka's. These are our own. A broker's incarnation is a number that rises with each
-// registration. A suspicion says that a broker's process seems dead, and a report is a broker's own account of its
-// health. A tombstone records a deleted topic, whose logs the brokers must remove. ClocksPath has the periods in which
-// brokers' clocks may have been slow.
+// This file builds the paths of a cluster's znodes, and parses them (ParsePath). Most are Apache Kafka's. Ours include:
+//
+//	IncarnationsPath  for each broker, a number that rises with each registration
+//	SuspicionsPath    the brokers whose processes seem dead
+//	ReportsPath       the brokers' own accounts of their health
+//	TombstonesPath    the deleted topics, whose logs the brokers must remove
+//	ClocksPath        the periods in which brokers' clocks may have been slow
 
 // Paths of single znodes and of the parents of others, relative to the cluster's chroot.
 const (

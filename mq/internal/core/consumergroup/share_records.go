@@ -77,7 +77,8 @@ func (g *shareGroups) tick(now int64, cfg *Config) {
 	}
 	justLoaded := g.nextCheck == 0
 	g.nextCheck = now + sharePeriod
-	if justLoaded { // drop the members whose group was deleted
+	if justLoaded {
+		// load creates a group for any member's record. Without a record of its own, that group was deleted.
 		maps.DeleteFunc(g.byName, func(_ string, s *shareGroup) bool { return !s.hasGroupRecord })
 	}
 	deadlinePassed := g.firstDeadline != 0 && g.firstDeadline < now
@@ -103,9 +104,11 @@ func (g *shareGroups) checkSessions(now int64, cfg *Config) (expired []shareMemb
 	g.changedSinceCheck = false
 	for name, s := range g.byName {
 		for id, m := range s.members {
-			// A loaded member gets a full session. If its process has ended, it keeps the deadline 0, and so expires.
-			justLoaded := m.deadline == 0
-			if justLoaded && !cfg.classic.DiedWithProcess("", m.clientHost) {
+			// A member that was loaded from the log has no deadline yet, and gets a full session. If its client's
+			// process is known to have ended, it keeps the deadline 0, and so expires.
+			const noInstanceID = "" // share groups have no static members
+			fromLog := m.deadline == 0
+			if fromLog && !cfg.classic.DiedWithProcess(noInstanceID, m.clientHost) {
 				m.deadline = now + cfg.Share(name).SessionTimeout
 			} else if m.deadline < now {
 				expired = append(expired, shareMemberKey{name, id})

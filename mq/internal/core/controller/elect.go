@@ -11,11 +11,12 @@ import (
 // election picks only a member of the ISR that is trusted, which means that it cannot have lost data in a restart. An
 // unclean election gives that up, and needs the topic's setting or an operator's request.
 //
-// A registered broker may be suspected of being dead, because its port refuses connections (failover.go). Or it may be
-// sick, because its disk or its links to other brokers fail (resign.go).
-//
-// A state's Pending says why its leader does not serve yet. With PendingRecords the leader lacks records that an absent
-// replica may have. With PendingUnclean it is still looking for the best log among the live replicas.
+// desiredState goes through these cases in order:
+//  1. An election has been requested.
+//  2. The ISR has replicas that are no longer assigned.
+//  3. The leader waits for an absent replica, and an unclean election may end the wait.
+//  4. The leader is available. It stays unless it is sick, and unavailable followers leave the ISR.
+//  5. The leader is unavailable, and needs a successor.
 
 // desiredState returns a partition's desired state and the reason for the change. An empty reason means no change.
 func (c *Controller) desiredState(t *topic, n int32) (zklayout.PartitionState, string) {
@@ -31,8 +32,8 @@ func (c *Controller) desiredState(t *topic, n int32) (zklayout.PartitionState, s
 		return next, "replicas that are not assigned leave the ISR"
 	}
 
-	// An unclean election ends a leader's wait for the records of an absent replica.
-	allowUnclean := t.allowsUnclean || (!t.uncleanSet && c.uncleanByDefault())
+	// With PendingRecords the leader does not serve yet, because it lacks records that an absent replica may have.
+	allowUnclean := t.allowsUnclean || (!t.uncleanSet && c.uncleanByDefault()) // the topic's setting, or else the default
 	if allowUnclean && s.Pending == zklayout.PendingRecords {
 		if next, ok := c.electUncleanly(s, replicas); ok {
 			return next, fmt.Sprintf("broker %d leads by unclean election", next.Leader)
@@ -40,6 +41,7 @@ func (c *Controller) desiredState(t *topic, n int32) (zklayout.PartitionState, s
 	}
 
 	if hasLeader && c.isAvailable(s.Leader) {
+		// A broker is sick if its disk or its links to other brokers fail (resign.go).
 		if next, reason := c.replaceSickLeader(t, n); reason != "" {
 			return next, reason
 		}
@@ -104,7 +106,8 @@ func (c *Controller) hasValidLeader(s zklayout.PartitionState) bool {
 
 func (c *Controller) isShuttingDown(broker int32) bool { _, ok := c.shuttingDown[broker]; return ok }
 
-// isAvailable reports whether a broker is registered, is not shutting down, and is not suspected of being dead.
+// isAvailable reports whether a broker is live (registered), is not shutting down, and is not suspected of being dead
+// because its port refuses connections (failover.go).
 func (c *Controller) isAvailable(broker int32) bool {
 	return c.isLive(broker) && !c.isShuttingDown(broker) && !c.suspected(broker)
 }
@@ -130,8 +133,8 @@ func (c *Controller) shrinkISR(s zklayout.PartitionState) (zklayout.PartitionSta
 	return next, "dead members leave the ISR"
 }
 
-// pickCleanLeader returns the first assigned replica that can be elected cleanly. It picks a broker that is sick or
-// refuses connections only if there is no other.
+// pickCleanLeader returns the first assigned replica that can be elected cleanly, healthy brokers before sick ones. A
+// broker may refuse this controller's connections without being suspected. Only a second pass considers those.
 func (c *Controller) pickCleanLeader(s zklayout.PartitionState, replicas []int32) (int32, bool) {
 	replicas = c.healthyFirst(replicas)
 	for _, refuses := range [...]bool{false, true} {
@@ -154,9 +157,9 @@ func (c *Controller) electUncleanly(s zklayout.PartitionState, replicas []int32)
 	}
 	i := slices.IndexFunc(live, func(b int32) bool { return c.features[b].Comparisons })
 	if i < 0 {
-		i = max(0, slices.IndexFunc(live, func(b int32) bool { return !slices.Contains(s.Untrusted, b) }))
+		i = max(0, slices.IndexFunc(live, func(b int32) bool { return !slices.Contains(s.Untrusted, b) })) // the first if none is trusted
 	}
-	s.Pending = zklayout.PendingUnclean
+	s.Pending = zklayout.PendingUnclean // the leader does not serve until it has looked for the best log
 	next := c.elect(s, live[i])
 	next.ISR = []int32{next.Leader}
 	next.Overruled = without(replicas, next.ISR) // these replicas save the records that they truncate in separate files

@@ -9,29 +9,25 @@ import (
 )
 
 // Each receiver of a queue sends the coordinator a ReceiverConfig: its topic, a filter, limits, and guarantees (order
-// by key, durable locks, deduplication). The configs may differ, as during a deploy. This file defines their stored
-// list, the Registry, and combines them into the settings by which a leader works (For). registry_update.go maintains
-// the list.
+// by key, durable locks, deduplication). The configs may differ, as during a deploy. The Registry is their stored list.
 //
 // Say the old receivers want the subject "a", and the new ones want "b" with order by key. While both run, the queue
 // takes both subjects, and keeps order: a guarantee holds as soon as one receiver asks for it. If the new ones are
 // rolled back, their config is "away". Its guarantee ends, but its filter stays for a period of grace, so that the
 // messages for "b" are still there if those receivers return.
 //
-// A program may also declare a queue explicitly. The guarantees of the last declaration hold whoever receives.
-//
-// The constants whose names begin with Key name entries of the group's configuration:
-//
-//	KeyReceivers  the Registry, as JSON
-//	KeyTopics     the queue's "declared topics", in which retention keeps its unfinished records
-//	KeyGrace      the length of the period of grace
+// registry_update.go maintains the Registry. This file reads it, to tell:
+//   - by which settings a partition's leader works (For);
+//   - whether a receiver asks for something new (Knows), and whether its config is in effect (Honors);
+//   - what a receiver learns about the others (Agreement);
+//   - in which topics retention must keep the queue's unfinished records (TopicsWith, DeclaredTopics).
 
 // A Registry's size is bounded. The receiver configs that do not fit are merged into one overflow entry, which asks for
 // all that they do. It has overflowTopic in place of a topic.
 const overflowTopic = "(others)"
 
-// Registry lists what the receivers of a queue ask for. The group's coordinator keeps it in KeyReceivers, and each
-// leader combines it into its Settings.
+// Registry lists what the receivers of a queue ask for. The group's coordinator stores it as JSON in the group
+// setting KeyReceivers.
 //
 // A plain member is one that sends no ReceiverConfig: a receiver of an earlier release, or another client. It goes by
 // the plain config: the group settings KeyFilter, KeyOrdered and the like. While there is no such member, the
@@ -41,12 +37,13 @@ type Registry struct {
 	// and MoveRegistry match the beginning of the JSON.
 	Cluster         string   `json:"cluster"`
 	ReceiverConfigs []Listed `json:"wishes"`
-	// Declared are the guarantees of the last explicit declaration.
+	// Declared are the guarantees with which a program last declared the queue explicitly. They hold whoever receives.
 	Declared Guarantees `json:"declared,omitzero"`
-	// Keys is the ID of the plain config when the coordinator last saw it. If the ID differs now, somebody else has
-	// changed those settings, and they count as a receiver config.
+	// Keys is the ID, a hash, of the plain config when the coordinator last saw it. If the ID differs now, somebody
+	// else has changed those settings, and they count as a receiver config.
 	Keys uint64 `json:"keys,string"`
-	// Plain makes the plain config count as a receiver config. Without a plain member that ends at the time SettleAt.
+	// Plain makes the plain config count as a receiver config. SettleAt is when that ends, or 0 while a plain member
+	// runs.
 	Plain    bool  `json:"plain,omitempty"`
 	SettleAt int64 `json:"settleAt,omitempty"`
 }
@@ -58,8 +55,8 @@ type Listed struct {
 	// present. Time in which no receiver runs does not count.
 	Away      int64 `json:"awayMs,omitempty"`
 	CountedAt int64 `json:"countedAt,omitempty"`
-	// Revoked denies the period of grace to a receiver config that may still have had a receiver when the queue was
-	// declared.
+	// Revoked says that the config has not been seen with a receiver since an explicit declaration of the queue. If it
+	// turns out to be away, it gets no period of grace.
 	Revoked bool `json:"revoked,omitempty"`
 	// Partial says that other receiver configs for the topic may be in the overflow entry. See overflowTopic.
 	Partial bool `json:"partial,omitempty"`
@@ -86,145 +83,6 @@ func ParseRegistry(text string) (*Registry, error) {
 	}
 	// The declared guarantees are validated as a config with a placeholder for its topic.
 	return r, (&ReceiverConfig{Topic: "declared", Guarantees: r.Declared}).check()
-}
-
-// DeclaredTopics returns the value of KeyTopics, unless the group's configuration is a copy from another cluster that
-// no receiver has used yet. Brokers leave such a queue alone, since its records and progress may still be arriving.
-func DeclaredTopics(config map[string]string, cluster string) string {
-	if !strings.HasPrefix(config[KeyReceivers], `{"cluster":`+strconv.Quote(cluster)) { // parsing 100,000 registries is slow
-		return ""
-	}
-	return config[KeyTopics]
-}
-
-// MoveRegistry changes a group's configuration so that what it declares in one cluster counts in another, which has all
-// its records and its progress. It reports whether the group has declared anything in the first.
-func MoveRegistry(config map[string]string, from, to string) bool {
-	rest, ok := strings.CutPrefix(config[KeyReceivers], `{"cluster":`+strconv.Quote(from))
-	if ok {
-		config[KeyReceivers] = `{"cluster":` + strconv.Quote(to) + rest
-	}
-	return ok
-}
-
-// overflow returns the overflow entry, which is always the first, or nil.
-func (r *Registry) overflow() *Listed {
-	if len(r.ReceiverConfigs) > 0 && r.ReceiverConfigs[0].Topic == overflowTopic {
-		return &r.ReceiverConfigs[0]
-	}
-	return nil
-}
-
-// overflowHas reports whether the overflow entry asks for all that a receiver config does.
-func (r *Registry) overflowHas(config *ReceiverConfig) bool {
-	overflow := r.overflow()
-	if overflow == nil || !overflow.present() {
-		return false
-	}
-	return overflow.Filter.includes(&config.Filter) && overflow.Guarantees.with(config.Guarantees) == overflow.Guarantees
-}
-
-// running returns the receiver configs that are not away.
-func (r *Registry) running() (out []ReceiverConfig) {
-	for _, l := range r.ReceiverConfigs {
-		if l.present() {
-			out = append(out, l.ReceiverConfig)
-		}
-	}
-	return out
-}
-
-// Topics returns the topics of the receiver configs, sorted.
-func (r *Registry) Topics() (topics []string) {
-	for _, l := range r.ReceiverConfigs {
-		if l.Topic != overflowTopic {
-			topics = append(topics, l.Topic)
-		}
-	}
-	slices.Sort(topics)
-	return slices.Compact(topics)
-}
-
-// TopicsWith returns the next value of KeyTopics, given the last. A topic that exists stays declared after its last
-// receiver config has ended, as when only plain members read it: otherwise retention would remove its unfinished
-// records.
-func (r *Registry) TopicsWith(declared string, exists func(topic string) bool) string {
-	registered := strings.Join(r.Topics(), ",")
-	kept := slices.DeleteFunc(slices.Collect(Sources(declared)), func(topic string) bool { return !exists(topic) })
-	if all := JoinSources(append(kept, registered)...); all != AllSources { // AllSources: the list has become too long
-		return all
-	}
-	return registered
-}
-
-// PlainConfig returns the receiver config of the plain members. s must not be a result of For.
-func (s *Settings) PlainConfig() ReceiverConfig {
-	return ReceiverConfig{Filter: s.Filter, Guarantees: s.guarantees()}
-}
-
-// Knows reports whether a receiver config asks for nothing new: the group already has its "selection" (its filter
-// together with its guarantees), and limits at least as large. If not, the receiver needs the right to alter the
-// group's configs. The limits count because the other receivers would adopt larger ones, and store them under their own
-// rights.
-func (s *Settings) Knows(config *ReceiverConfig) bool {
-	plain := s.PlainConfig()
-	hasSelection := config.SameSelection(&plain)
-	limits := Limits{DeliveriesMax: int(s.DeliveriesMax), LockDuration: s.LockDuration}
-	if s.DeliveriesMax == Unlimited {
-		limits.DeliveriesMax = -1
-	}
-	if s.Registry != nil {
-		hasSelection = hasSelection || s.Registry.overflowHas(config)
-		for _, l := range s.Registry.ReceiverConfigs {
-			hasSelection = hasSelection || config.SameSelection(&l.ReceiverConfig)
-			limits = limits.With(l.Limits)
-		}
-	}
-	return hasSelection && limits.With(config.Limits) == limits
-}
-
-// Honors reports whether a receiver config is listed or in the overflow entry, and not away.
-func (s *Settings) Honors(config *ReceiverConfig) bool {
-	if s.Registry == nil {
-		return false
-	}
-	same := func(running ReceiverConfig) bool {
-		return running.Topic == config.Topic && running.SameSelection(config)
-	}
-	if slices.ContainsFunc(s.Registry.running(), same) {
-		return true
-	}
-	// The overflow entry helps only if it is among the configs that apply to this topic.
-	isOverflow := func(l Listed) bool { return l.Topic == overflowTopic }
-	return s.Registry.overflowHas(config) && slices.ContainsFunc(s.For(config.Topic).receiverConfigs, isOverflow)
-}
-
-// Agreement returns what the coordinator tells the receivers of a topic: their combined limits, and where their configs
-// differ. It leaves Levels and Now unset. letters is the group's topic of dead letters.
-func (r *Registry) Agreement(topic string, plain ReceiverConfig, letters string) (a Agreement) {
-	var receiverConfigs []ReceiverConfig
-	for _, config := range r.running() {
-		a.Limits = a.Limits.With(config.Limits)
-		if config.DeadLetters == letters {
-			a.DeadLetters = letters
-		}
-		if config.Topic == topic {
-			receiverConfigs = append(receiverConfigs, config)
-		}
-	}
-
-	if len(receiverConfigs) > 0 { // a declared guarantee that the receivers lack is a difference too
-		declared := receiverConfigs[0]
-		declared.Guarantees = declared.Guarantees.with(r.Declared)
-		receiverConfigs = append(receiverConfigs, declared)
-	}
-
-	a.Plain = r.Plain
-	if plainMemberRuns := r.Plain && r.SettleAt == 0; plainMemberRuns {
-		receiverConfigs = append(receiverConfigs, plain)
-	}
-	a.Differences = differences(receiverConfigs)
-	return a
 }
 
 // For returns the settings for one topic, in which the configs of its receivers are combined.
@@ -257,7 +115,7 @@ func (s *Settings) For(topic string) *Settings {
 //     applies.
 func (r *Registry) appendConfigsFor(configs []Listed, topic string, plain ReceiverConfig) []Listed {
 	for _, l := range r.ReceiverConfigs {
-		if l.reads(topic) {
+		if l.reads(topic) { // also true for the topics of the queue's other priorities
 			configs = append(configs, l)
 		}
 	}
@@ -271,4 +129,144 @@ func (r *Registry) appendConfigsFor(configs []Listed, topic string, plain Receiv
 		configs = append(configs, Listed{ReceiverConfig: plain})
 	}
 	return configs
+}
+
+// PlainConfig returns the receiver config of the plain members. s must not be a result of For, which overwrites the
+// guarantees.
+func (s *Settings) PlainConfig() ReceiverConfig {
+	return ReceiverConfig{Filter: s.Filter, Guarantees: s.guarantees()}
+}
+
+// overflow returns the overflow entry, which is always the first, or nil.
+func (r *Registry) overflow() *Listed {
+	if len(r.ReceiverConfigs) > 0 && r.ReceiverConfigs[0].Topic == overflowTopic {
+		return &r.ReceiverConfigs[0]
+	}
+	return nil
+}
+
+// overflowHas reports whether the overflow entry asks for all that a receiver config does.
+func (r *Registry) overflowHas(config *ReceiverConfig) bool {
+	overflow := r.overflow()
+	if overflow == nil || !overflow.present() {
+		return false
+	}
+	return overflow.Filter.includes(&config.Filter) && overflow.Guarantees.with(config.Guarantees) == overflow.Guarantees
+}
+
+// running returns the receiver configs that are not away.
+func (r *Registry) running() (out []ReceiverConfig) {
+	for _, l := range r.ReceiverConfigs {
+		if l.present() {
+			out = append(out, l.ReceiverConfig)
+		}
+	}
+	return out
+}
+
+// Knows reports whether a receiver config asks for nothing new: the group already has its "selection" (its filter
+// together with its guarantees), and limits at least as large. If not, the receiver needs the right to alter the
+// group's configs. The limits count because the other receivers would adopt larger ones, and store them under their own
+// rights.
+func (s *Settings) Knows(config *ReceiverConfig) bool {
+	plain := s.PlainConfig()
+	hasSelection := config.SameSelection(&plain)
+	limits := Limits{DeliveriesMax: int(s.DeliveriesMax), LockDuration: s.LockDuration}
+	if s.DeliveriesMax == Unlimited {
+		limits.DeliveriesMax = -1 // how Limits says unlimited
+	}
+	if s.Registry != nil {
+		hasSelection = hasSelection || s.Registry.overflowHas(config)
+		for _, l := range s.Registry.ReceiverConfigs {
+			hasSelection = hasSelection || config.SameSelection(&l.ReceiverConfig)
+			limits = limits.With(l.Limits)
+		}
+	}
+	return hasSelection && limits.With(config.Limits) == limits // With takes the larger of each limit
+}
+
+// Honors reports whether a receiver config is listed or in the overflow entry, and not away.
+func (s *Settings) Honors(config *ReceiverConfig) bool {
+	if s.Registry == nil {
+		return false
+	}
+	same := func(running ReceiverConfig) bool {
+		return running.Topic == config.Topic && running.SameSelection(config)
+	}
+	if slices.ContainsFunc(s.Registry.running(), same) {
+		return true
+	}
+	// The overflow entry helps only if it is among the configs that apply to this topic.
+	isOverflow := func(l Listed) bool { return l.Topic == overflowTopic }
+	return s.Registry.overflowHas(config) && slices.ContainsFunc(s.For(config.Topic).receiverConfigs, isOverflow)
+}
+
+// Agreement returns what the coordinator tells the receivers of a topic: their combined limits, and where their configs
+// differ. It leaves Levels and Now unset. letters is the group's topic of dead letters.
+func (r *Registry) Agreement(topic string, plain ReceiverConfig, letters string) (a Agreement) {
+	var receiverConfigs []ReceiverConfig
+	for _, config := range r.running() {
+		a.Limits = a.Limits.With(config.Limits)
+		if config.DeadLetters == letters { // the topic is reported only if a running receiver names it
+			a.DeadLetters = letters
+		}
+		if config.Topic == topic {
+			receiverConfigs = append(receiverConfigs, config)
+		}
+	}
+
+	if len(receiverConfigs) > 0 { // a declared guarantee that the receivers lack is a difference too
+		declared := receiverConfigs[0]
+		declared.Guarantees = declared.Guarantees.with(r.Declared)
+		receiverConfigs = append(receiverConfigs, declared)
+	}
+
+	a.Plain = r.Plain
+	if plainMemberRuns := r.Plain && r.SettleAt == 0; plainMemberRuns {
+		receiverConfigs = append(receiverConfigs, plain)
+	}
+	a.Differences = differences(receiverConfigs)
+	return a
+}
+
+// Topics returns the topics of the receiver configs, sorted.
+func (r *Registry) Topics() (topics []string) {
+	for _, l := range r.ReceiverConfigs {
+		if l.Topic != overflowTopic {
+			topics = append(topics, l.Topic)
+		}
+	}
+	slices.Sort(topics)
+	return slices.Compact(topics)
+}
+
+// TopicsWith returns the next value of the group setting KeyTopics, given the last. That setting lists the topics in
+// which retention keeps the queue's unfinished records. So a topic stays listed as long as it exists, even after its
+// last receiver config has ended, as when only plain members read it.
+func (r *Registry) TopicsWith(last string, exists func(topic string) bool) string {
+	registered := strings.Join(r.Topics(), ",")
+	kept := slices.DeleteFunc(slices.Collect(Sources(last)), func(topic string) bool { return !exists(topic) })
+	if all := JoinSources(append(kept, registered)...); all != AllSources { // AllSources: the list has become too long
+		return all
+	}
+	return registered
+}
+
+// DeclaredTopics returns the value of KeyTopics, unless the group's configuration is a copy from another cluster that
+// no receiver has used yet. Brokers leave such a queue alone, since its records and progress may still be arriving.
+func DeclaredTopics(config map[string]string, cluster string) string {
+	if !strings.HasPrefix(config[KeyReceivers], `{"cluster":`+strconv.Quote(cluster)) { // parsing 100,000 registries is slow
+		return ""
+	}
+	return config[KeyTopics]
+}
+
+// MoveRegistry rewrites the cluster id in a group's registry, so that DeclaredTopics accepts it in a new cluster that
+// has all the queue's records and its progress. It returns false if the group has no registry of the old cluster.
+func MoveRegistry(config map[string]string, from, to string) bool {
+	rest, ok := strings.CutPrefix(config[KeyReceivers], `{"cluster":`+strconv.Quote(from))
+	if ok {
+		config[KeyReceivers] = `{"cluster":` + strconv.Quote(to) + rest
+	}
+	return ok
 }

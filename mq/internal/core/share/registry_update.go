@@ -10,29 +10,10 @@ import (
 // Registry of receiver configs: the topic, filter, guarantees and limits that each receiver has asked for. B's config
 // stays listed for a grace period (Settings.Grace) after B has left. Only then are its messages skipped.
 //
-// At a heartbeat, the coordinator calls UpdateRegistry, which takes these steps:
-//
-//  1. It lists the member's config. That replaces a placeholder: a config that keeps every message until the queue's
-//     first real receiver comes.
-//  2. It counts for how long each config has had no member while other receivers ran.
-//  3. It drops the absent configs that need not stay, as the table shows.
-//  4. If the registry is too large to store, it merges the newest configs into one overflow entry, which is always the
-//     first. Partial marks the other entries whose topic may have a config in there.
-//
-// Each entry is a Listed. Its Away is the milliseconds of absence up to the time CountedAt.
-//
-//	the entry                                    is
-//	has a member (Away is 0)                     kept
-//	is absent, and a running filter covers it    dropped; its messages are still wanted
-//	is absent for up to the grace period         kept, unless it is Revoked
-//	is absent for longer, or absent and Revoked  dropped as "lapsed"; its messages no longer wait
-//
-// A heartbeat may be an explicit declaration of the queue. That marks the configs of its topic as Revoked.
-//
 // A "plain" member, such as a Kafka client or a receiver of an earlier release, sends no receiver config. It goes by
-// the "plain config": the ordinary group settings KeyFilter and the like. While Registry.Plain is set, those settings
-// count as one more receiver config. Otherwise the coordinator overwrites them with the combination of all entries.
-// Registry.Keys is their ID after the last update, so a different ID shows that a client has changed them.
+// the "plain config": the ordinary group settings KeyFilter and the like.
+//
+// At a heartbeat, the coordinator calls UpdateRegistry. The functions after it follow the order of its steps.
 
 const (
 	// registryBytesMax is the size at which a Registry is full. The caller of UpdateRegistry may still set its Cluster.
@@ -52,9 +33,9 @@ type Membership struct {
 	Plain           bool     // a member has no receiver config
 	// Unknown reports a member that has sent no heartbeat to this coordinator yet. It may have any receiver config.
 	Unknown bool
-	// Used reports that the group may have had plain members before.
+	// Used reports that the group has had a plain member, or existed before this coordinator and so may have had one.
 	Used bool
-	// Since is when the member that is asking joined, or sent its first heartbeat to this coordinator.
+	// Since is when the sender of the heartbeat joined, or sent its first heartbeat to this coordinator.
 	Since int64
 }
 
@@ -73,6 +54,7 @@ func (s *Settings) UpdateRegistry(now int64, own *ReceiverConfig, members Member
 		return &r, plain, nil
 	}
 
+	// 1. List the member's config. The heartbeat may also be a program's explicit declaration of the queue.
 	declares := own != nil && own.Declares && !own.Placeholder
 	if own != nil {
 		r.add(Listed{ReceiverConfig: *own})
@@ -81,8 +63,13 @@ func (s *Settings) UpdateRegistry(now int64, own *ReceiverConfig, members Member
 		r.declare(own)
 	}
 
+	// 2. Decide whether the plain config counts as one more receiver config.
 	r.notePlain(now, plain, members, declares)
+
+	// 3. A placeholder is a config that keeps every message until the first real receiver comes. Drop it once one has.
 	r.dropPlaceholders(&plain, members)
+
+	// 4. Count for how long each config has had no member, and drop the absent ones that need not stay.
 	r.noteAbsences(now, members, s.Grace)
 	var plainFilter *Filter
 	if r.Plain && members.Plain {
@@ -90,7 +77,11 @@ func (s *Settings) UpdateRegistry(now int64, own *ReceiverConfig, members Member
 	}
 	lapsed = r.dropAbsent(plainFilter, s.Grace)
 
+	// 5. Make the registry small enough to store.
 	r.shrink()
+
+	// 6. Unless the plain config counts, overwrite it with the combination of all entries. Keys remembers its ID, so
+	// that the next update notices if a client has changed those settings.
 	if !r.Plain {
 		plain = r.combined()
 	}
@@ -100,14 +91,15 @@ func (s *Settings) UpdateRegistry(now int64, own *ReceiverConfig, members Member
 
 // add lists a receiver config unless it is there.
 func (r *Registry) add(l Listed) {
-	l.Declares = false // it describes the heartbeat, and is never stored
-	l.Partial = r.overflow() != nil
+	l.Declares = false              // it describes the heartbeat, and is never stored
+	l.Partial = r.overflow() != nil // other configs of its topic may have been merged already; see shrink
 	if id := l.ID(); !slices.ContainsFunc(r.ReceiverConfigs, func(m Listed) bool { return m.ID() == id }) {
 		r.ReceiverConfigs = append(r.ReceiverConfigs, l)
 	}
 }
 
-// declare applies an explicit declaration. It leaves the receiver configs for the queue's other topics alone.
+// declare applies an explicit declaration: the topic's configs that have no member lose their grace period. It marks
+// all of the topic's configs as Revoked, and noteAbsences then clears the mark of those with a member.
 func (r *Registry) declare(own *ReceiverConfig) {
 	r.Declared = own.Guarantees
 	for i := range r.ReceiverConfigs {
@@ -116,11 +108,16 @@ func (r *Registry) declare(own *ReceiverConfig) {
 	}
 }
 
-// notePlain decides whether the plain config counts as a receiver config. It counts while a plain member runs, and for
-// settleMillis after the last one has left or a client has changed those settings. Then it is listed as absent, so
-// that its filter gets a grace period. A declaration ends it at once.
+// notePlain decides whether the plain config counts as a receiver config. There are three states:
+//
+//	Plain  SettleAt  the plain config
+//	true   0         counts, for a plain member
+//	true   a time    is "settling": it has no member, but counts until that time
+//	false  0         does not count
+//
+// It never stops counting while a member is Unknown, since that member may be plain.
 func (r *Registry) notePlain(now int64, plain ReceiverConfig, members Membership, declares bool) {
-	changed := r.Keys != plain.ID()
+	changed := r.Keys != plain.ID() // by a client, since the last update
 	if !members.Plain && !r.Plain && !changed {
 		return
 	}
@@ -131,15 +128,16 @@ func (r *Registry) notePlain(now int64, plain ReceiverConfig, members Membership
 	case members.Plain:
 		r.Plain = true
 		r.SettleAt = 0
-	case declares && !members.Unknown:
+	case declares && !members.Unknown: // a declaration needs no settling, and gives no grace period
 		r.Plain = false
 		r.SettleAt = 0
-	case changed || !settling || clockSetBack:
+	case changed || !settling || clockSetBack: // settling begins, or begins again
 		r.Plain = true
 		r.SettleAt = now + settleMillis
-	case now >= r.SettleAt && !members.Unknown:
+	case now >= r.SettleAt && !members.Unknown: // settling is over
 		r.Plain = false
 		r.SettleAt = 0
+		// List the plain config as absent, so that its filter gets a grace period.
 		for _, topic := range r.Topics() {
 			plain.Topic = topic
 			r.add(Listed{ReceiverConfig: plain, Away: justLeft, CountedAt: now})
@@ -147,20 +145,21 @@ func (r *Registry) notePlain(now int64, plain ReceiverConfig, members Membership
 	}
 }
 
-// noteAbsences counts the time for which receiver configs have had no member while others read their topic.
+// noteAbsences updates each entry's Away. An absence counts only while other members read the entry's topic, or if the
+// entry is Revoked.
 func (r *Registry) noteAbsences(now int64, members Membership, grace int64) {
 	topicIsRead := map[string]bool{}
 	hasMember := make([]bool, len(r.ReceiverConfigs))
-	unlisted := slices.Clone(members.ReceiverConfigs)
+	unlisted := slices.Clone(members.ReceiverConfigs) // after the loop: the members' configs that have no entry
 	for i, l := range r.ReceiverConfigs {
 		id := l.ID()
 		hasMember[i] = slices.Contains(members.ReceiverConfigs, id)
-		topicIsRead[l.Topic] = topicIsRead[l.Topic] || hasMember[i] || members.Plain
+		topicIsRead[l.Topic] = topicIsRead[l.Topic] || hasMember[i] || members.Plain // the plain config applies to every topic
 		unlisted = slices.DeleteFunc(unlisted, func(other uint64) bool { return other == id })
 	}
 
 	if r.overflow() != nil {
-		hasMember[0] = len(unlisted) > 0 // the overflow entry stands for the configs that are not listed
+		hasMember[0] = len(unlisted) > 0 // shrink has merged the unlisted configs into this entry
 		topicIsRead[overflowTopic] = true
 	}
 	for i := range r.ReceiverConfigs {
@@ -176,12 +175,13 @@ func (r *Registry) noteAbsences(now int64, members Membership, grace int64) {
 	}
 }
 
-// countAbsence begins or lengthens Away. It counts in steps, because each new value is a write of the registry.
+// countAbsence begins or lengthens Away, the milliseconds of absence up to the time CountedAt. It counts in steps,
+// because each new value is a write of the registry.
 func (l *Listed) countAbsence(now int64, members Membership, grace int64) {
 	if members.Unknown { // that member may have this receiver config
 		return
 	}
-	elapsed := now - max(l.CountedAt, members.Since)
+	elapsed := now - max(l.CountedAt, members.Since) // before Since, perhaps no receiver ran
 	switch {
 	case l.present():
 		l.Away = justLeft
@@ -192,8 +192,13 @@ func (l *Listed) countAbsence(now int64, members Membership, grace int64) {
 	}
 }
 
-// dropAbsent drops each absent receiver config that a running filter covers, or whose grace period is over. It returns
-// the dropped configs that no running filter covers. plainFilter is the filter of the running plain members, or nil.
+// dropAbsent drops the entries that need not stay. plainFilter is the filter of the running plain members, or nil.
+//
+//	the entry                                    is
+//	has a member                                 kept
+//	is absent, and a running filter covers it    dropped; its messages are still wanted
+//	is absent for up to the grace period         kept, unless it is Revoked
+//	is absent for longer, or absent and Revoked  dropped, and returned as lapsed; its messages no longer wait
 func (r *Registry) dropAbsent(plainFilter *Filter, grace int64) (lapsed []ReceiverConfig) {
 	running := r.running()
 	isCovered := func(l *Listed) bool {
@@ -221,13 +226,14 @@ func (r *Registry) dropAbsent(plainFilter *Filter, grace int64) (lapsed []Receiv
 	return lapsed
 }
 
-// shrink merges the newest receiver configs into the overflow entry until the registry fits into a setting. That entry
-// combines their filters, guarantees and limits, and applies to every topic that may have a merged receiver config.
+// shrink merges the newest receiver configs into one "overflow entry" until the registry fits into a setting. That
+// entry is always the first, and combines their filters, guarantees and limits. It does not list their topics, so
+// Partial marks the other entries whose topic may have a config in there.
 func (r *Registry) shrink() {
 	for len(r.ReceiverConfigs) > 1 && len(JSON(r)) > registryBytesMax {
 		last := r.ReceiverConfigs[len(r.ReceiverConfigs)-1]
 		r.ReceiverConfigs = r.ReceiverConfigs[:len(r.ReceiverConfigs)-1]
-		if r.overflow() == nil {
+		if r.overflow() == nil { // the overflow entry starts as a copy of the first config that is merged
 			r.ReceiverConfigs = slices.Insert(r.ReceiverConfigs, 0, Listed{ReceiverConfig: last.ReceiverConfig})
 		}
 		overflow := &r.ReceiverConfigs[0]

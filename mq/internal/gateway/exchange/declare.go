@@ -18,13 +18,13 @@ import (
 // memory of that connection's gateway, and has an ephemeral znode. Any other queue is shared: it is a topic and a share
 // group, and its znode has a State, so that another gateway can finish an interrupted creation or deletion.
 //
-// The catalog is this gateway's copy of the znodes. peers.announce waits until all gateways route by a change. The
-// methods named need... check the user's ACLs, and Reached tells the operator that a limit was met.
+// A declaration looks the name up in the catalog, this gateway's copy of the znodes. If the name is free, it creates
+// the queue (createQueue). Otherwise it compares itself with the existing queue (redeclare).
 
 // checkStorable returns an error if a znode cannot hold a name and arguments.
 func (c *Connection) checkStorable(name string, arguments amqpfield.Table) error {
 	if arguments.Size() > topology.ArgumentsBytesMax {
-		c.Reached("bytes of a declaration's arguments", topology.ArgumentsBytesMax)
+		c.Reached("bytes of a declaration's arguments", topology.ArgumentsBytesMax) // only tells the operator; CheckSize refuses
 	}
 	if err := cmp.Or(topology.CheckName(name), topology.Arguments{Table: arguments}.CheckSize()); err != nil {
 		return Refuse(PreconditionFailed, "%v", err)
@@ -86,8 +86,8 @@ func lockedByOwner(q *queue) error {
 		"connection or the exclusive property value does not match that of the original declaration.", q)
 }
 
-// useQueue returns the named queue if the connection may perform op on it. The owner of an exclusive queue may always
-// delete it.
+// useQueue returns the named queue if the connection may perform op on it. The methods named need... check the user's
+// ACLs. The owner of an exclusive queue may always delete it.
 func (ch *Channel) useQueue(ctx context.Context, name string, op mq.ACLOperation) (*queue, error) {
 	c := ch.c
 	name, err := ch.queueName(name)
@@ -103,7 +103,7 @@ func (ch *Channel) useQueue(ctx context.Context, name string, op mq.ACLOperation
 		if err := c.needQueue(ctx, op, q); err != nil {
 			return nil, err
 		}
-		if err := c.b.reclaimQueue(ctx, q); err != nil {
+		if err := c.b.reclaimQueue(ctx, q); err != nil { // refuses as locked while the owner's gateway runs
 			return nil, err
 		}
 		return nil, q.notFound() // the owner's gateway was dead, and the queue is deleted now
@@ -248,6 +248,7 @@ func (c *Connection) createQueue(ctx context.Context, def topology.Queue, genera
 
 	def.ID = rand.Text()
 	exclusive := def.Connection != ""
+	// The fast paths, for a name without a znode. createSharedQuickly declines all but the simplest queues.
 	if b.catalog.entry(topology.QueuesDir, key) == nil {
 		if exclusive {
 			return c.createExclusive(def)
@@ -257,13 +258,14 @@ func (c *Connection) createQueue(ctx context.Context, def topology.Queue, genera
 		}
 	}
 
+	// The slow path holds the znode's lock. e is the up-to-date znode, or nil.
 	err := b.catalog.change(ctx, topology.QueuesDir, key, func(_ *znodeLock, e *entry) error {
 		switch {
 		case e == nil && exclusive: // the znode has just gone, so the next attempt can call createExclusive
 			return nil
 		case e == nil:
 			return c.createSharedUnderLock(ctx, def)
-		case e.Queue == nil || e.Queue.State == topology.Ready: // the name is taken
+		case e.Queue == nil || e.Queue.State == topology.Ready: // taken; nil: this release cannot read the znode
 			return nil
 		case e.Queue.State != topology.Deleted: // a gateway has stopped halfway
 			return b.finishStateChange(ctx, e.Queue)
@@ -275,9 +277,11 @@ func (c *Connection) createQueue(ctx context.Context, def topology.Queue, genera
 	if err != nil {
 		return false, err
 	}
-	return false, b.peers.announce(ctx)
+	return false, b.peers.announce(ctx) // waits until all gateways route by the change
 }
 
+// createSharedUnderLock checks that all running gateways can read the queue's znode, chooses its levels of priority,
+// and creates it with a topic name that the brokers accept. The caller holds the znode's lock.
 func (c *Connection) createSharedUnderLock(ctx context.Context, def topology.Queue) error {
 	if err := c.b.peers.checkFormat(ctx, topology.Znode{Queue: &def}); err != nil {
 		return err
@@ -288,6 +292,7 @@ func (c *Connection) createSharedUnderLock(ctx context.Context, def topology.Que
 	return c.createUnderFreeTopic(ctx, def)
 }
 
+// createExclusive creates the queue in memory, and then its ephemeral znode.
 func (c *Connection) createExclusive(def topology.Queue) (created bool, _ error) {
 	b := c.b
 	def.State = topology.Ready
@@ -323,6 +328,7 @@ func (b *backend) touch(ctx context.Context, q *queue) error {
 	q.used = time.Now()
 	e := b.catalog.entries[topology.QueuesDir][q.znode()]
 	b.mu.Unlock()
+	// The znode is at least as old as this gateway's read of it (e.seen), whatever ZooKeeper's clock says.
 	recentlyWritten := e != nil && max(time.Since(e.seen), time.Since(e.stat.ModifiedAt())) < q.touchPeriod()
 	if q.exclusive() || recentlyWritten {
 		return nil

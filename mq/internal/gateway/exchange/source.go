@@ -31,10 +31,6 @@ import (
 //  3. dispatchLocked passes the ready messages to the consumers in turn, or to a waiting poll.
 //  4. The client's verdict waits in settlements, and goes to the brokers (settle.go). The sweeper, the gateway's
 //     periodic cleanup, calls sweepLocked, which gives back what no consumer has taken.
-//
-// Memory is counted in accounts. Reserve fails if the bytes do not fit, whereas Charge counts them in any case. An
-// account is Tight when three quarters of the gateway's memory, or of the user's share of it, are in use. The source
-// then fetches for its consumers one message at a time.
 
 // An exclusive queue has one source. In each gateway, a shared queue has one for each user that consumes it, and one
 // for each user that polls it.
@@ -49,30 +45,36 @@ type source struct {
 	ended          bool
 	expiryTimer    *time.Timer // for the head of an exclusive queue
 
-	// Only the sources of shared queues use the fields of this block.
-	receiver        *mq.Queue
-	cancel          context.CancelFunc
-	grantedTotal    int64 // the last total that was passed to Queue.Grant
-	heldLocks       int   // the messages whose locks the receiver has
-	receivedAtCheck int64 // received, as of the last check of the queue's lock limit
-	receiverAccount *gateway.Account
-	// account counts the memory of the unsettled messages. After the account has refused a message, the source fetches
-	// nothing before pausedUntil.
-	account     *gateway.Account
-	pausedUntil time.Time
-	// rejected has the delivered messages whose dead letters are being routed.
-	rejected map[*item]struct{}
-	// unsavedReturns counts the messages whose return is not saved yet. Meanwhile nothing newer is handed out.
-	unsavedReturns int
-	settlements    []settlement
-	settleRuns     bool
-	lastUsed       time.Time // when it last had a consumer, a lock or a poll
-	lastPushed     time.Time // when ready last got an item
-	// surplusUntil is when the receiver will have given back the messages that no consumer has taken.
+	pollTurn wake.Mutex // orders the calls of take
+	poll     *poll      // the one that waits now, or nil
+
+	// Only the sources of shared queues use the remaining fields.
+	receiver     *mq.Queue
+	cancel       context.CancelFunc // stops the receiver
+	grantedTotal int64              // the last total that was passed to Queue.Grant
+	heldLocks    int                // the messages whose locks the receiver has
+	// The receiver may fetch more than is wanted, and gives that surplus back by itself within giveBackTime.
+	// surplusUntil is when it will have done so. Until then a count of the queue may miss those messages (queue.go).
 	surplusUntil time.Time
 
-	pollTurn wake.Mutex // orders the calls of take
-	poll     *poll
+	// Memory is counted in accounts. Reserve fails if the bytes do not fit, whereas Charge counts them in any case. An
+	// account is Tight when three quarters of the gateway's memory, or of the user's share of it, are in use.
+	receiverAccount *gateway.Account // the fixed cost of the receiver
+	account         *gateway.Account // the unsettled messages
+	pausedUntil     time.Time        // set when a message does not fit; nothing is fetched until sweepLocked clears it
+
+	// Verdicts on their way to the brokers (settle.go).
+	settlements []settlement
+	settleRuns  bool // a goroutine is sending the settlements
+	// unsavedReturns counts the messages in settlements that go back to the queue. Until the brokers have saved that,
+	// the source hands out nothing, since newer messages would overtake them.
+	unsavedReturns int
+	rejected       map[*item]struct{} // delivered messages that get their verdict once their dead letters are routed
+
+	// For sweepLocked.
+	lastUsed        time.Time // when the source last had a consumer, a lock or a poll
+	lastPushed      time.Time // when ready last got an item
+	receivedAtCheck int64     // received, as of the last check of the queue's lock limit (lock_limit.go)
 }
 
 // poll is a request for up to want messages that are ready now.
@@ -120,7 +122,8 @@ func (q *queue) startSourceLocked(key sourceKey) (*source, error) {
 		receiverAccount.Close()
 		return nil, err
 	}
-	ctx, cancel := context.WithCancel(context.WithoutCancel(b.ctx)) // backend.Close first requeues what clients have seen
+	// The receiver must outlive b.ctx, because backend.Close first requeues what clients have seen.
+	ctx, cancel := context.WithCancel(context.WithoutCancel(b.ctx))
 	s := &source{
 		q: q, sourceKey: key, receiver: receiver, cancel: cancel, rejected: map[*item]struct{}{}, lastUsed: time.Now(),
 		receiverAccount: receiverAccount, account: accountOf(b.budget, u.key.name),
@@ -130,7 +133,7 @@ func (q *queue) startSourceLocked(key sourceKey) (*source, error) {
 	}
 	q.sources[key] = s
 	b.sweeper.addSourceLocked(s)
-	u.refs++
+	u.refs++ // receive releases the user at its end
 	b.goLocked(func() { s.receive(ctx) })
 	return s, nil
 }
@@ -138,8 +141,8 @@ func (q *queue) startSourceLocked(key sourceKey) (*source, error) {
 // newReceiver returns a receiver that fetches nothing until it is granted credit.
 func (q *queue) newReceiver(key sourceKey) (*mq.Queue, error) {
 	cfg := q.config()
-	cfg.Credit = 1 << 20
-	cfg.IgnoreSuspects = true
+	cfg.Credit = 1 << 20      // Grant needs some Credit; this one is so high that the grants decide
+	cfg.IgnoreSuspects = true // do not single out the messages that were in flight during a crash
 	cfg.StrictPriorities = true
 	if key.polls {
 		cfg.WaitMax = -1 // an empty queue yields mq.ErrNoMessage at once
@@ -151,6 +154,7 @@ func (q *queue) newReceiver(key sourceKey) (*mq.Queue, error) {
 	return receiver, receiver.Grant(0)
 }
 
+// receiverBytes returns the memory that a receiver costs. Each level of priority is a topic of its own.
 func (q *queue) receiverBytes() int { return receiverBytes * q.options().Levels() }
 
 // ownLocked gives an exclusive queue its owner and its source.
@@ -188,20 +192,23 @@ func (s *source) receive(ctx context.Context) {
 	_ = s.receiver.Close() // it has no error
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.ctx.Err() != nil { // a cancellation would tell the clients that the queue is gone
+	// If the gateway is stopping, fail the channels. Without an error endLocked would cancel the consumers, which tells
+	// their clients that the queue is gone.
+	if b.ctx.Err() != nil {
 		failure = errLeft
 	}
 	s.endLocked(failure)
 	b.users.releaseLocked(s.user)
 }
 
+// receivedLocked decides what becomes of a fetched message (step 2). No client waits for these verdicts: noWaiter.
 func (s *source) receivedLocked(it *item) {
 	o := s.q.options()
 	stored := it.stored
 	s.received++
 	s.heldLocks++
 	it.number = s.received
-	it.deliveries = stored.Deliveries - 1
+	it.deliveries = stored.Deliveries - 1 // the earlier ones; the brokers have counted this fetch too
 	if o.Levels() > 1 {
 		s.surplusUntil = time.Now().Add(giveBackTime) // the other priorities' fetches may bring more than is wanted
 	}
@@ -290,7 +297,7 @@ func (s *source) dispatchLocked() {
 		k.deliverLocked(s.popLocked())
 	}
 
-	if s.receiver == nil {
+	if s.receiver == nil { // an exclusive queue
 		s.trimLocked()
 		return
 	}
@@ -308,7 +315,7 @@ func (s *source) grantLocked() {
 		demand += k.creditLocked()
 	}
 
-	if demand > 1 && s.account.Tight() {
+	if demand > 1 && s.account.Tight() { // while memory is short, fetch one message at a time
 		demand = 1
 	}
 	if s.unsavedReturns > 0 || !s.pausedUntil.IsZero() {
@@ -319,7 +326,7 @@ func (s *source) grantLocked() {
 
 	// Grant takes a total since the receiver's start, not an increment.
 	if total := s.received + int64(demand); total != s.grantedTotal {
-		if total < s.grantedTotal {
+		if total < s.grantedTotal { // the receiver may have fetched up to the old total already
 			s.surplusUntil = time.Now().Add(giveBackTime)
 		}
 		s.grantedTotal = total
@@ -389,7 +396,7 @@ func (s *source) endPollLocked(err error) {
 	}
 }
 
-// take returns up to n messages that are ready now, which the caller must settle.
+// take polls the queue. It returns up to n messages that are ready now, which the caller must settle.
 func (q *queue) take(ctx context.Context, u *user, n int) ([]*item, error) {
 	b := q.b
 	b.mu.Lock()
@@ -452,8 +459,10 @@ func (s *source) endLocked(err error) {
 	if s.receiver == nil {
 		s.purgeLocked()
 	} else {
+		// Send the last verdicts before the receiver stops. Its stop would return the rejected messages too, but
+		// without counting their deliveries.
 		sendVerdicts(withoutWaiting, s.settlements)
-		for it := range s.rejected { // the receiver's stop would not count the delivery
+		for it := range s.rejected {
 			_ = it.stored.Settle(withoutWaiting, mq.RetryAfter(0, nil))
 		}
 		s.cancel()
@@ -476,6 +485,7 @@ func (s *source) drainLocked() (all []*item) {
 	return all
 }
 
+// purgeLocked discards the ready messages as if a client had acknowledged them, and returns their number.
 func (s *source) purgeLocked() int {
 	all := s.drainLocked()
 	s.acceptLocked(all, noWaiter)
@@ -498,8 +508,8 @@ func (s *source) sweepLocked() {
 	}
 	if len(s.ready) > 0 && (len(s.consumers) == 0 || time.Since(s.lastPushed) > giveBackTime) {
 		for _, k := range s.consumers {
-			// Another queue may have used up the credit of the consumer's channel. The consumer may then go first next
-			// time.
+			// The consumer may have missed these messages because another queue has used up the credit of its channel.
+			// If so, it may claim the channel's next credit.
 			k.ch.reserveCreditLocked(k)
 		}
 		s.giveBackLocked(s.drainLocked(), noWaiter)

@@ -128,7 +128,7 @@ func (m *mover) appendBatch(pending *delay.PendingBatch, inMemory map[int64]*sha
 		m.s.cfg.Logger.Info("delayed messages of a deleted topic are dropped", "topic", pending.Topic, "messages", len(pending.Offsets))
 		return nil
 	}
-	if inMemory[pending.Offsets[0]] == nil {
+	if inMemory[pending.Offsets[0]] == nil { // the batch is not from this call of send
 		if inMemory, err = m.reread(pending.Offsets); err != nil {
 			return err
 		}
@@ -164,7 +164,7 @@ func (m *mover) appendBatch(pending *delay.PendingBatch, inMemory map[int64]*sha
 func (m *mover) outgoing(r *share.Record, pending *delay.PendingBatch, now clock.Reading) (next message) {
 	delivers := pending.Topic != thisLog
 	if delivers {
-		next = messageOf(r, delay.HeaderPrefix)
+		next = messageOf(r, delay.HeaderPrefix) // a copy without the headers that have this prefix
 	} else {
 		next = m.withRemainingWait(r, pending.MinWait(now.Now), now)
 	}
@@ -184,21 +184,22 @@ func (m *mover) outgoing(r *share.Record, pending *delay.PendingBatch, now clock
 	return next
 }
 
-// withRemainingWait returns a record for the end of this log, where it waits for the rest of its time. It keeps its
-// first offset in a header, since administrators name the message by that offset.
+// withRemainingWait returns a record for the end of this log, where it waits for the rest of its time. It waits at
+// least waitMin, which spaces the attempts after a refused delivery. It keeps its first offset in a header, since
+// administrators name the message by that offset.
 func (m *mover) withRemainingWait(r *share.Record, waitMin int64, now clock.Reading) message {
-	next := messageOf(r, delay.HeaderWait)
-	next.remove(delay.HeaderStaged) // it marks a message that waits for its transaction
+	next := messageOf(r, delay.HeaderWait) // a copy without the old wait
+	next.remove(delay.HeaderStaged)        // it marks a message that waits for its transaction
 	next.remove(delay.HeaderDue)
 
-	// Remaining allows for steps of the clock since the message was appended. If the wait alone may then not end at the
-	// message's original deadline, it also returns that deadline as due.
+	// now.Level is the sum of the clock's steps, by which Remaining allows for those since the message was appended.
+	// due is the message's original deadline, or Never if the wait alone is enough to meet it.
 	wait, due := m.clockLevels.Remaining(&r.Record, dateOf(now), now.Level)
 	next.add(delay.HeaderWait, strconv.FormatInt(max(wait, waitMin), 10))
 	if due != share.Never {
 		next.add(delay.HeaderDue, strconv.FormatInt(due, 10))
 	}
-	if first, moved := delay.FirstOf(&r.Record); !moved {
+	if first, hasHeader := delay.FirstOf(&r.Record); !hasHeader {
 		next.add(delay.HeaderFirst, strconv.FormatInt(first, 10))
 	}
 	return next

@@ -15,17 +15,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
 
-// Besides leading and following, a replica may be waiting for a role, have failed, or be comparing its log with the
-// other replicas' to find the one that may lead. A leader is suspended while it may have been replaced, because its
-// broker has lost ZooKeeper or its disk hangs: it keeps its role, but refuses clients. An incarnation numbers a
-// registration of the broker in ZooKeeper.
+// This file has a Replica's state and locks, and applies changes of its role to its log. Besides leading and following,
+// a replica may be waiting for a role, have failed, or be comparing its log with the other replicas' to find the one
+// that may lead.
 
 // Replica is this broker's replica of one partition: its log, its core, and the requests that wait for either. The core
 // is the state machine of package replicastate, which decides the role, the high watermark and the ISR.
 //
-// The goroutine that changes the log holds the log's lock from the core's Begin to its End, also across I/O. The mutex
-// guards the core and is never held across I/O. It may be taken while the log is locked, but not the other way round.
-// When the core changes its role, the next goroutine that locks the log applies the role to it first (applyRole).
+// There are two locks. logLock is held for a whole change of the log with its I/O, such as from the core's BeginAppend
+// to its EndAppend. mu guards the core and is never held across I/O. It may be taken while the log is locked, but not
+// the other way round. So a new role of the core waits in pendingRole, and the next goroutine that locks the log
+// applies it (applyRole).
 type Replica struct {
 	shared           *services
 	topic            string
@@ -38,7 +38,8 @@ type Replica struct {
 	fetcher          atomic.Pointer[fetcher] // nil unless the replica follows a leader
 	appendAloneCalls atomic.Int32            // running calls of AppendAlone, which respond to the followers themselves
 	traffic          trafficCounters
-	// suspensionChanges counts the beginnings and ends of suspensions; see suspend.go.
+	// A leader is suspended while it may have been replaced, because its broker has lost ZooKeeper or its disk hangs:
+	// it keeps its role, but refuses clients (suspend.go). suspensionChanges counts the beginnings and ends of that.
 	suspensionChanges atomic.Int64
 	announcing        sync.Mutex // keeps the calls of Hooks.RoleChanged in order
 
@@ -146,8 +147,8 @@ func (p *Replica) applyRole() {
 }
 
 // prepareLogFor begins a leader's or a follower's epoch in the log, which is locked. Other roles leave the log as it
-// is. A waiting replica may yet lead this same epoch: it can be elected as soon as its broker is registered, before it
-// learns the new incarnation.
+// is. In particular, a waiting replica must not follow, because it may yet lead this same epoch: it can be elected as
+// soon as its broker has registered in ZooKeeper, before register tells it so.
 func (p *Replica) prepareLogFor(role *replicastate.Role) error {
 	switch role.Kind {
 	case replicastate.Leader:
@@ -183,7 +184,8 @@ func (p *Replica) lockInRole() {
 	}
 }
 
-// withCore calls the core under the mutex, and then carries out the effects.
+// withCore calls the core under the mutex. After unlocking, it carries out the effects: the work that the core has
+// asked for, such as responding to producers.
 func (p *Replica) withCore(fn func(core *replicastate.Replica)) {
 	fx := p.callCore(fn)
 	p.carryOut(&fx)
@@ -309,7 +311,7 @@ func (p *Replica) configure(s *brokercfg.TopicSettings, replicas []int32, lagTic
 	})
 }
 
-// register tells the replica that the broker has a new incarnation.
+// register tells the replica that the broker has registered in ZooKeeper anew. incarnation numbers that registration.
 func (p *Replica) register(incarnation int64) {
 	p.withRoleApplied(func(c *replicastate.Replica) { c.Register(incarnation) })
 }

@@ -11,8 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// A directory moves from the journal to the disk while its files are open. Invariant: a directory on the disk that has
-// the marker file is complete, and overrides the journal.
+// A packed directory exists only in memory and in a shared journal. Unpack turns it into real files, even while they
+// are open. One of its files, Config.MarkerFile, commits that move. Invariant: a directory on the disk that has the
+// marker file is complete, and overrides the journal.
 //
 //  1. Unpack syncs the journal, and removes what an earlier attempt has left.
 //  2. It writes and syncs all files, and then renames the marker file into place.
@@ -36,7 +37,8 @@ func (d *Dir) Unpack() error {
 		return err
 	}
 
-	// If a step below fails, the copy must be removed before the next change, or it could override the journal.
+	// If a step below fails, the copy must be removed before the next change, or it could override the journal. After a
+	// success the flag stays set, but only packed directories heed it.
 	d.staleCopy = true
 	if err := d.copy(); err != nil {
 		return err
@@ -46,7 +48,7 @@ func (d *Dir) Unpack() error {
 		return err
 	}
 	d.fs.journal.forget(d.name)
-	d.apply(noRecord, change{kind: dropDir})
+	d.apply(noRecord, change{kind: dropDir}) // empties the tree in memory; no sync has to wait for that
 	return nil
 }
 
@@ -81,6 +83,7 @@ func (d *Dir) writeAndSync(pending *unsynced) error {
 		}
 	}
 
+	// SyncAll is told how many syncs are due, and may sync the whole file system instead.
 	if f.cfg.SyncAll != nil && f.cfg.SyncAll(d.path("."), len(pending.files)+len(pending.dirs)) {
 		return nil
 	}
@@ -103,7 +106,7 @@ func (u *unsynced) write(n *node, name string) error {
 		return u.disk.MkdirAll(name, 0o700)
 	}
 
-	openMax := min(1+descriptors.Burst()/32, 3)
+	openMax := min(1+descriptors.Burst()/32, 3) // 1 below 2,048 descriptors, and 3 from 4,096 on
 	if len(u.files) == openMax {
 		oldest := u.files[0]
 		u.files = u.files[1:]

@@ -13,9 +13,11 @@ import (
 // on, records age from the correction, whatever their timestamps. The clock's History tells whether a clock is suspect
 // of being behind now (AnySuspect), and when the last correction was (CorrectedAt).
 //
-//  1. Before it appends the first such record, a replica stores a pending hold in its ages file (holdMisdated).
-//  2. After the correction, the hold gets that date (datePendingHolds).
+//  1. Before it appends the first such record, a replica stores a hold in the ages file beside its log (holdMisdated).
+//     The hold is "pending" if the correction has yet to come.
+//  2. After the correction, a pending hold gets that date (datePendingHolds).
 //  3. Once that date is older than the retention time, the hold is dropped (dropExpiredHolds).
+//  4. Retention deletes only segments that no remaining hold keeps (freeOfHolds).
 //
 // A hold names its records by offset, because a machine that always boots in 1970 shows the same dates each time.
 
@@ -25,17 +27,23 @@ const holdsMax = 32
 // hold says that the records from an offset on age from a correction at the earliest.
 type hold struct {
 	from int64
-	// correctedAt is the date of the correction. While that is pending, it is the date of the previous correction.
+	// correctedAt is the date of the correction. A pending hold has the date of the previous correction instead, or 0,
+	// so that datePendingHolds can recognize a new one.
 	correctedAt int64
 	pending     bool // the clock has yet to be corrected
 }
 
-// holdMisdated stores a hold before batches are appended, if a slow clock may have dated them. copied says that they
-// may come from the leader, and so from before a correction that this broker has seen already.
+// holdMisdated is called before batches are appended. It stores a hold from the first batch that a slow clock may have
+// dated, which is so in three cases:
+//   - A clock is suspect now. The hold is then pending.
+//   - The batch may be copied from the leader, and is dated before the last correction.
+//   - The batch's date lies in a period in which a clock may have been slow.
 func (store *ageStore) holdMisdated(s *Settings, headers []batch.Header, copied bool) error {
 	history := store.dir.cfg.Clock.History()
 	neverBehind := !history.AnySuspect() && history.CorrectedAt() == 0
-	if neverBehind || s.NoRetention { // a needless write would keep groups from committing offsets on a full disk
+	// A log without retention needs no hold. Writing one anyway would fail on a full disk, where groups must still be
+	// able to commit offsets.
+	if neverBehind || s.NoRetention {
 		return nil
 	}
 
@@ -90,7 +98,7 @@ func (a *ages) datePendingHolds(now clock.Reading) {
 		}
 		if at := now.History.CorrectedAt(); at > h.correctedAt {
 			a.holds[i] = hold{from: h.from, correctedAt: at}
-		} else if !now.History.AnySuspect() { // the correction was not recorded
+		} else if !now.History.AnySuspect() { // the suspicion has ended at an unknown date, so at the latest now
 			a.holds[i] = hold{from: h.from, correctedAt: now.Now}
 		}
 	}
@@ -121,11 +129,13 @@ func (ret *Retention) freeOfHolds(segments []wal.SegmentInfo, next, cutoff int64
 
 	now := ret.store.cfg.Clock.Now()
 	for _, h := range current.holds {
-		if h.from >= next {
+		if h.from >= next { // the hold begins after the segment
 			continue
 		}
-		// The awaited correction may never come, since it may be the earlier clock that was wrong. So a hold without a
-		// usable date keeps a segment only for the retention time since its last append.
+		// A hold with a usable date has not expired, or it would have been dropped above. So it keeps the segment.
+		//
+		// A hold that is pending, or dated in the future, might last forever: perhaps the present clock is right, and
+		// no correction comes. It keeps the segment only for the retention time since the segment's last append.
 		hasUsableDate := !h.pending && !datedAhead(h.correctedAt, now)
 		if hasUsableDate || ret.times.lastAppend(segments) >= cutoff {
 			return false, nil

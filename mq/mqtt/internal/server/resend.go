@@ -17,14 +17,12 @@ import (
 // thousands of sessions need such messages at once.
 //
 // Invariant: the gateway runs at most one read of unacknowledged messages in each partition.
-//  1. findSent takes the messages that are cached in the index (from_index.go).
+//  1. findSent takes the messages that are in the index, the gateway's cache for stored sessions (from_index.go).
 //  2. readSent groups the other positions by partition, and adds them to that partition's next batch.
 //  3. readResends reads one batch after another, and wakes the sessions that wait for each.
 //
-// A log is a Kafka topic, named together with its id to tell it from a deleted topic of the same name. The feed is the
-// part of the gateway that reads the logs of publications, and the index is its cache of the messages that match stored
-// sessions. Retained messages have a log of their own. The backend (b, or c.b) holds the gateway's connections to the
-// cluster.
+// A position names a "log": a Kafka topic together with its id, to tell it from a deleted topic of the same name.
+// b.feed reads the logs of publications, and b.retained the log of retained messages.
 
 // resendSkipMax is the distance between two wanted records from which the consumer seeks, instead of reading on.
 const resendSkipMax = 100
@@ -50,7 +48,7 @@ func (c *conn) findSent(ctx context.Context, sent []session.Sent) (map[session.P
 	}
 
 	maps.Copy(found, read)
-	c.checkResendable(missing, found)
+	c.checkResendable(missing, found) // warns if a needed message is gone
 	return found, nil
 }
 
@@ -64,7 +62,7 @@ func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[sessio
 		return nil, nil
 	}
 
-	feedEnds := b.feed.ends.find()
+	feedEnds := b.feed.ends.find() // asks the brokers for the logs' end offsets
 	found := map[session.Position]*session.Message{}
 	for partition, offsets := range wanted {
 		ends := feedEnds
@@ -128,11 +126,10 @@ type resends struct {
 	waiting map[backlog.Partition][]*resendBatch // the first batch is being read
 }
 
-// resendBatch is one read for several sessions, whose messages are often neighbours after an outage. A batch is full
-// when it serves as many sessions as the constant workers says.
+// resendBatch is one read for several sessions, whose messages are often neighbours after an outage.
 type resendBatch struct {
 	offsets  []int64
-	sessions int
+	sessions int // at most workers, the gateway's bound on sessions that are handled at a time
 
 	done  chan struct{} // closed when the other results are set
 	found map[int64]*session.Message
@@ -153,7 +150,7 @@ func (b *backend) joinResend(partition backlog.Partition, offsets []int64) *rese
 	batch := batches[len(batches)-1]
 	batch.offsets = append(batch.offsets, offsets...)
 	batch.sessions++
-	if len(batches) == 1 {
+	if len(batches) == 1 { // no goroutine reads this partition yet
 		b.wg.Go(func() { b.readResends(partition, batch) })
 	}
 	return batch
