@@ -11,11 +11,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 )
 
-// This file logs what holds up a consumer although no request fails.
+// This file logs what holds up a consumer although no request fails: a partition without a leader, an open transaction,
+// a slow join, a handler that does not return, and a missing topic.
 //
-// A retry.Lasting measures how long such a state has lasted, and says when to log it. Assigning its zero value resets
-// it. The loop body is the program's code in a range over the consumer's records, which the consumer yields in chunks
-// of one partition each. While the body runs, the partition's position is one past the offset of the body's record.
+// For the first two, a retry.Lasting measures how long the state has lasted, and says when to log it. Assigning its
+// zero value resets it.
 
 // whyNoLeader returns why a view has no leader for a partition.
 func whyNoLeader(v *transport.View, tp TopicPartition) error {
@@ -66,15 +66,16 @@ func (c *Consumer) warnWhileJoining() (stop func()) {
 // the same record, that is, once a minute.
 const bodyCheckPeriod = 30 * time.Second
 
-// bodyWatch notices a handler or loop body that does not return. It samples the position, so it costs a record nothing,
-// and its timer runs only while records come. Consumer.mu guards it.
+// bodyWatch notices a handler, or the body of a loop over the consumer's records, that does not return. While the body
+// runs, its partition's position stays one past the offset of its record. The watch samples that position, so it costs
+// a record nothing, and its timer runs only while records come. Consumer.mu guards it.
 type bodyWatch struct {
 	timer    *time.Timer // nil while it does not run
 	position int64       // at the last check; -1 if a chunk has begun since then
 	repeats  int         // how many checks in a row have found that position again
 }
 
-// watchBodyLocked is called before each chunk is yielded.
+// watchBodyLocked is called before the consumer yields a chunk, which is a run of one partition's records.
 func (c *Consumer) watchBodyLocked() {
 	w := &c.mu.bodyWatch
 	w.position = -1
@@ -100,7 +101,7 @@ func (c *Consumer) checkBody() {
 	}
 	w.timer.Reset(bodyCheckPeriod)
 
-	if position := pp.position.Load(); position != w.position || position < 0 {
+	if position := pp.position.Load(); position != w.position || position < 0 { // a negative position names no record
 		w.position = position
 		w.repeats = 0
 		return
@@ -121,6 +122,7 @@ const (
 )
 
 // warnOfMissingTopics logs the consumer's topics and partitions that the cluster still lacks a moment after the start.
+// topics names those of both cfg.Topics and cfg.Partitions.
 func (c *Consumer) warnOfMissingTopics(topics []string) {
 	if retry.Sleep(c.ctx, missingTopicGrace) != nil {
 		return
@@ -143,7 +145,7 @@ func (c *Consumer) warnOfMissingTopics(topics []string) {
 		return
 	}
 
-	maps.DeleteFunc(needed, present)
+	maps.DeleteFunc(needed, present) // again, by the refreshed view
 	for topic, partition := range needed {
 		tv := c.client.cluster.View().Topics.Get(topic)
 		if tv == nil {

@@ -92,10 +92,12 @@ func sequencedBatch(r *Record, producerID int64, sequence int32) ([]byte, error)
 // despite an error.
 func (c *Client) produceBatch(ctx context.Context, tp TopicPartition, records []byte) (maybeWritten bool, _ error) {
 	if c.cluster.View().Topics.Get(tp.Topic) == nil {
+		// The view keeps a topic's metadata while the topic is tracked. Tracking it for a minute serves the next calls
+		// too.
 		tracked, untrack := context.WithCancel(c.ctx)
-		time.AfterFunc(time.Minute, untrack) // the next calls need the leader too
-		const create = false
-		c.cluster.Track(tracked, create, nil, tp.Topic)
+		time.AfterFunc(time.Minute, untrack)
+		const createIfMissing = false
+		c.cluster.Track(tracked, createIfMissing, nil, tp.Topic)
 		if err := c.cluster.Refresh(ctx, tp.Topic); err != nil {
 			return false, err
 		}

@@ -63,7 +63,7 @@ type shareSession struct {
 
 	sessionRequests // what has been sent (queue_session_send.go)
 	fetchPacing     // when to fetch (queue_prefetch.go)
-	verdictBatching // when to send verdicts (queue_verdict.go)
+	verdictBatching // when to send verdicts (queue_verdict_batching.go)
 }
 
 func newShareSession(m *shareMember, broker int32) *shareSession {

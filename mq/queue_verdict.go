@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// This file turns a handler's result into a verdict, and decides when the share session sends it.
+// This file turns a handler's result into a verdict, and queues that for the share session's next request.
 //
 // A lease is a fetched message whose lock the receiver holds, and a verdict is its acknowledgement to the broker:
 //
@@ -23,16 +23,8 @@ import (
 //	returns Postpone                  Release, with its Wait          no (Untouched)
 //	fails because the receiver stops  Release                         no (Untouched)
 //
-// Wait and Untouched are in the share.Remark, an extension that Apache Kafka lacks. Earlier releases of vivarium cannot
-// combine the two. The client recognizes a current broker by another extension in its responses (sendsNotices).
-//
-// lease.settle builds the verdict, and appends it to the list of the lease's session, for that session's next request.
-// Two cases differ:
-//
-//   - After a change of leader, a lease is "orphaned" until the new leader has granted its lock again. Its verdict
-//     waits in the member's orphans meanwhile.
-//   - During an "isolation", the receiver runs only one message, a suspect that may have crashed a process before.
-//     Verdicts are then never held back.
+// A message is given up after a number of deliveries that count. Wait and Untouched are in the share.Remark, vivarium's
+// extension of an acknowledgement.
 
 // verdict is a pending acknowledgement of the offsets from offset to lastOffset.
 type verdict struct {
@@ -46,7 +38,8 @@ type verdict struct {
 	// failedLease and failure are set for a failure that uses up a delivery.
 	failedLease *lease
 	failure     error
-	// result is set if Settle waits. ctx then ends only after the result is sent, because Settle may be waiting on it.
+	// result is set if a call of Settle waits for the outcome. ctx is the message's context, which that call may be
+	// using, so ctx ends only after the result is sent.
 	result chan<- error
 	ctx    *leaseContext
 }
@@ -110,6 +103,8 @@ func (l *lease) settle(failure error, result chan<- error) {
 		l.queueVerdictLocked(v)
 	}
 
+	// The session may be waiting to batch verdicts (queue_verdict_batching.go). A failure or a call of Settle ends that
+	// wait. Otherwise the session is woken only if it is not in such a wait.
 	if settleWaits || failure != nil {
 		l.session.endLingerLocked()
 	}
@@ -160,12 +155,13 @@ func (q *Queue) jitter(backoff time.Duration) time.Duration {
 	return backoff - time.Duration(q.c.random.int64N(int64(backoff/5)+1))
 }
 
-// causedByStop reports whether a stop of the receiver may have caused a failure, which then uses up no delivery. That
-// holds for any failure during a stop, but for a Reject only if it wraps the error that the stop has given the handler.
+// causedByStop reports whether a stop of the receiver may have caused a failure, which then uses up no delivery.
 func (r *receiver) causedByStop(failure error, reject bool) bool {
 	if !reject && (r.handlersCancelled() || r.stopped()) {
-		return true
+		return true // any ordinary failure during a stop
 	}
+
+	// A Reject stands, unless it wraps the error with which the stop has cancelled the handler.
 	if !r.handlersCancelled() {
 		return false
 	}
@@ -181,29 +177,38 @@ func (l *lease) givenUp(v *verdict) bool {
 	return v.kind == share.Reject || (!v.Untouched && lastDelivery)
 }
 
-// failLocked applies a verdict other than an acceptance, and makes up for what the broker cannot do.
+// failLocked queues a verdict other than an acceptance. In three cases it makes up for what the broker cannot do:
+//
+//  1. Apache Kafka cannot postpone. The receiver fails, and releases the message.
+//  2. Kafka and earlier releases do not report a missing dead-letter topic, so the client declares that topic again
+//     whenever it gives a message up.
+//  3. Kafka cannot delay a redelivery, and earlier releases cannot delay an uncounted one. The client keeps the lock
+//     during the wait, and lease.tickLocked then releases the message.
 func (l *lease) failLocked(v verdict, postponed bool) {
 	r := l.member.r
-	if postponed && l == r.isolation.suspect { // a wait tells the broker that the handler has returned
+	// The suspect is a message that runs alone, because it may have crashed a process before. A wait above 0 tells the
+	// broker that its handler has returned.
+	if postponed && l == r.isolation.suspect {
 		v.Wait = max(v.Wait, 1)
 	}
-	// Apache Kafka cannot delay a redelivery. Earlier releases, which send no notices, cannot delay an uncounted one.
-	clientMustWait := !r.onVivarium || (v.Untouched && !l.session.sendsNotices && !l.orphaned)
+
+	olderBroker := !l.session.sendsNotices // Kafka or an earlier release: only current brokers send notices
+	// An orphaned lease has left its session to wait for a new leader, so olderBroker says nothing about it.
+	clientMustWait := !r.onVivarium || (v.Untouched && olderBroker && !l.orphaned)
 	switch {
-	case postponed && !r.onVivarium:
+	case postponed && !r.onVivarium: // 1
 		v.finish(unsupported("Postpone"))
 		r.failLocked(unsupported("Postpone"))
 		l.queueVerdictLocked(verdict{kind: share.Release})
-	case l.givenUp(&v):
+	case l.givenUp(&v): // 2
 		l.queueVerdictLocked(v)
-		if !l.session.sendsNotices { // this broker does not report a missing dead-letter topic
+		if olderBroker {
 			r.declareLettersAgain()
 		}
-	case v.Wait > 0 && clientMustWait:
+	case v.Wait > 0 && clientMustWait: // 3
 		if v.failedLease != nil {
 			l.logFailureLocked(&v)
 		}
-		// Keep the lock during the wait, because the broker would redeliver a released message at once.
 		l.setStateLocked(leaseBackoff)
 		l.retryAt = l.member.r.q.c.running().Now().Add(v.waitDuration())
 		l.bodyReturned = false // so that the session renews the lock
@@ -229,8 +234,8 @@ func (l *lease) address(v verdict) verdict {
 	return v
 }
 
-// queueVerdictLocked ends the lease with a verdict. The session sends it, or for an orphaned lease the session that
-// reclaims the lock.
+// queueVerdictLocked ends the lease with a verdict, which its session sends. The verdict of an orphaned lease waits in
+// the member's orphans until the new leader has granted the lock again.
 func (l *lease) queueVerdictLocked(v verdict) {
 	v = l.address(v)
 	if l.orphaned {
@@ -246,85 +251,4 @@ func (l *lease) queueVerdictLocked(v verdict) {
 	if v.result == nil {
 		l.ctx.end(nil)
 	}
-}
-
-// verdictBatching lets a session send the verdicts of quick handlers together, since each request with verdicts costs
-// the broker a disk sync. There are two ways:
-//
-//	the queue        the session                            until
-//	has a backlog    lingers: it sends no request at all    the fetched messages are handled, or lingerTimer fires
-//	is nearly empty  holds accepts back, but still fetches  acceptDelay has passed since it sent verdicts
-//
-// A failure or a call of Settle ends either wait.
-type verdictBatching struct {
-	lingerTimer   *time.Timer   // nil unless the session lingers
-	acceptDelay   time.Duration // how long accepts may be held, as the broker said with the last messages
-	inAcceptDelay bool          // verdicts were sent less than acceptDelay ago
-}
-
-// lingerLocked may begin to linger after a full fetch, whose duration is took. Suppose that a fetch of 100 messages
-// took 5 ms, and the handlers need 1 ms for all of them. If the first verdict were sent at once, the next fetch would
-// wait for its sync, and then for a second sync for the other 99. Waiting 1 ms puts all verdicts into that fetch.
-//
-// The session lingers for no longer than took, which is how long the 99 would have waited behind the first request.
-func (s *shareSession) lingerLocked(took time.Duration) {
-	wait := s.r.pace.Gather(took.Microseconds()) // 0 unless the handlers are quicker than the fetch
-	neverLingers := s.r.q.cfg.InFlightMax > 0 || !s.r.onVivarium || s.r.isolation.active
-	if wait == 0 || neverLingers || settleWaitsFor(s.verdicts) {
-		return
-	}
-	var timer *time.Timer
-	timer = time.AfterFunc(time.Duration(wait)*time.Microsecond, func() {
-		s.r.mu.Lock()
-		defer s.r.mu.Unlock()
-		if s.lingerTimer == timer {
-			s.lingerTimer = nil
-			wake.Up(s.wake)
-		}
-	})
-	s.lingerTimer = timer
-}
-
-// endLingerLocked lets the session send again.
-func (s *shareSession) endLingerLocked() {
-	if s.lingerTimer != nil {
-		s.lingerTimer.Stop()
-		s.lingerTimer = nil
-	}
-}
-
-// heldVerdictsMax bounds the verdicts that holdsAcceptsLocked holds back, since it looks at all of them each time.
-const heldVerdictsMax = 64
-
-// holdsAcceptsLocked reports whether the session has verdicts, and holds them back while it goes on fetching. When
-// quick handlers keep up with the senders, each accept would otherwise cost a sync, which competes with the senders'
-// syncs. Only the broker knows whether other messages could wait for an accept, so it grants the delay with each fetch
-// (share.Partition.AcceptDelay). Any verdict that may not wait takes the others along.
-func (s *shareSession) holdsAcceptsLocked() bool {
-	if !s.inAcceptDelay || len(s.verdicts) == 0 || len(s.verdicts) > heldVerdictsMax {
-		return false
-	}
-	r := s.r
-	keepsUp := !s.expectsBacklog() && r.prefetchLimitLocked() > 0
-	// A crash repeats the messages whose accepts were held, and these receivers must keep such repeats few.
-	limitsRepeats := r.q.cfg.InFlightMax > 0 || r.q.cfg.IgnoreSuspects || r.isolation.active
-	if !keepsUp || limitsRepeats || r.stopped() {
-		return false
-	}
-	return !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return !v.mayWait })
-}
-
-// beginAcceptDelayLocked starts the period in which accepts are held back. It runs when verdicts are sent, so the
-// first accept after a quiet time is sent at once.
-func (s *shareSession) beginAcceptDelayLocked() {
-	if s.inAcceptDelay || s.acceptDelay == 0 {
-		return
-	}
-	s.inAcceptDelay = true
-	time.AfterFunc(s.acceptDelay, func() {
-		s.r.mu.Lock()
-		defer s.r.mu.Unlock()
-		s.inAcceptDelay = false
-		wake.Up(s.wake)
-	})
 }

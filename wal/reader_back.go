@@ -34,6 +34,7 @@ type backBlock struct {
 // errors, and the lifetime of the payload, are as with Next.
 func (r *Reader) Prev() (Record, error) {
 	for {
+		// The position may be unset, outdated, or at the start of a segment.
 		if r.seg == nil || r.logChanged() || r.fileOffset() <= segHeaderBytes {
 			if err := r.positionBack(); err != nil {
 				return Record{}, err
@@ -53,7 +54,7 @@ func (r *Reader) positionBack() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for {
-		if err := r.attachLocked(r.seekBackLocked); err != nil {
+		if err := r.attachLocked(r.seekBackLocked); err != nil { // seeks only if the reader has no valid segment
 			return err
 		}
 		if r.fileOffset() > segHeaderBytes {
@@ -85,7 +86,7 @@ func (r *Reader) seekBackLocked() error {
 		switch {
 		case l.closed:
 			return ErrClosed
-		case l.generation.Load() != gen:
+		case l.generation.Load() != gen: // the log changed while locateLocked was reading
 			continue
 		case err != nil:
 			return err

@@ -157,6 +157,7 @@ func (s *schedule) due(last, now time.Time, policy Missed) (ticks []time.Time, t
 	first := s.next(last)
 	firstIsMissed := isDueBy(first, now.Add(-lateMax))
 	if firstIsMissed && policy != SendAll {
+		// SendLatest and Skip send only the latest tick. Skip leaves out even that one if it is missed too.
 		latest := s.latest(first, now)
 		if policy == Skip && now.Sub(latest) >= lateMax {
 			return nil, latest, true
@@ -177,7 +178,7 @@ func (s *schedule) due(last, now time.Time, policy Missed) (ticks []time.Time, t
 func (s *schedule) latest(tick, now time.Time) time.Time {
 	for back := time.Second; back > 0 && now.Add(-back).After(tick); back *= 2 { // back > 0 guards against overflow
 		if later := s.next(now.Add(-back)); isDueBy(later, now) {
-			tick = later
+			tick = later // this ends the loop, since the next step would reach back beyond tick
 		}
 	}
 	for later := s.next(tick); isDueBy(later, now); later = s.next(later) {

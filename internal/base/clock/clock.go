@@ -21,7 +21,7 @@ import (
 // If two peers both have a level of one hour, the machine is outvoted. Its ownLevel stays 0, but the verdict's level is
 // one hour, and Now is Steady plus that hour.
 //
-//  1. Hear stores the level of a peer's clock as that peer's vote.
+//  1. Hear stores the level of a peer's clock as that peer's vote. Asked then says how many peers gave none.
 //  2. update counts the votes, and publishes a verdict: which level is the date, and how far deletion must lag behind
 //     it.
 //  3. Read applies the verdict without a lock. If the machine's clock has stepped, or the verdict is old, it first
@@ -37,7 +37,8 @@ type Reading struct {
 	Expiry int64
 	// Safe is the date up to which old data may be deleted. It lags as Expiry does, and also after a forward step.
 	Safe int64
-	// Level is the sum of the steps that Now has made. It is exactly the same in all readings between two steps.
+	// Level is the level of Now. It starts at 0, so it is the sum of the steps that Now has made. It is exactly the
+	// same in all readings between two steps.
 	Level int64
 	// History tells which stored dates may come from a slow clock. It is nil before Resume.
 	History *slowclock.History
@@ -122,7 +123,7 @@ func (c *Clock) Running() *pause.Clock {
 // if a pause falls between the two measurements.
 func (c *Clock) ReadPaused() (_ Reading, paused int64) {
 	for {
-		before := c.Running().Noticed()
+		before := c.Running().Noticed() // the sum of the known pauses; Paused also looks for a new one
 		r := c.Read()
 		if c.Running().Paused() == before {
 			return r, before.Milliseconds()

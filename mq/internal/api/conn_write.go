@@ -3,16 +3,17 @@ package api
 import "slices"
 
 // Handlers finish in any order and on any goroutine, but Kafka's clients expect responses in the order of their
-// requests. So a connection has a queue of calls in that order, and only one goroutine at a time writes the finished
-// calls at its head.
-//  1. The reader appends a call to the queue before it calls the handler.
-//  2. finish sets the call's done flag when the response is encoded.
-//  3. If the head of the queue is done and no goroutine is writing, an inline call writes at once. An eager call writes
-//     as much as the socket takes without blocking. Any other call wakes the connection's writer.
+// requests. So the connection's reader appends each request to a queue, as a call, and finish marks the call as done
+// when its response is encoded. One goroutine at a time writes the done calls at the head of the queue. Which one
+// depends on the call that has just finished:
 //
-// A call is one request with its response. It is inline if it finishes on a goroutine of the connection, which may
-// block on the socket. It is eager if its handler wants to save the cost of waking the writer. A draining connection
-// reads no more requests, and closes after its last response.
+//   - An inline call finishes on a goroutine of the connection, which may block on the socket, and so writes at once
+//     (flushLocked).
+//   - An eager call's handler must not block, but wants to save the cost of waking another goroutine. If its response
+//     is small and the only one, it writes as much as the socket takes (writeNowLocked).
+//   - Any other call wakes the connection's writer goroutine (write).
+//
+// A draining connection reads no more requests, and the writer closes it after its last response.
 
 const (
 	// coalesceBytes is the size up to which responses are written together.
@@ -79,7 +80,7 @@ func (c *conn) hasCallsLocked() bool { return len(c.mu.queue)+c.mu.sessionCalls 
 // rest, and any error, to the writer. It releases the mutex while writing.
 func (c *conn) writeNowLocked(cl *call) {
 	c.mu.writing = true
-	c.mu.queue = c.mu.queue[:0]
+	c.mu.queue = c.mu.queue[:0] // or a close meanwhile would release the buffer that is being written
 	c.mu.Unlock()
 	n, _ := c.nonblocking.WriteNow(*cl.buf)
 	c.mu.Lock()
@@ -130,7 +131,7 @@ func (c *conn) flushLocked() {
 		err := c.send(due)
 		clear(due)
 		c.mu.Lock()
-		c.mu.due = due
+		c.mu.due = due // only to reuse its memory
 		c.queueShrunk.Broadcast()
 		if err != nil && !c.mu.closed {
 			c.closeLocked()

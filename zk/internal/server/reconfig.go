@@ -15,10 +15,13 @@ import (
 // A reconfiguration changes the servers of a running ensemble. The old and the new servers must never decide
 // separately, so a change needs a quorum of both, and only one change is pending at a time.
 //
-// The leader applies all earlier proposals, validates the request and proposes the configuration (admitReconfig).
-// Servers connect to the members of both configurations (onMemberships). After the commit, the leader proposes an
-// empty entry as proof for later leaders (proveMembership). Only then does the client get its reply
-// (releaseReconfigReplies).
+//  1. The leader applies all earlier proposals, validates the request and proposes the configuration (admitReconfig).
+//  2. Servers connect to the members of both configurations (members.go).
+//  3. After the commit, the leader proposes an empty entry as proof for later leaders (proveMembership).
+//  4. When that entry is applied, the client gets its reply (releaseReconfigReplies).
+//
+// A leader also proposes configurations unasked: the first one (ensureMembership), and a corrected form of one that an
+// earlier release has stored (correctMembership).
 //
 // A Membership is one configuration. Its Version is the zxid of its entry, or 0 if it comes from the server's settings.
 // Each entry begins with an Envelope, which names the server and request that it came from, and may carry the tree's
@@ -33,7 +36,7 @@ func mustWait(err error) bool {
 }
 
 // admitReconfig decides a reconfiguration once all proposals are applied here, so that no entry in flight can change
-// the result. Until then it returns false.
+// the result. It returns false if the request must wait, and the caller then tries again later.
 func (s *loop) admitReconfig(from zab.ServerID, w *peer.Work) bool {
 	if s.applied < s.zab.Status().LastZxid {
 		return false
@@ -45,7 +48,7 @@ func (s *loop) admitReconfig(from zab.ServerID, w *peer.Work) bool {
 
 	err := s.proposeMembership(m, logentry.Envelope{Origin: from, Seq: w.Seq}, s.cfg.ReconfigEnabled)
 	switch {
-	case err == nil, errors.Is(err, zab.ErrNotLeader):
+	case err == nil, errors.Is(err, zab.ErrNotLeader): // a former leader has nothing to retry
 		return true
 	case mustWait(err):
 		return false
@@ -115,7 +118,7 @@ func (s *loop) nextMembership(active *membership.Membership, req *jute.ReconfigR
 		return nil, err
 	}
 	participantsMin := 1
-	if s.cfg.Standalone { // as with ZooKeeper's standaloneEnabled
+	if s.cfg.Standalone { // ZooKeeper's standaloneEnabled: a lone server would be no ensemble, so two must stay
 		participantsMin = 2
 	}
 	if m.Participants() < participantsMin {
@@ -125,13 +128,14 @@ func (s *loop) nextMembership(active *membership.Membership, req *jute.ReconfigR
 	return m, errors.Join(m.CheckAddresses(), m.Zab().Validate())
 }
 
-// proposeMembership proposes a configuration, whose version is the zxid that it gets. If decidesQuorum is false, the
-// configuration is only published for reading, and no quorum changes.
+// proposeMembership proposes a configuration without its wildcard client addresses, at which clients would dial their
+// own machine.
 func (s *loop) proposeMembership(m *membership.Membership, e logentry.Envelope, decidesQuorum bool) error {
 	return s.proposeAsIs(m.WithoutWildcardClients(), e, decidesQuorum)
 }
 
-// proposeAsIs is proposeMembership, but keeps wildcard client addresses.
+// proposeAsIs proposes a configuration, whose version is the zxid that it gets. If decidesQuorum is false, as when
+// reconfiguration is disabled, it is only published for reading, with version 0, and no quorum changes.
 func (s *loop) proposeAsIs(m membership.Membership, e logentry.Envelope, decidesQuorum bool) error {
 	z := s.zab.NextZxid()
 	m.Version = 0
@@ -180,12 +184,15 @@ func (s *loop) publishedMembership(m membership.Membership) membership.Membershi
 	return m.WithoutWildcardClients()
 }
 
-// correctMembership proposes a stored configuration again if Apache's parser refuses it, or if it has a client address
-// that leads nowhere. The next tick tries again if another reconfiguration is under way.
+// correctMembership proposes the stored configuration again if it is flawed: it lacks the election ports that Apache's
+// parser requires, or has a wildcard client address. The next tick tries again if another reconfiguration is under way.
 func (s *loop) correctMembership() {
 	m := *s.members.Active.Load()
 	nothingToMend := s.lead == nil || m.Version == 0 || !s.configFlawed
-	if nothingToMend || int64(s.zab.Memberships().Active.Version) != m.Version {
+	if nothingToMend {
+		return
+	}
+	if superseded := int64(s.zab.Memberships().Active.Version) != m.Version; superseded {
 		return
 	}
 	m.AssignElectionPorts()

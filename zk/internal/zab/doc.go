@@ -4,7 +4,7 @@
 // # Using a Peer
 //
 // One goroutine owns a Peer. It creates it with what its disk holds, feeds it events (Tick, Step, Unreachable,
-// Propose, Barrier, Persisted, SnapshotTaken), and after each event, or a batch of them, drains it:
+// Propose, Barrier, Persisted, SnapshotTaken), and after each event, or a batch of them, takes its output:
 //
 //	for rd, ok := p.Ready(); ok; rd, ok = p.Ready() {
 //		// 1. start rd.Persist; once durable: send rd.AfterSync, then call p.Persisted from the owning goroutine
@@ -24,23 +24,24 @@
 //     milliseconds; without it everything still happens, after SyncLimitTicks.
 //   - MsgSnap carries Message.Snapshot, whose bytes the caller streams. The receiving server steps the message when all
 //     of them have arrived (not yet installed: that is a WriteSnapshot), and calls Heard meanwhile on both sides.
-//   - Recovery yields the newest durable snapshot and the log entries above its zxid, nothing else. Both epochs
-//     and the voter mark live in one file, replaced atomically.
+//   - Recovery yields the newest durable snapshot and the log entries above its zxid, nothing else. All fields of
+//     Epochs live in one file, replaced atomically.
 //   - A peer's process that starts again gets a fresh Rand.
-//   - While Unproven reports true, propose something.
+//   - While Unproven reports true, propose something (see "Configurations").
 //   - While MaySkipTicks reports true the caller may sleep through ticks, and report them with SkippedTicks.
 //
 // # States
 //
-// A peer is in one of these states; "drain" comes first wherever a durable write is still outstanding, so that every
-// vote and every handshake describes only the durable log.
+// A peer is in one of these states. In the phase "drain" it waits for an outstanding write, so that every vote and
+// every handshake describes only the durable log. A session is one attempt of a learner to follow a leader, from
+// FOLLOWERINFO on; it has nothing to do with clients' sessions.
 //
 //	LOOKING    drain → electing → LEADING or FOLLOWING
 //	FOLLOWING  drain → discovery (FOLLOWERINFO sent) → accepting (acceptedEpoch being written) → synchronizing
 //	           (ACKEPOCH sent; DIFF, TRUNC or SNAP, PROPOSALs, NEWLEADER) → established (UPTODATE seen)
 //	LEADING    discovery (collecting FOLLOWERINFO) → accepting (acceptedEpoch being written) → promising (LEADERINFO
 //	           sent, collecting ACKEPOCH) → synchronizing (currentEpoch being written, NEWLEADER sent) → established
-//	           → draining (counters used up)
+//	           → draining (the epoch's zxids are used up)
 //	FAILED     for good
 //
 // Any state but FAILED can return to LOOKING. A follower does so when its leader is unreachable, is silent for
@@ -55,9 +56,12 @@
 //
 // # Events and effects
 //
-//	event                    effects, in the order of their durability
+// An arrow means that the write on its left is durable before the next effect. To hand out, or deliver, an entry is to
+// put it into Ready.Committed.
+//
+//	event                    effects
 //	LEADERINFO e             write acceptedEpoch e → ACKEPOCH
-//	DIFF                     -
+//	DIFF                     none
 //	TRUNC z                  write truncate z
 //	SNAP z                   write snapshot z
 //	PROPOSAL                 (queued: one write at a time takes all that is queued) write entries → ACK, but no ACK
@@ -67,12 +71,12 @@
 //	Propose                  PROPOSAL to all synchronized learners at once, or once durable (Config.PersistFirst); write
 //	                         entries as soon as no write is outstanding; an ACK of its own when durable
 //	a quorum of ACKs         hand out what is durable here; COMMIT, on a PROPOSAL that leaves anyway if there is one
-//	PROPOSAL that is durable write entries → ACK, and hand them out, if follower and leader are a quorum
-//	at the leader
+//	PROPOSAL, FlagDurable    write entries → ACK, and hand them out, if follower and leader are a quorum
 //
 // # Invariants
 //
-//   - The window (history in memory) minus its unwritten tail equals the durable log above the base.
+//   - The window is the history in memory: the entries above a zxid, its base. Without its unwritten tail, the window
+//     equals the durable log above the base.
 //   - delivered <= durable <= last, delivered <= committed <= last. Hence truncation never touches what was delivered.
 //   - A promise (ACKEPOCH) for epoch e counts for one leader only: the one from which e was accepted.
 //   - NEWLEADER of epoch e is sent only after a quorum has promised e, none of which was ahead of the leader; a
@@ -80,35 +84,40 @@
 //     NEWLEADER consists of servers none of which holds a committed entry that the leader lacks.
 //   - An ACK is sent only by a learner whose currentEpoch is the leader's epoch, durably.
 //   - An entry is committed as soon as it is on the disks of a quorum that acknowledged NEWLEADER, whenever the ACKs
-//     arrive. Suppose that a follower forms a quorum with the leader, and knows that the leader's disk holds an entry
-//     (FlagDurable). That follower may deliver the entry once its own disk holds it, unless a configuration is pending.
-//     It says so in its ACK, and gets no COMMIT. Since it may be ahead of the leader, a barrier covers all entries on
-//     the leader's disk.
+//     arrive.
+//
+// The last rule allows a shortcut where leader and follower are a quorum, as in an ensemble of three. FlagDurable tells
+// the follower that the leader's disk holds an entry. The follower delivers the entry once its own disk holds it too,
+// unless a configuration is pending. It says so in its ACK, and gets no COMMIT. It may thus deliver before the leader
+// does. So Barrier, which serves a client's sync, covers all entries on the leader's disk.
 //
 // # Finding the common prefix
 //
-// Within an epoch all logs are prefixes of what its leader broadcast, starting at counter 1. So ACKEPOCH carries, for
-// each epoch in the learner's log, its last zxid, and the start of that log; the greatest min(learner's last, leader's
-// last) over epochs that both hold is the end of the common prefix. That is exact, where ZooKeeper compares one zxid
-// and falls back to SNAP across epochs. If the common prefix ends below the window's base, the leader sends SNAP. Any
-// entries that the learner holds above the base are then not in the leader's log, and WriteSnapshot removes them first.
-// The remaining entries lie below the snapshot, so a crash between the steps is harmless. (By PrimaryIntegrity no such
-// entries exist, since the base is committed. But the removal costs nothing, and recovery then does not depend on that
-// argument.)
+// Within an epoch all logs are prefixes of what its leader broadcast, starting at counter 1. So ACKEPOCH carries the
+// start of the learner's log, and its last zxid in each epoch. The common prefix ends in the latest epoch that both
+// logs hold, at the lower of their last zxids. If the learner's epochs end at 1:9 and 2:4, and the leader's at 1:7 and
+// 3:5, it ends at 1:7. That is exact, where ZooKeeper compares one zxid and falls back to SNAP across epochs.
+//
+// A learner whose common prefix ends below the window's base may get SNAP (see "Catching up"). WriteSnapshot first
+// removes its entries above that base. The remaining entries lie below the snapshot, so a crash between the steps is
+// harmless. The removal is only a precaution: the base is committed, so a learner that lacks it holds nothing above it.
 //
 // # Servers that have lost their disks (R3)
 //
 // A server whose disk was wiped has forgotten what it promised and acknowledged. The voter mark (Epochs.VoterMark) is a
 // stored flag which says that a server has forgotten nothing. Without that mark a server neither votes nor
-// acknowledges; an established leader opens a session with it only after a quorum of *other* voters has confirmed,
-// after the server asked, that they still follow (the round that Barrier uses). Then no leader of a later epoch can
-// have been promised anything by a quorum that the forgotten server was part of: such a quorum shares a server with
-// those that confirmed. The mark is set in the same write as currentEpoch, when all history is durable. That the leader
-// was elected without the server is not enough: it may have been deposed by a quorum that the server was part of before
-// it forgot, and not know it yet (testdata/r3-stale-leader.txt, testdata/mutants/r3confirm.mutant).
+// acknowledges. It regains the mark in three steps:
 //
-// Recovered.Bootstrap exempts the servers of a new ensemble from this rule. The mark on disk must stay until the first
-// epochs are written, and must not outlive them.
+//  1. It asks an established leader for a session.
+//  2. The leader has a quorum of *other* voters confirm that they still follow, by a new round of pings.
+//  3. The server synchronizes. When all history is durable, it sets the mark in the same write as currentEpoch.
+//
+// Step 2 is needed because the server may have helped to depose this leader before it forgot, and the leader may not
+// know yet. A quorum that did so would share a server with the quorum of step 2, and that server would not confirm
+// (testdata/r3-stale-leader.txt, testdata/mutants/r3confirm.mutant).
+//
+// Recovered.Bootstrap exempts the servers of a new ensemble from this rule. The caller must keep that flag on disk
+// until the first epochs are written, and no longer.
 //
 // Recovered.Newcomer exempts an empty server whose vote has never counted, provided that every server with any history
 // has all of it. That is so when one server grows to three, or a sole survivor gets new peers. (With several former
@@ -147,14 +156,14 @@
 //   - A quorum without it follows that leader already.
 //   - It has heard every voter, and none is ahead of the leader. The leader's epoch must be above all that any of them
 //     has accepted, since this server may have forgotten a promise.
-//   - It has held up an election for Config.StartWaitTicks. It then claims in FOLLOWERINFO to have accepted an epoch
-//     that is EpochGapMin and a random number further on. A missing voter may hold entries of the epochs in between,
-//     and a zxid must never stand for two entries.
+//   - It has waited Config.StartWaitTicks for the missing voters. Those may hold entries of epochs that it does not
+//     know, and a zxid must never stand for two entries. So it makes the leader skip epochs: in FOLLOWERINFO it adds
+//     EpochGapMin and a random number to its accepted epoch.
 //
-// A log that ends before Recovered.EpochStart has lost a part of what its current epoch stands for. The server then
-// votes with the epoch of its last entry.
+// Recovered.EpochStart is where the log ended when currentEpoch was written. A log that now ends before it has lost
+// entries, so the server votes with the epoch of its last entry instead of currentEpoch.
 //
-// A voter that comes after the wait holds entries that the ensemble has gone on without. If its current epoch is below
+// A voter that comes after StartWaitTicks may hold entries that the ensemble now lacks. If its current epoch is below
 // the leader's, TRUNC or SNAP tell it so. If it is above, the leader might be a deposed one. The leader stays while it
 // has a quorum, and the late server probes: it asks for a session as a wiped server does (R3). A LEADERINFO proves that
 // a quorum of others still follows, so that the later epoch was abandoned, and the peer fails with a DivergedError.

@@ -77,7 +77,7 @@ type restorer struct {
 	znodes      bytes.Buffer
 	znodeWriter *backupfile.Writer // to znodes; nil before the first header
 	writers     errgroup.Group
-	blocks      chan []byte // feeds the writer of the current partition; nil when that is complete
+	blocks      chan []byte // buffers of batches for the current partition's writer; nil when that is complete
 
 	mu              sync.Mutex
 	logEnds         map[replicaID]int64
@@ -266,7 +266,8 @@ func (w *restorer) writeBatches(buf []byte) (free []byte) {
 		return w.takeFreeBuffer()
 	}
 
-	// To bound memory, only one large buffer exists at a time, and only for as long as the frames need it.
+	// The buffer has grown for a large frame, this one or an earlier one. To bound memory, the reader waits until it is
+	// written. It reuses the buffer while the frames stay large, and drops it after the first small one.
 	w.awaitBlocksWritten()
 	frameIsLarge := len(buf) > backupfile.LargeBytes
 	if frameIsLarge {

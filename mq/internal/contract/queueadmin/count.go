@@ -27,9 +27,9 @@ func (info *Info) addParts(r *Result) {
 	}
 }
 
-// Bases returns the queue's topics of priority 0, and the number of priorities that have a topic. A higher priority's
-// topic is named after its base topic. A topic that merely has such a name, without that base in the queue, is a base
-// itself.
+// Bases returns the queue's topics of priority 0, and the number of its priorities. The topic of a higher priority is
+// named after its base topic, and SplitLevel parses such a name. If the queue lacks that base, the name is a
+// coincidence, and the topic is a base itself.
 func (d *Definition) Bases() (bases []string, priorities int) {
 	for _, topic := range d.Topics {
 		if base, level := share.SplitLevel(topic); level == 0 || !slices.Contains(d.Topics, base) {
@@ -61,6 +61,8 @@ func (c *Cluster) Count(ctx context.Context, asked ...Queue) (infos []*Info, err
 		return nil, err
 	}
 
+	// queues[i] is the request to the leaders for toCount[i]. A queue needs none if it is counted already, or has no
+	// description.
 	var queues []Queue
 	var toCount []*Info
 	for _, name := range slices.Sorted(maps.Keys(described)) {
@@ -94,18 +96,21 @@ func (c *Cluster) Count(ctx context.Context, asked ...Queue) (infos []*Info, err
 
 // assumedFilter returns the filter by which the leaders count a queue that is undeclared, and so has no stored filter.
 func (info *Info) assumedFilter(asked []Queue) *share.Filter {
-	if info.OnlyTopic {
+	if info.OnlyTopic { // a sender has created the topic, and no group reads it
 		return new(share.Filter) // selects everything
 	}
 	if i := slices.IndexFunc(asked, func(q Queue) bool { return q.Name == Name(info.Name) }); i >= 0 {
-		return asked[i].Assumed
+		return asked[i].Assumed // the filter that the caller will declare
 	}
 	return nil
 }
 
-// countAtLeaders adds the counts of each queue to the Info of the same index. It counts in the order in which messages
-// move, so that none is missed. CountDelayed also tells which dead letters were resent or dropped (Redriven), and
-// CountDead needs that to leave them out.
+// countAtLeaders adds the counts of each queue to the Info of the same index. A message moves from the delayed ones to
+// the queue, and from there to the dead letters. The three requests go in that order, so that none is missed.
+//
+// CountDead must leave out the dead letters that were resent or dropped. The response to CountDelayed names them
+// (Redriven). Queue.Redriven stays nil, and CountDead skips the queue, if it has no dead-letter topic or that
+// information is missing.
 func (c *Cluster) countAtLeaders(ctx context.Context, queues []Queue, infos []*Info) error {
 	for _, op := range []Op{CountDelayed, CountMessages, CountDead} {
 		countable := queues

@@ -6,19 +6,15 @@ import (
 )
 
 // Records expire, and retention removes them, even while no member fetches. The broker's sweeper (package queuehost)
-// then uses these methods to advance a group: ReadAhead gives unread records their entries, Expire gives up the expired
-// ones, and FinishRemoved finishes those that the log no longer has.
+// then advances the group:
 //
-// A page is a range of records that the caller has read from the log. An entry's fate is Open while its record is still
-// to be delivered, and then Done or a reason to give the record up, such as Expired. A record that a member holds, or
-// that waits behind another of its key, cannot be given up at once. Its entry gets a deferredFate, which applies when
-// the entry would next become free.
-//
-// A State is the compact form of a group's progress. With Next 10 and one run from 4 to 6, the unfinished records are
-// 4, 5, 6 and all from 10 on. A group that detects duplicates also remembers the message ids of the records from
-// State.Recall on. A new leader must reread those first (rereadsIDs). Afterwards idsReadTo equals firstUnread.
+//  1. State and ExpiresAt tell it which records are unfinished, and when they expire.
+//  2. ReadAhead gives unread records their entries. An entry is the group's state of one unfinished record.
+//  3. Expire gives up the entries that have expired.
+//  4. FinishRemoved finishes the records that the log no longer has.
 
-// State returns the group's progress as it is in memory.
+// State returns the group's progress as it is in memory. With Next 10 and one run from 4 to 6, the unfinished records
+// are 4, 5, 6 and all from 10 on.
 func (p *Partition) State() State {
 	s := State{Next: p.firstUnread, Recall: p.recentIDs.oldest(p.idsReadTo)}
 	for i := range p.entries {
@@ -37,7 +33,8 @@ func (s *State) NextUnfinished(from int64) int64 {
 	return max(from, s.Next)
 }
 
-// FirstNeeded returns the first offset that the group still has to read, for its record or for its id.
+// FirstNeeded returns the first offset that the group still has to read: that of its first unfinished record (Start),
+// or of the oldest message id that it remembers to detect duplicates (Recall).
 func (s *State) FirstNeeded() int64 { return min(s.Start(), s.Recall) }
 
 // ExpiresAt returns the last moment at which a record may be delivered, or Never if it has no time to live or the group
@@ -55,11 +52,14 @@ func (s *Settings) ExpiresAt(group, topic string, r *Record) int64 {
 
 // ReadAheadOffset returns the offset that the next page for ReadAhead must include, and false if the group has read the
 // records below end or can keep track of no more.
+//
+// That offset, idsReadTo, normally equals firstUnread. It is lower while a new leader rereads earlier records for their
+// message ids (rereadsIDs).
 func (p *Partition) ReadAheadOffset(end int64) (int64, bool) {
 	return p.idsReadTo, p.rereadsIDs() || (p.firstUnread < end && !p.AtLimit())
 }
 
-// ReadAhead reads the records of a page below end, and delivers none.
+// ReadAhead takes in a page, a range of records that the caller has read, up to the offset end. It delivers none.
 func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
 	if p.rereadsIDs() {
 		p.rebuildIDs(now, page)
@@ -97,8 +97,8 @@ func (p *Partition) readAheadRecord(now int64, r *Record) {
 	e := entry{offset: r.Offset, key: orderingKey, firstFetchSize: 1, expiresQuietly: headers.quiet}
 	backlogKey := orderingKey
 	if p.expired(now, r, headers) {
-		e.deferredFate = Expired
-		backlogKey = 0 // the record must not begin a backlog, where it would expire only at a fetch
+		e.deferredFate = Expired // enterPhase gives the record up
+		backlogKey = 0           // the record must not begin a backlog, where it would expire only at a fetch
 	}
 	if backlogged := p.addToBacklog(r, backlogKey); backlogged {
 		return
@@ -106,16 +106,16 @@ func (p *Partition) readAheadRecord(now int64, r *Record) {
 
 	added, firstOfKey := p.addEntry(e)
 	if !firstOfKey {
-		return
+		return // the entry stays blocked behind the earlier records of its key
 	}
 	if added.offset < p.window.suspectsEnd { // a leader that crashed may have delivered it
 		p.suspectInWindow(added)
 	}
-	p.enterPhase(now, added)
+	p.enterPhase(now, added) // normally makes it free for any member to lock
 }
 
-// NoteQuiet notes that a record is meant to expire (HeaderQuiet), so that its expiry is not reported. An entry from the
-// Store does not know that.
+// NoteQuiet notes that a record is meant to expire (HeaderQuiet), so that its expiry is not reported. That flag is not
+// saved, so an entry that was loaded from the Store lacks it.
 func (p *Partition) NoteQuiet(offset int64) {
 	if e := p.findEntry(offset); e != nil {
 		e.expiresQuietly = true
@@ -136,6 +136,7 @@ func (p *Partition) Expire(offsets []int64) {
 // FinishRemoved finishes the records below the start of the log, and returns how many of those offsets were unfinished.
 // It does not count a locked record, whose member may still handle it.
 func (p *Partition) FinishRemoved(logStart int64) (lost int64) {
+	// An unfinished record has an entry, or is in a backlog, or is unread.
 	for i := range p.entries[:p.entryIndex(logStart)] {
 		if e := &p.entries[i]; e.awaitsDelivery() {
 			p.setFateWhenFree(e, Done)
@@ -160,7 +161,9 @@ func (e *entry) awaitsDelivery() bool {
 	return e.phase != locked && !finishing
 }
 
-// setFateWhenFree gives an open entry a fate, now or when it would next be free. The caller calls pruneFree afterwards.
+// setFateWhenFree changes an entry's fate from Open (still to be delivered) to Done or Expired. That must wait if, for
+// example, a member holds the record, or it is behind another of its key. The entry then gets a deferredFate, which
+// applies when it would next be free. The caller calls pruneFree afterwards.
 func (p *Partition) setFateWhenFree(e *entry, fate Fate) {
 	unheld := e.phase == free || e.phase == retryable || e.phase == waiting
 	mayBeRunning := fate == Expired && e.reserved() // a member may yet reclaim the lock that an earlier leader gave it
@@ -171,7 +174,7 @@ func (p *Partition) setFateWhenFree(e *entry, fate Fate) {
 	}
 }
 
-// pruneFree drops the entries that have changed their phase from the lists of those that may be locked.
+// pruneFree removes the entries that are no longer free or retryable from the lists from which fetches take records.
 func (p *Partition) pruneFree() {
 	prune := func(offsets []int64, listed phase) []int64 {
 		return slices.DeleteFunc(offsets, func(offset int64) bool { return p.entryAt(offset).phase != listed })

@@ -14,7 +14,8 @@ import (
 // has no response for stallTime, the writer is stalled: it fails all letters until the batch ends, and the letterRouter
 // tries them again later.
 //
-// A put is one letter with the callback, done, that takes its outcome. The backend's mutex, q.b.mu, guards the writer.
+// A put is one letter with the callback, done, that takes its outcome. The backend's mutex, q.b.mu, guards the writer,
+// and is held during each call of done.
 type letterWriter struct {
 	waiting []put
 	running bool // a goroutine is writing the batches
@@ -88,7 +89,7 @@ func (q *queue) putLetters(batch []put) {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		if !slices.Contains(reported, false) {
-			return
+			return // the last response came just in time
 		}
 		for i := range batch {
 			reportLocked(i, errStalled)
@@ -106,7 +107,7 @@ func (q *queue) putLetters(batch []put) {
 		bytes += p.size
 	}
 	if !q.beginBatch(bytes) {
-		return
+		return // the timer has failed the letters, or the backend has ended
 	}
 	defer q.endBatch(bytes)
 
@@ -114,13 +115,14 @@ func (q *queue) putLetters(batch []put) {
 	defer allResponded()
 	left := len(batch)
 	for i, p := range batch {
-		q.put(b.ctx, put{p.user, p.encodedMessage, func(err error) {
+		respondedLocked := func(err error) {
 			reportLocked(i, err)
 			left--
 			if left == 0 {
 				allResponded()
 			}
-		}})
+		}
+		q.put(b.ctx, put{user: p.user, encodedMessage: p.encodedMessage, done: respondedLocked})
 	}
 	<-responses.Done() // or the backend has ended
 }

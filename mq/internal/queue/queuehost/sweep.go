@@ -16,14 +16,16 @@ import (
 // Messages must expire, and finished records must be deleted, even if no receiver fetches. The sweeper does that work
 // in periodic sweeps, and deletes no record that a queue or a consumer group still needs.
 //
-//  1. findLogs lists the partitions that this broker leads and that have declared queues (sweep_logs.go).
-//  2. check reads each queue's progress, and gives up its expired messages (watch.go).
-//  3. forgetOldIDs (sweep_ids.go) and deleteFinished (sweep_delete.go) ask the cluster what is still needed, and drop
-//     the rest.
-//  4. endSweep computes when the next sweep is due.
+//  1. findLogs lists the logs that this broker leads and that have declared queues (sweep_logs.go). Each queue of a log
+//     gets a watch, which is the sweeper's state for it.
+//  2. The sweep picks the logs that are due. A log is due when its time has come (workAt), when its start or end may
+//     have moved (changed), or when one of its queues has been at work (collectDirty).
+//  3. check has the watches read their queues' progress, and give up expired messages (watch.go).
+//  4. forgetOldIDs drops the message ids that are no longer needed to detect duplicates (sweep_ids.go), and
+//     deleteFinished the records that nobody needs (sweep_delete.go).
+//  5. endSweep computes when the next sweep is due.
 //
-// A watch is the sweeper's state for one queue in one log. To change the queue's progress, a watch "visits" the
-// partition as a guest: a member that takes no records. The ids are message ids, by which queues detect duplicates.
+// The type partition is not a log, but the running state of one queue in one log.
 
 const (
 	// sweepPeriod is the shortest pause between two sweeps.
@@ -34,6 +36,7 @@ const (
 	sweepsAtOnce = 8
 )
 
+// deletesFinished reports whether a topic is configured to delete the records that all its queues have finished.
 func deletesFinished(t *metadata.Topic) bool { return t != nil && share.DeletesFinished(t.Config) }
 
 // KeepsUnfinished reports whether the sweeper, and not their age, decides when a topic's records go.
@@ -88,7 +91,8 @@ func (s *Service) sweep() {
 	defer timer.Stop()
 	wakeAt := int64(share.Never)
 	for {
-		// The sleep of sweepPeriod below always follows, so this wait ends that much earlier.
+		// Wait until wakeAt, or until woken. The last sweepPeriod of the wait is the Sleep below, which no wake-up
+		// shortens, so that sweeps stay that far apart.
 		if pause := s.until(wakeAt) - sweepPeriod; pause > 0 {
 			timer.Reset(pause)
 			if wakeAt == share.Never {
@@ -117,7 +121,7 @@ func (k *sweeper) waitWhileIdle() {
 	end := now + backoffMillisMax
 	for _, l := range k.logs {
 		for _, w := range l.watches {
-			if w.hasState {
+			if w.hasState { // it has read its queue's progress
 				end = min(end, w.nextExpiryAt)
 			}
 		}
@@ -127,30 +131,14 @@ func (k *sweeper) waitWhileIdle() {
 	k.s.cfg.Pace.WaitWhileIdle(ctx)
 }
 
-func (s *Service) livePartitions() []*partition {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Collect(maps.Values(s.mu.partitions))
-}
-
-// notifySweeper makes the next sweep look at the partition, which has read records, saved a change or ended.
-func (p *partition) notifySweeper() {
-	if p.sweeperNotified.Load() || p.sweeperNotified.Swap(true) {
-		return
-	}
-	p.s.dirty.Lock()
-	defer p.s.dirty.Unlock()
-	p.s.dirty.partitions = append(p.s.dirty.partitions, p)
-	p.s.sweepWork.Wake()
-}
-
 // sweepOnce does what is due, and returns when the next sweep is.
 func (k *sweeper) sweepOnce(img *metadata.Image) (wakeAt int64) {
 	reading := k.s.cfg.Clock.Read()
 	k.followClockStep(reading)
 	now := reading.Now
-	if img != k.img || now >= k.findLogsAt || len(k.unready) > 0 {
-		k.findLogs(img, now >= k.findLogsAt)
+	allTopics := now >= k.findLogsAt // otherwise only those that have changed or were unready
+	if img != k.img || allTopics || len(k.unready) > 0 {
+		k.findLogs(img, allTopics)
 	}
 
 	k.collectDirty()
@@ -169,9 +157,38 @@ func (k *sweeper) sweepOnce(img *metadata.Image) (wakeAt int64) {
 	k.deleteFinished(img, due)
 	wakeAt = min(wakeAt, k.endSweep(due, now))
 	if len(k.unready) > 0 {
-		return now
+		return now // look again whether those replicas lead
 	}
 	return wakeAt
+}
+
+// notifySweeper lists the partition as dirty, once per sweep. The partition has read records, saved a change or ended.
+func (p *partition) notifySweeper() {
+	if p.sweeperNotified.Load() || p.sweeperNotified.Swap(true) {
+		return
+	}
+	p.s.dirty.Lock()
+	defer p.s.dirty.Unlock()
+	p.s.dirty.partitions = append(p.s.dirty.partitions, p)
+	p.s.sweepWork.Wake()
+}
+
+// collectDirty makes the logs and watches of the dirty partitions due. A watch otherwise backs off while its checks
+// find no change.
+func (k *sweeper) collectDirty() {
+	k.s.dirty.Lock()
+	dirty := k.s.dirty.partitions
+	k.s.dirty.partitions = nil
+	k.s.dirty.Unlock()
+	for _, p := range dirty {
+		p.sweeperNotified.Store(false)
+		p.dropPages() // frees its cache of records, which otherwise only a fetch does
+		k.withIDs[p] = struct{}{}
+		if l := k.logs[p.Part]; l != nil && l.watches[p.group] != nil {
+			l.watches[p.group].resetBackoff()
+			l.workAt = 0
+		}
+	}
 }
 
 // check runs the due watches of the logs, sweepsAtOnce at a time.
@@ -188,6 +205,7 @@ func (k *sweeper) check(logs []*sweptLog, now int64) {
 			if now < w.workAt() {
 				continue
 			}
+			// Skipping the records that the queue's filter rejects may leave nothing to check.
 			if needsCheck := w.skipUnwanted(now); needsCheck {
 				due = append(due, w)
 			}
@@ -206,7 +224,8 @@ func (k *sweeper) check(logs []*sweptLog, now int64) {
 	wg.Wait()
 }
 
-// endSweep ends the visits in some logs and prunes the indexes. It returns when the logs or the indexes next need work.
+// endSweep sets workAt of the swept logs. It also drops the idle ones among the indexes that are cached for counting
+// messages (index.go). It returns when the logs or the indexes next need work.
 func (k *sweeper) endSweep(logs []*sweptLog, now int64) (wakeAt int64) {
 	hasRecordIndexes := k.s.recordIndexes.prune()
 	hasDelayIndexes := k.s.delayIndexes.prune()
@@ -217,7 +236,7 @@ func (k *sweeper) endSweep(logs []*sweptLog, now int64) (wakeAt int64) {
 	for _, l := range logs {
 		l.workAt = l.nextDeletion(now)
 		for _, w := range l.watches {
-			w.endVisit()
+			w.endVisit() // a watch that changes a queue's progress has joined the partition like a member
 			l.workAt = min(l.workAt, w.workAt())
 		}
 		wakeAt = min(wakeAt, l.workAt)
@@ -225,19 +244,8 @@ func (k *sweeper) endSweep(logs []*sweptLog, now int64) (wakeAt int64) {
 	return wakeAt
 }
 
-// collectDirty ends the backoffs of the watches whose partitions were marked dirty since the last sweep.
-func (k *sweeper) collectDirty() {
-	k.s.dirty.Lock()
-	dirty := k.s.dirty.partitions
-	k.s.dirty.partitions = nil
-	k.s.dirty.Unlock()
-	for _, p := range dirty {
-		p.sweeperNotified.Store(false)
-		p.dropPages()
-		k.withIDs[p] = struct{}{}
-		if l := k.logs[p.Part]; l != nil && l.watches[p.group] != nil {
-			l.watches[p.group].resetBackoff()
-			l.workAt = 0
-		}
-	}
+func (s *Service) livePartitions() []*partition {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Values(s.mu.partitions))
 }

@@ -27,8 +27,8 @@ type relaxedTopics struct {
 	fs     vfs.FS
 	name   string
 	ids    atomic.Pointer[idSet] // replaced with each change
-	lock   chan struct{}         // held while the file is written
-	damage error                 // why the start could not read it
+	lock   chan struct{}         // a mutex that keeps mendRelaxed and a change from writing at once
+	damage error                 // why load could not read the file; assumeRelaxed then replaces it
 }
 
 // idSet is a sorted set of topic ids. It is a slice because every new relaxed topic copies and writes the whole set.
@@ -120,7 +120,8 @@ func (d *Dir) assumeRelaxed() error {
 func (d *Dir) mendRelaxed() error {
 	d.relaxed.lock <- struct{}{}
 	defer func() { <-d.relaxed.lock }()
-	return d.mendFile(relaxedFile, d.relaxed.ids.Load().encode(), idSet{}.encode())
+	contentIfMissing := idSet{}.encode()
+	return d.mendFile(relaxedFile, d.relaxed.ids.Load().encode(), contentIfMissing)
 }
 
 // remove removes the file. The removal need not be durable: a topic that is listed needlessly only makes its replicas

@@ -21,19 +21,11 @@ import (
 //  3. Judge says for each replica which records it may have lost. The caller takes those replicas out of their ISRs.
 //  4. Commit puts the new Dir into the Set.
 //
-// A replica's home is the directory that the Set has chosen for it. There are two kinds of return:
+// A directory went offline in one of two ways:
 //
-//   - The directory failed while in use. The Set knows whose home it was, and only checks that their files are there.
-//   - The directory has been offline since the broker's start (Dir.everOnline is false). Any replica that the start
-//     found nowhere may live there, and has been waiting with ErrOffline in the Set's openErrors.
-//
-// The second kind is harder if two directories are absent. Say disk A failed on Monday, the broker went on with disk B,
-// and today it has started without either. If A returns, its copy of a replica may be older than one on B, so A is not
-// "trusted". And a replica that A lacks goes on waiting, for as long as B may return.
-//
-// Missing files prove no loss by themselves. An empty replica has none, so it takes a saved high watermark above 0 to
-// show that records are gone. And small replicas live in a shared journal (Dir.pack), which hides them if it is
-// damaged.
+//   - It failed while in use (Dir.everOnline is set). The Set knows which replicas have their home there.
+//   - It is absent: this process has never had it online. Any replica that the start found nowhere may live there, and
+//     has been waiting with ErrOffline in the Set's openErrors.
 
 // ErrUnknown says that a path leads to a data directory which is not the one that the broker misses.
 var ErrUnknown = errors.New("it is not the directory that this broker has registered: restart the broker to use it")
@@ -62,13 +54,14 @@ type Return struct {
 	set *Set
 	old *Dir
 
-	// These fields matter only for the replicas that the start has found nowhere.
-	trusted         bool // no directory that is still absent was in use later than this one
-	someAbsent      bool // another registered directory has not been online since the start
-	absentMayReturn bool // that other directory may still return
+	// These fields describe the other absent directories, for judgeWaitingLocked. Say disk A failed on Monday, the
+	// broker went on with disk B, and today it has started without either. Now A returns.
+	someAbsent      bool // there is such a B
+	absentIsNewer   bool // B was in use later than A, so A's copy of a replica may be outdated
+	absentMayReturn bool // the configuration still has an offline path at which B could appear
 }
 
-// Reopen opens the path of a retired directory again, if that leads to the same directory and takes writes (R9).
+// Reopen opens the path of a retired directory again, if that leads to the same directory and takes writes.
 func (set *Set) Reopen(old *Dir, cluster string) (*Return, error) {
 	if !old.condition.idle() {
 		return nil, errBusy
@@ -81,7 +74,7 @@ func (set *Set) Reopen(old *Dir, cluster string) (*Return, error) {
 		return nil, err
 	}
 	d.shouldPack = old.shouldPack
-	var noNewID zklayout.ID // so an empty directory is an error
+	var noNewID zklayout.ID // without an id to give it, open refuses an empty directory
 	if err := d.open(set.cfg, noNewID); err != nil {
 		return nil, err
 	}
@@ -91,7 +84,7 @@ func (set *Set) Reopen(old *Dir, cluster string) (*Return, error) {
 		r.Abort()
 		return nil, err
 	}
-	r.decideTrust()
+	r.gatherEvidence()
 	return r, nil
 }
 
@@ -151,14 +144,15 @@ func (set *Set) mayReplace(old *Dir, id zklayout.ID) bool {
 	return !old.everOnline // then old may be any registered directory that this process has not seen
 }
 
-// decideTrust decides how far the directory is trusted, from the registration and from what this process knows of it.
-func (r *Return) decideTrust() {
+// gatherEvidence collects what Judge needs besides the files in the directory.
+func (r *Return) gatherEvidence() {
 	r.set.mu.Lock()
 	defer r.set.mu.Unlock()
 	r.compareWithAbsentLocked()
 	r.inheritFromOldLocked()
 }
 
+// compareWithAbsentLocked sets someAbsent, absentIsNewer and absentMayReturn.
 func (r *Return) compareWithAbsentLocked() {
 	d, set := r.Dir, r.set
 	// absent has the other registered directories that this process has never had online.
@@ -166,22 +160,24 @@ func (r *Return) compareWithAbsentLocked() {
 		return d.is(a) || slices.ContainsFunc(set.All(), func(o *Dir) bool { return o.everOnline && o.is(a) })
 	})
 	self := set.mu.registered[slices.IndexFunc(set.mu.registered, d.is)]
-	r.trusted = !anyUsedLater(absent, self)
+	r.absentIsNewer = anyUsedLater(absent, self)
 	r.someAbsent = len(absent) > 0
 	r.absentMayReturn = r.someAbsent && slices.ContainsFunc(set.All(), func(o *Dir) bool { return o != r.old && !o.everOnline })
 }
 
+// inheritFromOldLocked tells the new Dir what only the old one knows.
 func (r *Return) inheritFromOldLocked() {
 	d := r.Dir
-	// A disk that failed in use may have lost unsynced writes, as in a crash of the machine. Its file boot, which tells
-	// whether the machine has restarted, would deny that, and is overruled.
+	// open has concluded that unsynced writes survived if the boot and the mount are unchanged (boot.go). That does not
+	// hold for a disk that failed in use.
 	if r.old.everOnline {
 		d.pageCacheSurvived = false
 		d.bootRecorded = false
 	}
+	// The high watermarks in memory reveal a directory that has come back as an older copy.
 	r.old.updates.Lock()
 	defer r.old.updates.Unlock()
-	maps.Copy(d.updates.watermarks, r.old.updates.watermarks) // they reveal a directory that has come back as an older copy (R17)
+	maps.Copy(d.updates.watermarks, r.old.updates.watermarks)
 }
 
 // Judge describes the records that a replica in the returning directory may have lost. loss is empty if it has lost
@@ -200,8 +196,10 @@ func (r *Return) Judge(key Key) (found *Dir, loss string) {
 func (r *Return) judgeLocked(key Key) (becomesHome bool, loss string) {
 	d := r.Dir
 	if r.set.mu.homes[key] == r.old { // the replica lived here when the directory failed
+		// Missing files alone prove no loss. A damaged journal hides the small replicas that are packed in it. And an
+		// empty replica has no files, so it takes a high watermark above 0 to show that records are gone.
 		mayHaveFiles := d.foundAtOpen[key] || d.JournalDamaged()
-		if !mayHaveFiles && d.SavedWatermark(key) > 0 { // it had committed records
+		if !mayHaveFiles && d.SavedWatermark(key) > 0 {
 			return true, lostWithFiles
 		}
 		return true, ""
@@ -216,24 +214,30 @@ func (r *Return) judgeLocked(key Key) (becomesHome bool, loss string) {
 // directory since.
 func (r *Return) judgeWaitingLocked(key Key) (becomesHome bool, loss string) {
 	d := r.Dir
+	// 1. The files are here.
 	if d.foundAtOpen[key] {
-		if !r.trusted {
+		if r.absentIsNewer {
 			return true, lostWhileAbsent + d.dir
 		}
 		return true, ""
 	}
 
+	// 2. An interrupted move has left a complete copy. Only a start adopts that, so the replica goes on waiting.
 	online := r.set.Online()
 	hasMovedCopy := func(other *Dir) bool { return other.Staged()[key] == StageReady }
 	if hasMovedCopy(d) || slices.ContainsFunc(online, hasMovedCopy) {
-		return false, "" // only a start adopts the copy of an interrupted move
-	}
-	_, listed := d.watermarks[key] // the high watermarks also list empty replicas, which have no files
-	belongsHere := listed && r.trusted
-	if r.absentMayReturn && !belongsHere {
-		return false, "" // the replica goes on waiting, for the other directory
+		return false, ""
 	}
 
+	// 3. The replica goes on waiting if another directory may yet bring it, unless this one lists it as its own. The
+	// file of high watermarks lists even empty replicas.
+	_, listed := d.watermarks[key]
+	belongsHere := listed && !r.absentIsNewer
+	if r.absentMayReturn && !belongsHere {
+		return false, ""
+	}
+
+	// 4. The wait is over, and the replica gets its home here without files. That is a loss if it may have had records.
 	knowsOfRecords := func(other *Dir) bool { return other.everOnline && other.watermarks[key] > 0 }
 	switch {
 	case d.JournalDamaged():
@@ -243,7 +247,7 @@ func (r *Return) judgeWaitingLocked(key Key) (becomesHome bool, loss string) {
 	case !listed && r.someAbsent:
 		return true, lostWithDirectory // it may have lived in an absent directory that cannot return
 	}
-	return true, ""
+	return true, "" // it was empty
 }
 
 // Abort closes the directory again.
@@ -283,6 +287,7 @@ func (r *Return) Commit() (deleted []zklayout.ID, duplicates error) {
 		}
 	}
 
+	// Last, the new Dir replaces the old one.
 	delete(set.mu.replicaCounts, r.old)
 	set.mu.registered = slices.Clone(set.mu.registered)
 	set.mu.registered[slices.IndexFunc(set.mu.registered, d.is)].OfflineSince = 0

@@ -7,11 +7,10 @@ import (
 	"sync/atomic"
 )
 
-// A key is the number of a record in the journal. A directory remembers the key of its last change, and its parent that
-// of the last directory added or dropped, so that a sync knows how much of the journal must be durable.
-
 // Dir is a partition's directory. It begins packed: its files are in memory, and each change is a record of the
 // journal. It leaves the journal for good when it is removed, or when Unpack moves it to the disk.
+//
+// The journal's records are numbered by keys. A sync of the directory makes the journal durable up to lastKey.
 type Dir struct {
 	fs          *FS
 	name        string // below the root
@@ -63,7 +62,7 @@ func (f *FS) Add(name string, size int) (*Dir, error) {
 	f.mu.Unlock()
 	defer d.ioMu.unlock()
 	if err := d.journalAndApply(change{kind: beginDir}); err != nil {
-		d.apply(noRecord, change{kind: dropDir})
+		d.apply(noRecord, change{kind: dropDir}) // undoes insertLocked
 		return nil, err
 	}
 	return d, nil
@@ -139,6 +138,8 @@ func (d *Dir) apply(key uint64, c change) {
 	d.tree.apply(c)
 	d.lastKey.Store(key)
 	size := d.tree.bytes()
+	// Adding or dropping a directory also changes its parent, the topic's directory, whose next sync must cover this
+	// record.
 	switch c.kind {
 	case beginDir:
 		d.snapshotKey = key

@@ -17,11 +17,15 @@ import (
 //  2. The run finds the last record of each key, and writes what stays to new segments (compaction.go). Appends go on.
 //  3. commit replaces the old segments in one step, unless the log was truncated meanwhile.
 //
-// A tombstone is removed delete.retention.ms after the values before it. A follower that missed it would keep the
-// value, so fetch responses carry Partition.Erased, and a follower whose log ends below that copies the log anew.
-// compact_txns.go has the rules for transactions.
+// The meta file stores the progress. Say a run at noon compacts up to offset 500, and keeps a tombstone at 420:
 //
-// A batch is dirty if it is at or above meta.compactedBelow, where no run has read the keys yet.
+//	compactedBelow   500   the batches from here on are dirty: no run has read their keys
+//	tombstonesBelow  500   the tombstones below this offset wait for delete.retention.ms,
+//	tombstonesSince  noon  counted from this time
+//
+// The first run after that wait has expiredBelow 500, removes the tombstone, and sets erased to 421. A follower whose
+// log ends below erased may have missed a tombstone, and so copies the log anew. Transaction markers expire like
+// tombstones (compact_txns.go).
 
 // Compactor plans and commits the compactions of one log.
 type Compactor struct {
@@ -33,7 +37,7 @@ type Compactor struct {
 	times       *segmentTimes
 	lastStable  func(hw int64) int64
 
-	caughtUpEnd atomic.Int64 // the log end at Open or CaughtUp
+	caughtUpEnd atomic.Int64 // the log end at Open or CaughtUp; see overdueByTimestamp
 
 	// upkeepMu guards these fields.
 	firstDirty      firstDirty
@@ -66,7 +70,8 @@ func (co *Compactor) compact(now, upTo int64, pace func(bytes int) error, findSu
 	}
 	c.pace = pace
 
-	// The replacement comes first, so that all passes read the same segments.
+	// A replacement collects the new segments. It is created before the keys are read, because the wal may agree to
+	// replace fewer segments than planned.
 	r, err := c.log.NewTailReplacement(uint64(c.from), uint64(c.to-1))
 	if errors.Is(err, wal.ErrGone) {
 		return 0, nil // retention was quicker
@@ -94,8 +99,8 @@ func (co *Compactor) compact(now, upTo int64, pace func(bytes int) error, findSu
 // plan prepares a run, and seals the active segment if that is old. It returns nil if there is nothing to do yet.
 func (co *Compactor) plan(now, upTo int64) (*compaction, error) {
 	s := co.store.settings.Load()
-	unusedAndEmpty := co.store.log.Load() == nil && co.live.leo.Load() == co.live.logStart.Load()
-	if !s.Compacts || co.pins.any() || unusedAndEmpty {
+	unopenedAndEmpty := co.store.log.Load() == nil && co.live.leo.Load() == co.live.logStart.Load()
+	if !s.Compacts || co.pins.any() || unopenedAndEmpty {
 		return nil, nil
 	}
 
@@ -118,7 +123,9 @@ func (co *Compactor) plan(now, upTo int64) (*compaction, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Expired tombstones may be in the active segment after a restart, because a Roll is not durable.
+	// Only sealed segments are compacted, so the active one is sealed if it has batches older than
+	// max.compaction.lag.ms, or expired tombstones. It can have the latter after a restart, because sealing is not
+	// durable.
 	sealBelow := max(overdueBelow, expiredBelow)
 	if err := co.times.rollIfDue(l, s, now, sealBelow); err != nil {
 		return nil, err
@@ -133,6 +140,8 @@ func (co *Compactor) plan(now, upTo int64) (*compaction, error) {
 	c.lastBase = co.live.state.lastBatchOffset
 	c.end = co.live.state.end
 	co.live.mu.Unlock()
+
+	// The run chooses its segments, [c.from, c.to), and decides whether they are worth compacting.
 	due := c.plan(l.Segments(), co.times, upTo, overdueBelow > 0)
 	if !due {
 		return nil, nil
@@ -158,7 +167,7 @@ func (co *Compactor) tombstonesExpiredBelow(now int64, s *Settings) int64 {
 func (co *Compactor) commit(c *compaction, r *wal.Replacement) error {
 	co.store.upkeepMu.lock()
 	defer co.store.upkeepMu.unlock()
-	if err := co.store.markDirty(); err != nil { // makes a start after a crash recover the log
+	if err := co.store.markDirty(); err != nil { // unrelated to dirty batches: a start after a crash must recover the log
 		return err
 	}
 
@@ -197,13 +206,13 @@ func (co *Compactor) commit(c *compaction, r *wal.Replacement) error {
 // prepareSwap updates the files beside the log for the tombstones and markers that the run removes. After a crash those
 // files may report a removal that has not happened, but they never miss one.
 func (co *Compactor) prepareSwap(c *compaction) error {
-	if m := co.store.meta; c.erased > m.erased { // erased is the offset after the last removed tombstone
+	if m := co.store.meta; c.erased > m.erased {
 		m.erased = c.erased
 		if err := co.store.writeMeta(m); err != nil {
 			return err
 		}
 	}
-	if c.erased > 0 {
+	if c.erased > 0 { // markers may be among what has expired
 		if err := co.endInheritedTxns(); err != nil {
 			return err
 		}
@@ -211,12 +220,50 @@ func (co *Compactor) prepareSwap(c *compaction) error {
 	return co.forgetAborted(c.txns.removedAborts)
 }
 
+// endInheritedTxns updates the file of inherited producers, which has the producers' state from batches that the log
+// lacks. It clears the transactions that have ended since, because a replay would find them open once compaction has
+// removed their markers. The caller holds upkeepMu.
+func (co *Compactor) endInheritedTxns() error {
+	in := co.store.dir.loadInherited()
+	ended := false
+	co.live.mu.Lock()
+	for id, old := range in.producers {
+		if current := co.live.state.producers[id]; old.txnStart >= 0 && (current == nil || current.txnStart != old.txnStart) {
+			old.txnStart = -1 // no open transaction
+			ended = true
+		}
+	}
+	co.live.mu.Unlock()
+	if !ended {
+		return nil
+	}
+	return co.store.dir.saveInherited(in)
+}
+
+// forgetAborted forgets the aborted transactions whose markers are about to be removed, in the checkpoints too. Their
+// records are gone already. A consumer that was told of such a transaction would never see its end, and would skip the
+// producer's later records.
+func (co *Compactor) forgetAborted(markers []int64) error {
+	if len(markers) == 0 {
+		return nil
+	}
+	co.store.changeMu.lock()
+	co.live.mu.Lock()
+	co.live.state.txns.forgetAborted(markers)
+	co.live.abortedForgetCount++
+	co.live.mu.Unlock()
+	co.checkpoints.markChanged()
+	co.store.changeMu.unlock()
+	return co.checkpoints.files.dropAll()
+}
+
 // saveProgress stores how far the log is compacted, and which tombstones now wait for delete.retention.ms.
 func (co *Compactor) saveProgress(c *compaction) error {
 	m := co.store.meta
 	m.compactedBelow = max(m.compactedBelow, c.keysScannedTo)
 	// One range of tombstones waits for its expiry at a time. If none waits now, those that this run has kept are next.
-	if c.expiredBelow > 0 || m.tombstonesBelow == 0 {
+	waitingRangeRemoved := c.expiredBelow > 0
+	if waitingRangeRemoved || m.tombstonesBelow == 0 {
 		m.tombstonesBelow = 0
 		m.tombstonesSince = 0
 		if c.keptTombstones {
@@ -242,23 +289,6 @@ func (co *Compactor) updateLastBatch(c *compaction) {
 	if c.lastBase < c.to && co.live.state.lastBatchOffset == c.lastBase { // the run covered the last batch, and none came since
 		co.live.state.lastCRC = c.lastCRC
 	}
-}
-
-// forgetAborted forgets the aborted transactions whose markers are about to be removed, in the checkpoints too. Their
-// records are gone already. A consumer that was told of such a transaction would never see its end, and would skip the
-// producer's later records.
-func (co *Compactor) forgetAborted(markers []int64) error {
-	if len(markers) == 0 {
-		return nil
-	}
-	co.store.changeMu.lock()
-	co.live.mu.Lock()
-	co.live.state.txns.forgetAborted(markers)
-	co.live.abortedForgetCount++
-	co.live.mu.Unlock()
-	co.checkpoints.markChanged()
-	co.store.changeMu.unlock()
-	return co.checkpoints.files.dropAll()
 }
 
 // CaughtUp tells the log of a follower that it has copied batches which the leader got some time ago.
@@ -297,7 +327,7 @@ func (co *Compactor) overdueByTimestamp(l *wal.Log, lagMax, now int64) (int64, e
 		}
 		*d = firstDirty{at: at, known: true, timestamp: h.MaxTimestamp}
 		if d.timestamp == batch.NoTimestamp {
-			d.timestamp = math.MaxInt64
+			d.timestamp = math.MaxInt64 // never overdue
 		}
 	}
 	if co.firstDirty.timestamp > now-lagMax {
@@ -320,24 +350,4 @@ func (co *Compactor) DirtyBytes() (n int64) {
 		}
 	}
 	return n
-}
-
-// endInheritedTxns updates the file of inherited producers, which has the producers' state from batches that the log
-// lacks. It clears the transactions that have ended since, because a replay would find them open once compaction has
-// removed their markers. The caller holds upkeepMu.
-func (co *Compactor) endInheritedTxns() error {
-	in := co.store.dir.loadInherited()
-	ended := false
-	co.live.mu.Lock()
-	for id, old := range in.producers {
-		if current := co.live.state.producers[id]; old.txnStart >= 0 && (current == nil || current.txnStart != old.txnStart) {
-			old.txnStart = -1
-			ended = true
-		}
-	}
-	co.live.mu.Unlock()
-	if !ended {
-		return nil
-	}
-	return co.store.dir.saveInherited(in)
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Only one connection or sweeper may change a session, and a gateway that was paused may not know that it has been
+// Only one holder at a time may change a session, and a gateway that was paused may not know that it has been
 // replaced. So a session's lock is two ephemeral znodes: the client's znode, which excludes others, and a fence, whose
 // name is never used again.
 //
@@ -27,15 +27,15 @@ import (
 //  3. If the holder has not left after handoverWait, evictHolder replaces both znodes in one multi.
 //  4. release deletes both znodes. So does ZooKeeper when the gateway's session expires.
 //
-// A sweeper is a gateway's background task that cleans up sessions without a connection. A session may be stored split:
-// its znode keeps the subscriptions and the will, and names a progress znode with the rest. Of the two, the one with
-// the higher serial number has the current progress.
+// A holder is the client's connection, or a sweeper: a gateway's background task that cleans up sessions without a
+// connection.
 
 // handoverWait is how long a new connection waits for the old connection with the same client id to save the session
 // and leave.
 const handoverWait = time.Second
 
-// leaseTime is how long a gateway relies on a check of a lock or a leader. The rest of handoverWait is for the write.
+// leaseTime is how long a gateway relies on a check of a lock or a leader. A write that begins within that time has the
+// rest of handoverWait to finish before the lock can be taken away.
 const leaseTime = handoverWait / 2
 
 // znodeBytesMax bounds the znode of a session, which must fit a request to ZooKeeper.
@@ -47,22 +47,27 @@ var errTakenOver = &packet.Error{Code: packet.SessionTakenOver, Text: "another c
 type holder struct {
 	ClientInfo
 	Fence string `json:"fence"`
-	Owner string `json:"owner,omitempty"` // as in lock
+	Owner string `json:"owner,omitempty"` // lock.owner
 }
 
 // lock is the right to change one session.
 type lock struct {
-	store          *store
-	name           string // of the session's and the client's znode
-	fence          string // the name of the fence
-	owner          string // the user's escaped name; empty without a login
-	held           atomic.Bool
-	stored         bool  // whether the session's znode exists, as far as the holder knows
-	namesProgress  bool  // whether the session's znode names a progress znode
-	serial         int64 // numbers the saved states
-	progressStored bool  // whether the znode of progress exists
+	store *store
+	name  string      // of the session's and the client's znode
+	fence string      // the name of the fence
+	owner string      // the user's escaped name; empty without a login
+	held  atomic.Bool // try has succeeded; a takeover does not clear it
 	// uncontested is a time at which nobody had asked for the lock. It belongs to the goroutine that calls verify.
 	uncontested time.Time
+
+	stored bool // whether the session's znode exists, as far as the holder knows
+
+	// A session with large subscriptions is stored split, so that most saves need not write them again. The session's
+	// znode keeps the subscriptions and the will, and names a progress znode with the rest, which has the name of the
+	// fence.
+	namesProgress  bool  // the session's znode, as save last wrote it, names the progress znode
+	progressStored bool  // like stored, for the progress znode
+	serial         int64 // numbers the saves; of the two znodes, the one with the higher number has the current progress
 }
 
 func (s *store) newLock(name string) *lock {
@@ -79,7 +84,8 @@ func (l *lock) creation(info ClientInfo) []zk.Op {
 	}
 }
 
-// try takes the lock if it is free. After an error the caller must release it.
+// try takes the lock if it is free. After an error the znodes may exist all the same, so the caller must release the
+// lock. gateway.Again repeats a request until ZooKeeper has responded.
 func (l *lock) try(ctx context.Context, info ClientInfo) (bool, error) {
 	err := gateway.Again(ctx, func() error {
 		results, err := l.store.Client.Multi(ctx, l.creation(info)...)
@@ -99,6 +105,8 @@ func (l *lock) take(ctx context.Context, info ClientInfo) error {
 		if taken, err := l.try(ctx, info); taken || err != nil {
 			return err
 		}
+		// Whether the holder leaves, is replaced or is gone already (ErrNoNode), the next try finds out who has the
+		// lock.
 		err := gateway.Again(ctx, func() error { return l.evictHolder(ctx, info) })
 		if gateway.Ignore(err, zk.ErrNoNode) != nil {
 			return err
@@ -136,7 +144,7 @@ func (l *lock) evictHolder(ctx context.Context, info ClientInfo) error {
 	}
 
 	fence := l.store.Path(fencesDir, other.Fence)
-	_, err = l.store.Client.Set(ctx, fence, nil, zk.AnyVersion)
+	_, err = l.store.Client.Set(ctx, fence, nil, zk.AnyVersion) // the holder's gateway sees this in fenceChanged
 	if errors.Is(err, zk.ErrNoNode) {
 		return l.deleteIfOrphaned(ctx, path, stat)
 	}
@@ -263,22 +271,23 @@ func (l *lock) deleteSession(ctx context.Context) error {
 		return nil
 	}
 	err := gateway.Ignore(l.do(ctx, zk.DeleteOp(l.store.Path(sessionsDir, l.name), zk.AnyVersion)), zk.ErrNoNode)
-	l.stored = err != nil
+	l.stored = err != nil // after a failure the znode may still exist
 	return err
 }
 
-// fenceChanged stops a connection when another connection asks for its client id or has taken that id.
+// fenceChanged is the gateway's watch on all fences. It stops a connection when another one asks for its lock (a write
+// to the fence) or has taken it (a deletion).
 func (b *backend) fenceChanged(e zk.Event) {
 	switch e.Type {
 	case zk.EventResync:
-		wake.Up(b.resync)
+		wake.Up(b.resync) // events may be missing, so checkFences must look
 	case zk.EventCreated:
-		if isOldFence(e.Path) { // a gateway of an earlier release has taken a lock
+		if isOldFence(e.Path) { // its gateway is of an earlier release, which cannot read split sessions (upgrade.go)
 			b.releases.oldGatewaySeen.Store(new(time.Now()))
 		}
 	case zk.EventDataChanged, zk.EventDeleted:
 		b.mu.Lock()
-		c := b.mu.conns[zk.BaseName(e.Path)]
+		c := b.mu.conns[zk.BaseName(e.Path)] // by the name of its fence
 		b.mu.Unlock()
 		if c == nil {
 			return
