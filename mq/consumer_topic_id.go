@@ -20,6 +20,9 @@ import (
 //  2. Fetches and commits name that id. A broker refuses it once the topic is gone, and the client asks for metadata.
 //  3. When the metadata has a new id, the partition starts over. Under the protocol of KIP-848 it stops, since
 //     the coordinator assigns the new topic's partitions, perhaps to other members.
+//
+// fetchCommitted serves step 1, commitOnce step 2, and followTopicIDLocked step 3. An older coordinator takes only
+// names in a commit, so the client then compares the ids itself (commitByName).
 
 // The first request versions that name topics by id. The client uses them only if it knows the ids.
 const (
@@ -143,28 +146,6 @@ func (k *groupClient) fetchByID(ctx context.Context, partitions []TopicPartition
 	return found, err
 }
 
-// followTopicIDLocked gives a partition the id that its topic has now. If the id has changed, the new topic is read
-// from its start. It returns false if the new topic is not this consumer's to read.
-func (c *Consumer) followTopicIDLocked(pp *consumerPartition, id [16]byte) bool {
-	if !differentTopics(pp.topicID, id) {
-		pp.topicID = cmp.Or(pp.topicID, id)
-		return true
-	}
-	if pp.assignedByID { // the group has assigned the old topic's partition, not the new one's
-		return false
-	}
-
-	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelInfo, "mq consumer: the topic was created again, and is read from its start",
-		slog.String("partition", pp.tp.String()))
-	pp.topicID = id
-	c.repositionLocked(pp, OffsetEarliest, unknownEpoch)
-	c.setConsumedLocked(pp, nothingConsumed)
-	pp.committed = noOffset
-	pp.commitNextReset = true // the new start offset is committed once the leader has named it
-	pp.txnRewindOffset = -1   // an aborted transaction must not rewind to an offset of the old topic
-	return true
-}
-
 // topicRef names a topic by its name, its id or both.
 type topicRef struct {
 	name string
@@ -235,7 +216,7 @@ func (k *groupClient) resetsOfReplaced(ctx context.Context, committed []commitIt
 
 	for _, it := range committed {
 		if differentTopics(current[it.tp.Topic].TopicID, it.topicID) {
-			it.offset = CommittedOffset{LeaderEpoch: unknownEpoch}
+			it.offset = CommittedOffset{Offset: 0, LeaderEpoch: unknownEpoch}
 			resets = append(resets, it)
 		}
 	}
@@ -331,4 +312,26 @@ func commitRefusals(resp kmsg.Response) (refusals []commitRefusal) {
 		}
 	}
 	return refusals
+}
+
+// followTopicIDLocked gives a partition the id that its topic has now. If the id has changed, the new topic is read
+// from its start. It returns false if the new topic is not this consumer's to read.
+func (c *Consumer) followTopicIDLocked(pp *consumerPartition, id [16]byte) bool {
+	if !differentTopics(pp.topicID, id) {
+		pp.topicID = cmp.Or(pp.topicID, id)
+		return true
+	}
+	if pp.assignedByID { // the group has assigned the old topic's partition, not the new one's
+		return false
+	}
+
+	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelInfo, "mq consumer: the topic was created again, and is read from its start",
+		slog.String("partition", pp.tp.String()))
+	pp.topicID = id
+	c.repositionLocked(pp, OffsetEarliest, unknownEpoch)
+	c.setConsumedLocked(pp, nothingConsumed)
+	pp.committed = noOffset
+	pp.commitNextReset = true // the new start offset is committed once the leader has named it
+	pp.txnRewindOffset = -1   // an aborted transaction must not rewind to an offset of the old topic
+	return true
 }

@@ -17,19 +17,16 @@ import (
 // This file decodes the ShareFetch responses of a receiver's share session (queue_session.go), without the receiver's
 // mutex. Each acquired record becomes a lease: a message with its lock, which waits for a handler. Any other acquired
 // offset gets its verdict (its acknowledgement) at once.
-//
-// A retry is a message that comes again after a failure and a wait; a fetch takes either retries or new messages. A
-// suspect was in flight when a receiver crashed.
 
 // fetchResult is a decoded fetch: messages, and verdicts for locked offsets that hold no message for this queue.
 type fetchResult struct {
 	leases  []lease
-	retries int // how many of the leases are retries
+	retries int // how many of the leases are retries: messages that come again after a failure and a wait
 	skipped []verdict
 	// verdictErrs holds the errors of piggybacked verdicts, and fetchErrs those of the fetch itself.
 	verdictErrs, fetchErrs partErrors
 	notice                 []byte        // the queue's state, for share.ParseNotice
-	outcomes               []byte        // which reclaimed locks are granted, for share.ParseOutcomes
+	outcomes               []byte        // which of a former leader's locks are granted again, for share.ParseOutcomes
 	cancelled              []byte        // which of the session's messages are cancelled
 	waited                 time.Duration // how long the fetch waited at the broker before it locked anything
 	clock                  brokerClock   // the leader's time
@@ -37,11 +34,13 @@ type fetchResult struct {
 	throttledAtOpen bool
 }
 
-// suggestsMore reports whether the broker probably has more messages: the fetch was full, or it took only retries or
-// only new messages while the other kind may be waiting.
+// suggestsMore reports whether the broker probably has more messages. A fetch takes either retries or new messages, so
+// even one that is not full may have left the other kind behind.
 func (result *fetchResult) suggestsMore(call *shareCall) bool {
 	leftRetries := len(result.leases) > 0 && share.ParseNotice(result.notice).Retries
-	return len(result.leases)+len(result.skipped) >= call.recordsMax || result.retries > 0 || leftRetries
+	mayHaveLeftNew := result.retries > 0
+	full := len(result.leases)+len(result.skipped) >= call.recordsMax
+	return full || mayHaveLeftNew || leftRetries
 }
 
 // unpackAll decodes a response into result. It returns only an error about the whole session.
@@ -131,7 +130,7 @@ func (d *partitionDecoder) readBatch(header *batch.Header, b []byte) (err error)
 	}
 	section := batch.Section(b)
 	if header.Codec() != batch.None {
-		if section, err = codec.Decompress(nil, section, header.Codec(), 0); err != nil {
+		if section, err = codec.Decompress(nil, section, header.Codec(), 0); err != nil { // 0: the default size limit
 			return err
 		}
 	}
@@ -142,7 +141,7 @@ func (d *partitionDecoder) readBatch(header *batch.Header, b []byte) (err error)
 		if !d.advanceTo(record.Offset) {
 			continue
 		}
-		if d.s.r.q.cfg.onlyForwards() { // a peer may hold the message for long, which must not pin the whole response
+		if d.s.r.q.cfg.onlyForwards() { // a gateway's client may hold the message for long, and must not pin the response
 			record = record.Clone()
 		}
 		d.addLease(&record)
@@ -150,7 +149,8 @@ func (d *partitionDecoder) readBatch(header *batch.Header, b []byte) (err error)
 	return reader.Err()
 }
 
-// advanceTo skips the locked offsets below a record as gaps. It reports whether the record is locked, by d.locked[0].
+// advanceTo consumes the locked offsets up to a record's, and skips those below it as gaps. It reports whether the
+// record is locked. If so, d.locked[0] is what remains of its range, which may be empty.
 func (d *partitionDecoder) advanceTo(offset int64) bool {
 	for len(d.locked) > 0 && d.locked[0].LastOffset < offset {
 		d.skip(d.locked[0].FirstOffset, d.locked[0].LastOffset, share.Gap)
@@ -195,7 +195,7 @@ func (d *partitionDecoder) addLease(record *batch.Record) {
 	l.message.Partition = d.part.Index
 	l.message.Priority = l.member.priority
 	l.message.Deliveries = l.deliveries
-	l.message.Suspect = l.crashes > 0
+	l.message.Suspect = l.crashes > 0 // it was in flight when a receiver crashed
 }
 
 // skip adds a verdict on offsets that no handler gets, unless their range is empty.

@@ -9,15 +9,15 @@ import (
 // This file does the I/O of an append: it encodes records into a buffer, and writes the buffer to a segment's file.
 // It syncs nothing, and readers see the records only after Log.publishLocked.
 //
-// Where it pays, an append also extends the file with zeros ahead of the records, as writer.zeros plans. So a segment's
-// fileSize may lie beyond its last record.
+// An append may also extend the file with zeros, which makes later writes or syncs cheaper (zeros.go): either before a
+// write (zeroAhead) or after the last one (preallocate). So a segment's fileSize may lie beyond its last record.
 
 const (
 	// writeBufBytes is how many bytes an append buffers for one write.
 	writeBufBytes = 128 << 10
 	// directBytes is the length from which a payload is written from the caller's slice, without a copy.
 	directBytes = 32 << 10
-	// segmentEndMax keeps file offsets within the range of a record's synced mark.
+	// segmentEndMax keeps file offsets small enough for a record's header, which stores writer.syncedMark.
 	segmentEndMax = 1 << 34
 	// smallBytes is the length from which an append takes a pooled buffer.
 	smallBytes = 384
@@ -39,13 +39,13 @@ type writer struct {
 	f              vfs.File
 	buf            []byte       // not yet written
 	bufOff         int64        // file offset of buf
-	pos            int64        // bufOff + len(buf)
+	pos            int64        // file offset of the next record; between records, bufOff + len(buf)
 	lastKey        uint64       // key of the last record written
 	indexEntries   []indexEntry // for the index of seg
 	lastIndexedOff int64        // file offset of the last index entry
 	syncedMark     int64        // file offset up to which seg is durable; each record's header stores it
 
-	// What is needed to publish the append or to roll it back.
+	// An append may fill the active segment and go on in new ones (Log.roll). These fields serve to publish or undo it.
 	newSegments   []*segment   // begun by this append, in order
 	activeWrite   segmentWrite // what went to the active segment before the first of newSegments was begun
 	touchedActive bool         // the active segment's file may have changed
@@ -54,8 +54,8 @@ type writer struct {
 	clockWentBack bool  // the clock has gone back since the last append to seg
 	now           int64 // time of the append, in Unix milliseconds
 
-	zeros    zeroPlan
-	zerosErr error // why writing zeros ahead was given up
+	zeros    zeroPlan // which zeros this append writes
+	zerosErr error    // why writing zeros ahead was given up
 
 	pooled *[]byte // the pooled buffer behind buf; nil: buf is in small
 	small  [smallBytes]byte
@@ -74,7 +74,7 @@ func (w *writer) begin(active *segment, now int64, size int) {
 	w.seg = active
 	w.f = nil
 	w.now = now
-	// If the clock has gone far back, the append begins a new segment, so that the old segment keeps its time.
+	// If the clock has gone far back, the append begins a new segment, so that the old one keeps its lastAppend.
 	w.clockWentBack = active != nil && w.now < active.lastAppend-rewindMillis
 	// A new segment's header may have to fit in the buffer too.
 	if size <= smallBytes-segHeaderBytes {
@@ -103,23 +103,25 @@ func (w *writer) end() {
 		writeBufs.Put(w.pooled)
 	}
 	clear(w.newSegments)
-	entries := w.indexEntries
-	if entries == nil {
-		entries = w.activeWrite.indexEntries // free for reuse, because publishing has copied the entries
-	}
 
+	// The next append reuses the memory of the index entries, since publishing has copied them.
+	entries := w.indexEntries
+	if entries == nil { // a roll moves the slice to activeWrite
+		entries = w.activeWrite.indexEntries
+	}
 	if cap(entries) > indexEntriesKeptMax {
 		entries = nil
 	}
+	w.indexEntries = entries[:0]
+
 	w.seg = nil
 	w.f = nil
 	w.buf = nil
 	w.pooled = nil
-	if w.activeWrite.seg != nil {
+	if w.activeWrite.seg != nil { // only a roll sets it
 		w.activeWrite = segmentWrite{}
 	}
 	w.newSegments = w.newSegments[:0]
-	w.indexEntries = entries[:0]
 	w.touchedActive = false
 	w.zerosErr = nil
 }
@@ -127,6 +129,7 @@ func (w *writer) end() {
 // write does an append's I/O. The caller has set l.writing.
 func (l *Log) write(w *writer, recs []Record) (err error) {
 	if w.seg != nil {
+		// Logs share a limited number of open files, so this one may have to be opened again.
 		if w.f, err = l.flusher.files.beginWrite(&w.seg.file, openExisting); err != nil {
 			return err
 		}
@@ -180,7 +183,8 @@ func (l *Log) writeRecord(w *writer, r *Record) error {
 	return nil
 }
 
-// writeDirect writes a record without copying its payload into the buffer.
+// writeDirect writes a record without copying its payload. The header goes out with the buffer, the payload in a write
+// of its own, and the padding stays in the buffer for the next write.
 func (w *writer) writeDirect(r *Record, size int64) error {
 	if len(w.buf)+recHeaderBytes > writeBufBytes {
 		if err := w.writeBuffer(); err != nil {

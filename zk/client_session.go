@@ -317,7 +317,8 @@ func (c *Client) secure(ctx context.Context, nc net.Conn, server string) (net.Co
 // serve uses a connection until it breaks, and returns the cause.
 func (c *Client) serve(ctx context.Context, cn *clientConn) error {
 	c.attachConn(cn)
-	cn.goroutines.Add(1) // the reading may pass to other goroutines, and the last one calls Done
+	// A reader that is stuck in a callback is replaced by a new one, with the next turn. The last reader calls Done.
+	cn.goroutines.Add(1)
 	go func() { cn.read(firstTurn, workers.Self()) }()
 	cn.goroutines.Go(func() {
 		err := cn.write()
@@ -352,7 +353,8 @@ func (c *Client) goOffline() {
 func (c *Client) attachConn(cn *clientConn) {
 	c.mu.Lock()
 	c.mu.conn = cn
-	c.mu.sessionResumable = c.mu.sessionResumable || !cn.readOnly
+	c.mu.sessionResumable = c.mu.sessionResumable || !cn.readOnly // only a session that a quorum knows can be resumed
+	// Set the watches again on this server. Persistent ones may have missed events, and get an EventResync below.
 	cn.out = c.mu.watches.rearmFrames(c.mu.answeredZxid)
 	state := StateConnected
 	if cn.readOnly {
@@ -459,7 +461,7 @@ func (c *Client) end(state State) {
 		items = appendFinished(items, r)
 	}
 	items = c.setStateLocked(items, state)
-	c.mu.watches.each(0, watchKinds-1, func(path string, ws []*watcher) {
+	c.mu.watches.each(0, watchKinds-1, func(path string, ws []*watcher) { // all kinds
 		ev := Event{Type: EventSession, State: state, Path: clientPath(c.cfg.Chroot, path)}
 		items = append(items, deliveryItem{ev: ev, watchers: ws})
 	})
@@ -485,7 +487,7 @@ func (c *Client) end(state State) {
 // means that no server is known to have ended the session, which will then expire. Closing again, or after the session
 // has expired, does nothing.
 func (c *Client) Close() error {
-	wake.Up(c.closeCalled)
+	wake.Up(c.closeCalled) // tells a Connector that the program itself has closed the client
 	r := c.newRequest("close", "", jute.OpCloseSession)
 	r.resendable = true
 	r.buf = jute.EndFrame(r.buf, 0)
@@ -499,7 +501,7 @@ func (c *Client) Close() error {
 	c.mu.refuseErr = ErrClosed
 	r.urgent = true // the reply must not wait for callbacks
 	c.enqueueAndUnlock(r)
-	c.delivery.keepReadingIfCallback()
+	c.delivery.keepReadingIfCallback() // a callback may be running on the goroutine that would read the reply
 	var err error
 	t := time.NewTimer(closeWait)
 	defer t.Stop()

@@ -10,16 +10,23 @@ import (
 	"time"
 )
 
-// Load fills a tls.Config from files that may change while the program runs. This file gives each handshake their
-// current content: renewed(c) is a copy of c with what the files hold now. A source watches the files of one Load.
-// originOf(c) leads to that source from the loaded configuration or a copy of it, and is nil for any other.
+// Load (config.go) fills a tls.Config from files that may change while the program runs. Our listeners call Serving,
+// and our dialers Dialing, so that each handshake uses renewed(c): a copy of c with what the files hold now.
+//
+// Other libraries call neither, so Load also installs callbacks for them. The program may replace each with its own.
+// Serving and Dialing do the work of Load's callbacks themselves, and still call the program's:
+//
+//	field of tls.Config    Load's callback   purpose
+//	GetConfigForClient     configForClient   renews a server's certificates
+//	VerifyPeerCertificate  verifyPeer        with Files.SkipHostname, verifies the server's chain
+//	VerifyConnection       verifyConnection  the same, in case the program replaces the other
 
 // Serving returns the configuration that a listener passes to tls.Server, or nil if c is nil. Each handshake gets c's
 // settings and the current certificates from the files that Load has read. If c requires a verified client certificate,
 // a GetConfigForClient cannot waive that.
 func Serving(c *tls.Config) *tls.Config {
 	if c == nil || (c.GetConfigForClient == nil && originOf(c) == nil) {
-		return c
+		return c // without an origin, c is not from Load, and has nothing to renew
 	}
 	outer := c.Clone()
 	outer.GetConfigForClient = func(hello *tls.ClientHelloInfo) (chosen *tls.Config, err error) {
@@ -38,7 +45,7 @@ func Serving(c *tls.Config) *tls.Config {
 	return outer
 }
 
-// hasCallersCallback reports whether c has a GetConfigForClient that the caller has set, and not Load.
+// hasCallersCallback reports whether c has a GetConfigForClient that the calling program has set, and not Load.
 func hasCallersCallback(c *tls.Config) bool {
 	return c.GetConfigForClient != nil && !hasLoadedCallback(c)
 }
@@ -54,17 +61,11 @@ func CheckClient(c *tls.Config, state *tls.ConnectionState) error {
 	return nil
 }
 
-// configConn passes the configuration in use to configForClient, in a ClientHelloInfo that this package constructs.
-type configConn struct {
-	net.Conn
-	config *tls.Config
-}
-
 // Dialing returns the configuration that a dialer passes to tls.Client for nc, a new connection to address. The result
 // has c's settings and the files' current content. ServerName defaults to the host of address.
 //
-// If c has a GetConfigForClient of the caller, Dialing takes certificates and authorities from it. Such a callback may
-// be written for servers only, so its error is returned only if c has neither certificates nor authorities.
+// crypto/tls calls GetConfigForClient only on servers. If the program has set its own, Dialing calls it too, and takes
+// certificates and authorities from it. It may not expect that, so its error is returned only if c has neither.
 func Dialing(c *tls.Config, nc net.Conn, address string) (*tls.Config, error) {
 	out := renewed(c)
 	if out.ServerName == "" {
@@ -79,8 +80,8 @@ func Dialing(c *tls.Config, nc net.Conn, address string) (*tls.Config, error) {
 		}
 	}
 
-	// crypto/tls can skip the check of the host name only together with that of the chain, which is therefore done
-	// here.
+	// For SkipHostname, Load has set InsecureSkipVerify: crypto/tls can skip the check of the host name only together
+	// with that of the chain. So the chain is checked here.
 	if o := originOf(out); o != nil && o.SkipHostname && out.InsecureSkipVerify {
 		o.verifyWithoutHostname(out)
 	}
@@ -101,8 +102,16 @@ func applyCallersCallback(out, c *tls.Config, nc net.Conn) error {
 	return nil
 }
 
-// verifyWithoutHostname makes c verify the server's chain against c.RootCAs, and then run the caller's checks. It drops
-// the two checks that Load has installed, verifyPeer and verifyConnection, which do not see a copy's own RootCAs.
+// configConn is the Conn of a ClientHelloInfo that this package makes up. If the hello reaches Load's callback, perhaps
+// through the program's, config tells it which configuration to renew.
+type configConn struct {
+	net.Conn
+	config *tls.Config
+}
+
+// verifyWithoutHostname makes c verify the server's chain against c.RootCAs, and then run the program's checks. It
+// drops Load's two checks: they trust the RootCAs of s.loaded, the configuration that Load has filled, whereas c is a
+// copy that may have others.
 func (s *source) verifyWithoutHostname(c *tls.Config) {
 	if sameMethod(c.VerifyConnection, s.verifyConnection) {
 		c.VerifyConnection = nil
@@ -124,8 +133,8 @@ func (s *source) verifyWithoutHostname(c *tls.Config) {
 	}
 }
 
-// verifyPeer verifies a server's chain by the files. On a server, where crypto/tls has verified the client's
-// certificate or none was shown, it does nothing.
+// verifyPeer verifies a server's chain against the authorities that the files hold now. A server with the same
+// configuration calls it too. It does nothing there if the client's certificate is absent or already verified.
 func (s *source) verifyPeer(raw [][]byte, verified [][]*x509.Certificate) error {
 	if len(raw) == 0 || len(verified) > 0 {
 		return nil

@@ -16,6 +16,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
 )
 
+// This file accepts connections, within three limits: for each host, for the server, and the process's budget of file
+// descriptors. Clients that reach the last two must not keep other brokers out, and only its first bytes show that a
+// connection is a broker's. So a connection beyond a limit is accepted "provisionally": serveIfBroker reads those
+// bytes, and then serves or closes it.
+
 // Listener configures how the clients of one address are served.
 type Listener struct {
 	// Name selects the addresses that clients are given: those of the brokers' listeners with the same name.
@@ -35,43 +40,6 @@ type Listener struct {
 
 // authenticates reports whether new connections start out unauthenticated.
 func (l *Listener) authenticates() bool { return l.TLS != nil || l.SASL != nil }
-
-// authenticated removes a connection from the list of unauthenticated ones.
-func (s *Server) authenticated(c *conn) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.unlistUnauthenticatedLocked(c)
-}
-
-func (s *Server) unlistUnauthenticatedLocked(c *conn) {
-	if c.unauthenticated != nil {
-		s.mu.unauthenticated.Remove(c.unauthenticated)
-		c.unauthenticated = nil
-	}
-}
-
-// brokerLoginTicks is how long a broker that was admitted beyond the limits may take to authenticate before it can be
-// evicted. The unit is the tick of the janitor, the server's periodic check of its connections.
-const brokerLoginTicks = int64(3 * time.Second / janitorPeriod)
-
-// evictLocked closes the oldest unauthenticated connection if it was accepted before the given tick, and reports
-// whether it did. It spares brokers that are logging in: otherwise each new attempt of a refused client would evict
-// one.
-func (s *Server) evictLocked(openedBefore int64, why string) bool {
-	spared := func(c *conn) bool { return c.overLimit && s.ticks.Load()-c.openedAtTick <= brokerLoginTicks }
-	oldest := s.mu.unauthenticated.Front()
-	for oldest != nil && spared(oldest.Value.(*conn)) {
-		oldest = oldest.Next()
-	}
-	if oldest == nil || oldest.Value.(*conn).openedAtTick >= openedBefore {
-		return false
-	}
-	c := oldest.Value.(*conn)
-	s.unlistUnauthenticatedLocked(c)
-	s.connLog.log(slog.LevelWarn, "connection closed", "remote", c.remote, "reason", why)
-	c.close()
-	return true
-}
 
 // Serve accepts connections from l in the background, until the server closes l.
 func (s *Server) Serve(l net.Listener, config Listener) {
@@ -146,16 +114,15 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 		serverFull = !evicted
 	}
 	if hostFull || serverFull {
-		// A provisional slot lets the server read enough to tell a broker from a client. The last arguments of
-		// serveIfBroker are log attributes for a refusal.
-		slot := gate.Try(nc)
+		// The last arguments of serveIfBroker are log attributes for a refusal.
+		slot := gate.Try(nc) // always provisional
 		admitsBrokers := l.InterBroker && !hostFull
 		s.wg.Go(func() { s.serveIfBroker(c, slot, admitsBrokers, "limit", totalMax, "limit of one host", hostMax) })
 		return
 	}
 
 	slot := gate.Enter(nc)
-	if slot.Provisional() {
+	if slot.Provisional() { // descriptors are short
 		s.evictLocked(anyAge, evictReason) // the client finds a free slot when it tries again
 		s.wg.Go(func() {
 			s.serveIfBroker(c, slot, l.InterBroker, "limit of descriptors (ulimit -n)", descriptors.Limit())
@@ -190,4 +157,41 @@ func (s *Server) serveLocked(c *conn, slot *descriptors.Slot, br *bufio.Reader) 
 		}
 		s.mu.Unlock()
 	})
+}
+
+// authenticated removes a connection from the list of unauthenticated ones.
+func (s *Server) authenticated(c *conn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.unlistUnauthenticatedLocked(c)
+}
+
+func (s *Server) unlistUnauthenticatedLocked(c *conn) {
+	if c.unauthenticated != nil {
+		s.mu.unauthenticated.Remove(c.unauthenticated)
+		c.unauthenticated = nil
+	}
+}
+
+// brokerLoginTicks is how long a broker that was admitted beyond the limits may take to authenticate before it can be
+// evicted. The unit is the tick of the janitor, the server's periodic check of its connections.
+const brokerLoginTicks = int64(3 * time.Second / janitorPeriod)
+
+// evictLocked closes the oldest unauthenticated connection if it was accepted before the given tick, and reports
+// whether it did. It spares brokers that are logging in: otherwise each new attempt of a refused client would evict
+// one.
+func (s *Server) evictLocked(openedBefore int64, why string) bool {
+	spared := func(c *conn) bool { return c.overLimit && s.ticks.Load()-c.openedAtTick <= brokerLoginTicks }
+	oldest := s.mu.unauthenticated.Front()
+	for oldest != nil && spared(oldest.Value.(*conn)) {
+		oldest = oldest.Next()
+	}
+	if oldest == nil || oldest.Value.(*conn).openedAtTick >= openedBefore {
+		return false
+	}
+	c := oldest.Value.(*conn)
+	s.unlistUnauthenticatedLocked(c)
+	s.connLog.log(slog.LevelWarn, "connection closed", "remote", c.remote, "reason", why)
+	c.close()
+	return true
 }

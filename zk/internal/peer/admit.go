@@ -10,6 +10,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/admission"
+	"github.com/vivarium-go/vivarium/zk/internal/heartbeat"
 	"github.com/vivarium-go/vivarium/zk/internal/membership"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
@@ -93,6 +94,12 @@ func (t *Transport) checkDuplicateID(h *hello, theirs *Info) error {
 	}
 	return err
 }
+
+const (
+	// livenessWait is how long a connected peer has to show a sign of life, when another process claims its id.
+	livenessWait = heartbeat.Period * 3 / 2
+	livenessPoll = 10 * time.Millisecond
+)
 
 // rivalIsAlive reports whether the link is connected to a live process other than the incarnation claimant. A process
 // may vanish without closing its connections, so the rival must show a sign of life: a heartbeat or a frame. Earlier

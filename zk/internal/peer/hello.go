@@ -16,7 +16,6 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/security/secret"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
-	"github.com/vivarium-go/vivarium/zk/internal/heartbeat"
 	"github.com/vivarium-go/vivarium/zk/internal/identity"
 	"github.com/vivarium-go/vivarium/zk/internal/membership"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
@@ -32,7 +31,8 @@ import (
 //	⇄ proofs                                                                of PeerJoinSecret, if both Infos ask
 //
 // → is from the dialer, and sizes are in bytes. The secret is Config.PeerSecret. An Info describes a server's history:
-// its ensemble's id, its epochs and its last zxid.
+// its ensemble's id, its epochs and its last zxid. admit.go decides whether to accept the other side: admitPeer
+// exchanges the proofs of the last line, and acceptInfo calls admitPeer and then checks the Info.
 //
 // address is the sender's peer address, so that the receiver can respond to a server that is not in the configuration.
 // A mac is an HMAC-SHA256, keyed with the secret, of its sender's role and everything that both sides have sent, so it
@@ -56,10 +56,6 @@ const (
 	helloHasSecret = 1
 	helloConfined  = 2
 
-	// livenessWait is how long a connected peer has to show a sign of life, when another process claims its id.
-	livenessWait = heartbeat.Period * 3 / 2
-	livenessPoll = 10 * time.Millisecond
-
 	macDialer   = "vivarium zk peer dialer"
 	macAcceptor = "vivarium zk peer acceptor"
 )
@@ -67,7 +63,7 @@ const (
 var (
 	errPeerRefused    = errors.New("zk: peer refused")
 	errPeerOld        = errors.New("zk: peer hung up on this version's hello")
-	errPeerMustRedial = errors.New("zk: peer is to dial again") // the event loop must first handle EventInvited
+	errPeerMustRedial = errors.New("zk: peer is to dial again") // during a change of addresses (relocation.go)
 )
 
 // hello is the dialer's first message.
@@ -157,7 +153,7 @@ func (t *Transport) dialHello(ctx context.Context, conn net.Conn, to zab.ServerI
 		if err := t.admitPeer(conn, &h, nil); err != nil {
 			return nil, nil, err
 		}
-		t.deliverInfo(to, nil)
+		t.deliverInfo(to, nil) // tells the event loop that this peer has no Info
 		return conn, nil, conn.SetDeadline(time.Time{})
 	}
 	mine := t.info.Load()

@@ -23,9 +23,10 @@ import (
 // Each client connection has a reader goroutine (serveClient). It does the TLS handshake, reads the connect request
 // (hello), opens the session, and then serves requests.
 //
-// A connection beyond the limits is not closed at once, because a broker of package mq may exceed them, and only the
-// connect request tells whether the client is a broker. The client gets provisionalTimeout to send that request
-// (admitProvisional).
+// A connection needs a place within the limits on connections (f.connections), and a slot in the process's budget of
+// file descriptors (descriptors.Gate). If it lacks either, its slot is "provisional". It is not closed at once, because
+// there are reserves, as for the brokers of package mq, and only the connect request tells who the client is. The
+// client gets provisionalTimeout to send that request, and admitAfterHello then decides.
 
 // acceptClients is a goroutine for each client listener.
 func (f *frontend) acceptClients(l net.Listener, at servercfg.Endpoint) {
@@ -46,36 +47,6 @@ func (f *frontend) acceptClients(l net.Listener, at servercfg.Endpoint) {
 		slot := enter(nc)
 		f.goroutines.Go(func() { f.serveClient(nc, at, slot, overLimit) })
 	}
-}
-
-// admitProvisional decides whether to keep a connection, after its first frame. overLimit is the connection limit that
-// it exceeds, or nil. hello is nil if the client has sent no connect request.
-func (f *frontend) admitProvisional(nc net.Conn, slot *descriptors.Slot, overLimit error, hello *jute.ConnectRequest) error {
-	if overLimit != nil && hello != nil && hello.Reserved { // a broker, which may take a reserved place
-		overLimit = f.connections.Enter(nc, true)
-	}
-	if overLimit != nil {
-		f.stats.ConnectionsRejected.Add(1)
-		f.log.Log(f.ctx, f.anonymousLevel(slog.LevelWarn), "client not let in", "remote", nc.RemoteAddr().String(), "err", overLimit,
-			"cure", "close clients that are not needed, or raise the limit that the error names")
-		return overLimit
-	}
-
-	// When file descriptors run short, the rank decides which connections may keep theirs.
-	rank := descriptors.NewSession
-	switch {
-	case hello == nil:
-		return nil
-	case hello.Reserved:
-		rank = descriptors.Broker
-	case hello.SessionID != 0:
-		rank = descriptors.KnownSession
-	}
-	if !slot.Pass(rank) {
-		f.stats.ConnectionsRejected.Add(1)
-		return limits.ErrNoDescriptors
-	}
-	return nil
 }
 
 // serveClient is the reader's goroutine of one client. overLimit is the limit that the connection exceeds, or nil.
@@ -142,7 +113,7 @@ func (f *frontend) serveConn(c *conn, at servercfg.Endpoint, slot *descriptors.S
 	q := &requestReader{c: c, unauthenticated: len(f.cfg.RequireAuth) > 0}
 	socket := c.net // the limits know the connection by this value, which TLS replaces
 	hello, helloErr := q.hello(at.TLS, overLimit)
-	if err := f.admitProvisional(socket, slot, overLimit, hello); err != nil {
+	if err := f.admitAfterHello(socket, slot, overLimit, hello); err != nil {
 		return err
 	}
 	if hello == nil {
@@ -160,6 +131,36 @@ func (f *frontend) serveConn(c *conn, at servercfg.Endpoint, slot *descriptors.S
 	}
 	f.goroutines.Go(c.runWriter)
 	return q.serve()
+}
+
+// admitAfterHello decides whether to keep a connection, after its first frame. overLimit is the connection limit that
+// it exceeds, or nil. hello is nil if the client has sent no connect request.
+func (f *frontend) admitAfterHello(nc net.Conn, slot *descriptors.Slot, overLimit error, hello *jute.ConnectRequest) error {
+	if overLimit != nil && hello != nil && hello.Reserved { // a broker, which may take a reserved place
+		overLimit = f.connections.Enter(nc, true)
+	}
+	if overLimit != nil {
+		f.stats.ConnectionsRejected.Add(1)
+		f.log.Log(f.ctx, f.anonymousLevel(slog.LevelWarn), "client not let in", "remote", nc.RemoteAddr().String(), "err", overLimit,
+			"cure", "close clients that are not needed, or raise the limit that the error names")
+		return overLimit
+	}
+
+	// When file descriptors run short, the rank decides which connections may keep theirs.
+	rank := descriptors.NewSession
+	switch {
+	case hello == nil: // the connection ends anyway
+		return nil
+	case hello.Reserved:
+		rank = descriptors.Broker
+	case hello.SessionID != 0:
+		rank = descriptors.KnownSession
+	}
+	if !slot.Pass(rank) { // a slot that was never provisional always passes
+		f.stats.ConnectionsRejected.Add(1)
+		return limits.ErrNoDescriptors
+	}
+	return nil
 }
 
 // fourLetters returns the word that a connection begins with.

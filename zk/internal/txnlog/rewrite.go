@@ -15,11 +15,12 @@ import (
 )
 
 // A running server replaces damaged files from its memory, and keeps its vote. So a crash must never leave less history
-// than there was. PrepareRewrite first saves and verifies a new snapshot. Rewrite then builds a new log beside the old
-// one, and commits it by one rename (replaceLog). The damaged files are kept under other names.
+// (log and snapshots) than there was.
+//  1. If the history is damaged, PrepareRewrite saves and verifies a new snapshot.
+//  2. Rewrite replaces the damaged small files, such as those with the server's id and its epochs.
+//  3. If the log is damaged, Rewrite builds a new one beside it, and commits that by one rename (replaceLog).
 //
-// Those names contain a stamp, which is derived from the time. The history is the log and the snapshots. The small
-// files hold the server's id, its epochs and the voters.
+// The damaged files are kept: moveAside gives each a name with a stamp, which is derived from the time.
 
 // Memory is the state of a running server from which Rewrite rebuilds the log.
 type Memory struct {
@@ -53,12 +54,13 @@ func (s *Store) PrepareRewrite(found []*Damage, z zab.Zxid, snapshot func(io.Wri
 			return err
 		}
 	}
-	if z == 0 || !slices.ContainsFunc(found, (*Damage).isHistory) {
+	if z == 0 || !slices.ContainsFunc(found, (*Damage).isHistory) { // at zxid 0, nothing has been applied
 		return nil
 	}
 	if err := s.SaveSnapshot(z, snapshot); err != nil {
 		return err
 	}
+	// Verify what the disk holds and not the cache, at full speed.
 	unpaced := func(int) error { return nil }
 	return s.scrubSnapshot(uncachedFS{s.cfg.FS, unpaced}, z)
 }
@@ -144,7 +146,7 @@ func (s *Store) replaceLog(m Memory) error {
 	}
 
 	// Marking the log as failed makes the store open it again, and check that the new log has all entries.
-	s.logFailure = &failure{truncateAfter: uint64(zxidMax)}
+	s.logFailure = &failure{truncateAfter: uint64(zxidMax)} // truncates nothing
 	if n := len(m.Entries); n > 0 {
 		s.logFailure.mustReach = uint64(m.Entries[n-1].Zxid)
 	}

@@ -12,14 +12,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// A test can fail some entries of a request, such as one partition, while the broker serves the others:
-//  1. errorResponse builds a response that has only the picked entries, each with the error code (mirror.go).
-//  2. prune removes those entries from a copy of the request, and the broker serves the copy.
-//  3. overwrite merges the refused entries into the broker's response.
+// This file makes a request fail with an error code that a test has chosen. It works by reflection on kmsg's messages.
+// An entry is an element of a list in a message, at any depth. A Selector picks entries by their subject: the group,
+// topic and partition that the entry and those around it name.
 //
-// This works by reflection on the messages of kmsg. An entry is an element of a list in a message, at any depth. Its
-// subject is what it is about, such as a topic and a partition, by its own fields and those of the entries around it.
-// The Selector picks entries by their subjects.
+// For example, to fail partition 1 of a Produce for partitions 0 and 1:
+//  1. errorResponse (mirror.go) builds "refused", a response that has only partition 1, with the code.
+//  2. prune removes partition 1 from "toServe", a copy of the request. The broker serves that copy.
+//  3. overwrite merges refused into the broker's response.
+//
+// Refuse lists the cases that differ from this one.
 
 // ErrNoPlace is returned with the broker's own response if that has no field for an error code.
 var ErrNoPlace = errors.New("its response has no place for an error code")
@@ -57,8 +59,15 @@ func (r Refusal) allowsTopLevelCode(req kmsg.Request) bool {
 
 // Refuse returns the response in which the picked entries of a request have failed. The broker serves the others. A nil
 // response means that the connection has ended or must be closed, which is how a broker refuses a Produce with acks=0.
+//
+// There are four cases:
+//  1. The request is of this project's relay API, which kmsg does not know. Its response has a single code.
+//  2. A Fetch or a Metadata request fails in its entries. Nothing is pruned, because a Fetch must keep its session
+//     going, and a Metadata response must list the brokers.
+//  3. The request fails as a whole.
+//  4. Some entries fail, as in the example above.
 func (r Refusal) Refuse(req kmsg.Request, serve Serve) (kmsg.Response, error) {
-	if req.Key() == relay.Key { // this project's own API, which kmsg does not know
+	if req.Key() == relay.Key { // case 1
 		if r.Applied && serve(req) == nil {
 			return nil, nil
 		}
@@ -71,28 +80,27 @@ func (r Refusal) Refuse(req kmsg.Request, serve Serve) (kmsg.Response, error) {
 		return nil, err
 	}
 	if key := kmsg.Key(req.Key()); key == kmsg.CreateACLs || key == kmsg.DeleteACLs {
-		r.Selector = Selector{} // their results are known only by position, so all fail
+		r.Selector = Selector{} // picks all entries, since their results are known only by position
 	}
 
-	refused := r.errorResponse(req, req)
-	if !r.allowsTopLevelCode(req) {
-		// The broker serves the whole request: a Fetch must keep its session going, and a Metadata response must list
-		// the brokers. The error need not wait for records.
+	refused := r.errorResponse(req, req) // the second argument supplies the entries
+	if !r.allowsTopLevelCode(req) {      // case 2
 		if fetch, ok := toServe.(*kmsg.FetchRequest); ok {
-			fetch.MaxWaitMillis = 0
+			fetch.MaxWaitMillis = 0 // the error need not wait for records
 		}
 		return r.overwrite(req, serve(toServe), refused)
 	}
 
+	// Case 3 applies if the selector picks the request itself, as by its group, or if no entry can carry the code.
 	picksRequest := r.picks(subjectOf(reflect.ValueOf(toServe).Elem()))
 	failsFetchSession := req.Key() == kmsg.Fetch.Int16() // a Fetch's top-level codes are all about its session
 	if picksRequest || failsFetchSession || !r.showsCode(refused) {
 		return r.refuseRequest(req, toServe, refused, serve)
 	}
-	return unlessAcksZero(req, r.refuseEntries(req, toServe, refused, serve)), nil
+	return unlessAcksZero(req, r.refuseEntries(req, toServe, refused, serve)), nil // case 4
 }
 
-// refuseRequest fails a request as a whole.
+// refuseRequest fails a request as a whole, by the response's top-level ErrorCode if it has one.
 func (r Refusal) refuseRequest(req, toServe kmsg.Request, refused kmsg.Response, serve Serve) (kmsg.Response, error) {
 	if code := field(reflect.ValueOf(refused).Elem(), "ErrorCode"); code.IsValid() {
 		code.SetInt(int64(r.Code))
@@ -137,16 +145,17 @@ func (r Refusal) overwrite(req kmsg.Request, resp, refused kmsg.Response) (kmsg.
 	}
 	if !r.showsCode(refused) {
 		refused = r.errorResponse(req, resp)
-	}
-	if !r.showsCode(refused) {
-		return resp, ErrNoPlace
+		if !r.showsCode(refused) {
+			return resp, ErrNoPlace
+		}
 	}
 	r.graft(reflect.ValueOf(resp).Elem(), reflect.ValueOf(refused).Elem(), subjectOf(reflect.ValueOf(req).Elem()))
 	return resp, nil
 }
 
-// prune removes the picked entries from v. It returns false if v itself is picked, or has lost all its entries.
-func (r Refusal) prune(v reflect.Value, sub subject) bool {
+// prune removes the picked entries from v, a request or an entry with the subject sub. v is not to be kept if it is
+// picked itself, or has lost all its entries.
+func (r Refusal) prune(v reflect.Value, sub subject) (keep bool) {
 	if r.picks(sub) {
 		return false
 	}
@@ -163,7 +172,8 @@ func (r Refusal) prune(v reflect.Value, sub subject) bool {
 		anyKept = anyKept || kept.Len() > 0
 		list.Set(kept)
 	})
-	return anyKept || !anyRemoved
+	emptied := anyRemoved && !anyKept
+	return !emptied
 }
 
 // graft puts the picked entries of refused into resp, in place of the entries with the same subject.
@@ -177,18 +187,19 @@ func (r Refusal) graft(resp, refused reflect.Value, sub subject) {
 				at++
 			}
 			switch {
-			case at == into.Len():
+			case at == into.Len(): // resp has no entry with this subject
 				into.Set(reflect.Append(into, entry))
 			case r.picks(about):
 				into.Index(at).Set(entry)
-			default:
+			default: // the picked entries lie deeper, like partitions in a topic
 				r.graft(into.Index(at), entry, about)
 			}
 		}
 	})
 }
 
-// showsCode reports whether a client would find the code in a response, which depends on its version.
+// showsCode reports whether a client would find the code anywhere in a response. It encodes and decodes the response,
+// which drops the fields that its version lacks.
 func (r Refusal) showsCode(resp kmsg.Response) (found bool) {
 	received := kmsg.Key(resp.Key()).Response()
 	received.SetVersion(resp.GetVersion())

@@ -20,12 +20,14 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// One broker supplies the backup's znodes. They must be those of a moment in the step Hold, while all brokers make
-// appends wait. A ZooKeeper server in this process can take such a snapshot at once. Any other ensemble must be copied:
+// A backup's client leads the brokers through steps (package backupwire). In the step Hold all brokers make appends
+// wait, and one broker fixes the state of the znodes (snapshot). It later streams them to the client (readZnodes).
+// chooseSource takes them from one of three sources:
 //
-//  1. Before Hold, awaitCopy reads the tree, and watches it for changes.
-//  2. During Hold, snapshot calls freezeCopy, which reads only the changed znodes again.
-//  3. readZnodes streams the server's snapshot, or the copy, to the client.
+//   - A ZooKeeper server in this process, which can take a snapshot at once.
+//   - A copy of any other ensemble. Before Hold, awaitCopy reads the tree and watches it. During Hold, freezeCopy reads
+//     only the changed znodes again.
+//   - A copy made after Hold, for a client too old to ask for one before (copyForEarlierClient).
 
 // copyPause is how long a request waits for the copy of the znodes.
 const copyPause = 100 * time.Millisecond
@@ -79,7 +81,7 @@ func (b *backup) copyZnodes(c *znodeCopy, scope copyScope) (err error) {
 	}
 
 	cfg := *b.cfg
-	cfg.Znodes = nil
+	cfg.Znodes = nil               // the policy for the ACLs of new znodes, of which this session creates none
 	cfg.Zookeeper.ShowKinds = true // so that the copy can tell containers and TTL znodes from persistent ones
 	if brokersRoot != "" {
 		// To see the whole tree, the session drops the chroot, which the list of servers may name too.
@@ -101,6 +103,7 @@ func (b *backup) copyZnodes(c *znodeCopy, scope copyScope) (err error) {
 		}
 		c.client.Abandon() // the session has no ephemerals, so it can be left to expire
 	})
+	// Unless the client is a super user, Public leaves out the znodes outside the chroot that not everybody may read.
 	c.Mirror = zkmirror.New(c.client, zkmirror.Config{Chroot: brokersRoot, Public: !b.privileged, BytesMax: b.limits.KeepBytes})
 	return c.Walk(b.ctx)
 }

@@ -21,8 +21,11 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// A node's DataDir holds zk-ID for its ZooKeeper server and mq-ID for its broker. An earlier release put them into the
-// subdirectories zk and mq; datadir.Roots finds the parent of each.
+// A node is a ZooKeeper server and a broker in one process. Its DataDir holds zk-ID and mq-ID for them. An earlier
+// release put those into the subdirectories zk and mq; datadir.Roots finds the parent of each.
+//
+// The directory must hold no other node's data (isFresh), with one exception. An mq.Cluster of one broker leaves, say,
+// mq-1, zk-1, zk-2 and zk-3. Node 1 may take that over, and makes one server of the three (mergeServers).
 
 // dataPattern matches what nodes, clusters and brokers keep in their directories.
 var dataPattern = lazy.Regexp{Expr: `^((zk|mq)(-\d+)?|broker\.json)$`}
@@ -105,10 +108,11 @@ func (c *Config) snapshotServers(ctx context.Context, root string, servers int) 
 		return err
 	}
 	var state bytes.Buffer
-	_, err = ensemble.Server(cmp.Or(ensemble.Leader(), 1)).WriteSnapshot(ctx, &state)
+	_, err = ensemble.Server(cmp.Or(ensemble.Leader(), 1)).WriteSnapshot(ctx, &state) // Leader is 0 if there is none
 	if err = errors.Join(err, ensemble.Shutdown(ctx)); err != nil {
 		return err
 	}
+	// The directory is built under a temporary name, so that MergedDir is complete if it exists.
 	next := filepath.Join(root, clusterdir.MergingDir)
 	if err := sweep.Dir(c.FS, next, clusterdir.IsSeedFile); err != nil { // what an interrupted merge has left
 		return err
@@ -124,8 +128,8 @@ func (c *Config) inOneDir() bool {
 	return c.Server.DataLogDir == "" && c.Broker.DataDir == datadir.BrokerDir(c.DataDir, c.ID)
 }
 
-// saveMembers records a node's directories for a later repair, if the node is alone and has all its files in its
-// DataDir. A node with peers records none, since its directory does not hold the whole cluster.
+// saveMembers lists the node's two directories in a file, from which a later repair learns which ones should exist.
+// servers is the size of the ensemble. Unless DataDir holds the whole cluster, the list is empty, and the file removed.
 func (n *Node) saveMembers(servers int) {
 	c := &n.cfg
 	var names []string

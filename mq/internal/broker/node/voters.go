@@ -15,8 +15,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// This file has what is special to nodes that Config.Voters lists, as a KRaft file does. Such a node knows only the
-// quorum addresses of the others, and its server has no port for clients.
+// A node is a ZooKeeper server and a broker in one process. This file handles nodes that are configured by
+// Config.Voters, a list like KRaft's controller.quorum.voters. Each address in it is a server's quorum (peer) address,
+// which messages call the controller listener, as KRaft does. Such a server has no port for ZooKeeper clients.
 
 // voters parses Voters.
 func (c *Config) voters() (hosts []nodeHost, err error) {
@@ -85,7 +86,7 @@ func (c *Config) listenAddress(e endpoint) (string, error) {
 		c.Logger.Warn("ListenHost (-listen) has no effect on a listener that names its host", "for", e.what, "address", e.address)
 	}
 
-	anyHostAllowed := e.secure || c.AllowInsecure || c.Network != nil
+	anyHostAllowed := e.secure || c.AllowInsecure || c.Network != nil // a Network is the program's own replacement for TCP
 	if anyHostAllowed || loopback.IsHost(host) {
 		return net.JoinHostPort(host, port), nil
 	}
@@ -106,7 +107,10 @@ func (n *Node) readdressFromVoters(ctx context.Context, members zk.Membership) e
 	for _, h := range n.hosts {
 		configured := h.spec()
 		stored, isMember := memberOf(members, configured.ID)
-		if !isMember || stored.Peer == configured.Peer || isRegistered(n.Broker.View().Image(), h.id) {
+		if !isMember || stored.Peer == configured.Peer {
+			continue
+		}
+		if isUp := isRegistered(n.Broker.View().Image(), h.id); isUp {
 			continue
 		}
 		n.log.Info("moving a node that is down to its address among the voters", "voter", h.id, "from", stored.Peer, "to", configured.Peer)

@@ -14,10 +14,15 @@ import (
 //  3. Written releases the reply once the records are replicated. After a failure it tells the waiting members to
 //     retry, and marks the keys again.
 //
-// Groups serves three kinds of groups: consumer groups (KIP-848), which this file saves, classic groups (the embedded
-// g.Groups) and share groups (g.shares). An upgrade turns a classic group into a consumer group, and a downgrade does
-// the reverse. A consumer group is stored as several records, of which keyGroup is the main one, with the group's
-// epoch.
+// A consumer group (KIP-848) is stored as several records: some for each member, and a main one of the kind keyGroup.
+// A classic group has just one. When a group changes protocol (migrate.go), a single write must make the switch, so
+// the flags of its entry hold some records back:
+//
+//	stage                  flags set                     save writes
+//	upgrade, at first      upgrading, classicRecordLeft  all records but keyGroup
+//	those are replicated   classicRecordLeft             the classic record's tombstone and keyGroup: the switch
+//	downgrade, at first    deleted, downgrading          nothing; the classic group writes its record: the switch
+//	that is replicated     deleted                       the tombstones of all records
 
 // entry is a group and the state of its writes.
 type entry struct {
@@ -28,9 +33,8 @@ type entry struct {
 	hasGroupRecord bool
 	// classicRecordLeft means that the record of the classic group with this name is still to be deleted.
 	classicRecordLeft bool
-	// upgrading and downgrading order the writes of a migration so that a single record switches the protocol. During
-	// an upgrade, the keyGroup record waits for the members' records. During a downgrade, the tombstones wait for the
-	// classic group's record.
+	// upgrading and downgrading are set when a change of protocol begins. withholdGroupRecord clears the first, and a
+	// callback from the classic group the second.
 	upgrading, downgrading bool
 	// pendingReplies holds the replies that depend on unreplicated records, oldest first.
 	pendingReplies []pendingReply
@@ -43,17 +47,6 @@ type entry struct {
 
 // saved reports whether the log matches the group.
 func (e *entry) saved() bool { return e.writesInFlight == 0 && len(e.unsaved) == 0 }
-
-// markDeleted removes the members and marks the group's records for deletion.
-func (e *entry) markDeleted() {
-	e.remove(slices.Clone(e.sortedMembers)...)
-	e.deleted = true
-	e.upgrading = false
-	e.downgrading = false
-	e.autoUpgraded = false
-	e.markUnsaved(keyTargetEpoch, "")
-	e.markUnsaved(keyGroup, "")
-}
 
 // pendingReply is a reply that waits for a write.
 type pendingReply struct {
@@ -77,7 +70,7 @@ const (
 	writeBytes = 128 << 10
 )
 
-// save writes everything that has changed in a group.
+// save queues the records that have changed in a group, in as many writes as their size needs.
 func (g *Groups) save(e *entry) {
 	if e.downgrading || len(e.unsaved) == 0 {
 		return
@@ -92,7 +85,7 @@ func (g *Groups) save(e *entry) {
 	if e.classicRecordLeft && !e.upgrading {
 		w.deletesClassicRecord = true
 		e.classicRecordLeft = false
-		records = append(records, fsm.Record{Key: classicgroup.AppendGroupKey(nil, e.name)})
+		records = append(records, fsm.Record{Key: classicgroup.AppendGroupKey(nil, e.name)}) // a tombstone
 		// This write switches the protocol, so the replies from during the upgrade must wait for it too.
 		for i := range e.pendingReplies {
 			e.pendingReplies[i].awaitedWrite = g.nextWriteID()
@@ -101,7 +94,7 @@ func (g *Groups) save(e *entry) {
 
 	bytes := 0
 	for _, k := range keys {
-		r := e.record(k, e.deleted)
+		r := e.record(k, e.deleted) // a tombstone if the group is deleted
 		recordBytes := len(r.Key) + len(r.Value)
 		if len(records) > 0 && bytes+recordBytes > writeBytes {
 			g.queueWrite(w, records)
@@ -118,8 +111,9 @@ func (g *Groups) save(e *entry) {
 	}
 }
 
-// withholdGroupRecord returns the keys that may be written during an upgrade. keys[0] is the keyGroup record, which
-// stays unsaved until all other records are replicated. Releasing it ends the upgrade.
+// withholdGroupRecord returns the keys that may be written during an upgrade. The keyGroup record stays unsaved until
+// all other records are replicated, so it is always among the keys, where it sorts first. Releasing it ends the
+// upgrade.
 func (e *entry) withholdGroupRecord(keys []recordKey) []recordKey {
 	othersReplicated := len(keys) == 1 && e.writesInFlight == 0
 	if othersReplicated {
@@ -173,7 +167,9 @@ func (g *Groups) failPendingReplies(e *entry, code kerr.Code) {
 	e.pendingReplies = nil
 }
 
-// Ready implements fsm.Machine. Own writes come first, so a group's tombstone precedes its classic successor's records.
+// Ready implements fsm.Machine. It joins the output of three kinds of groups: consumer groups, share groups (g.shares)
+// and classic groups (the embedded g.Groups). In that order, a group's tombstone precedes its classic successor's
+// records.
 func (g *Groups) Ready() (fsm.Ready, bool) {
 	rd := g.ready
 	g.ready = fsm.Ready{}
@@ -257,4 +253,16 @@ func (g *Groups) Fail(code kerr.Code) {
 func (g *Groups) delete(e *entry) {
 	e.markDeleted()
 	g.save(e)
+}
+
+// markDeleted removes the members and marks the group's records for deletion.
+func (e *entry) markDeleted() {
+	e.remove(slices.Clone(e.sortedMembers)...)
+	e.deleted = true
+	e.upgrading = false
+	e.downgrading = false
+	e.autoUpgraded = false // it describes how the former members chose the protocol
+	// These two records belong to no member, so their keys have no name.
+	e.markUnsaved(keyTargetEpoch, "")
+	e.markUnsaved(keyGroup, "")
 }

@@ -9,15 +9,34 @@ import (
 )
 
 // A broker may be down while a topic is deleted, and must later be able to tell a deleted topic from lost metadata. So
-// brokers delete a topic's data only when they see its tombstone, and the tombstone stays until all have done so (R12).
-//  1. A client's request, or one of Kafka's tools, creates /admin/delete_topics/TOPIC. The request skips this step
-//     if the next one is a single write.
+// brokers delete a topic's data only when they see its tombstone, and the tombstone stays until all have done so.
+//  1. planRequestedDeletions, or one of Kafka's tools, marks the topic by creating /admin/delete_topics/TOPIC. The
+//     mark lets a later controller finish the work, so it is skipped if step 2 is a single write.
 //  2. planDeletion creates the tombstone, and deletes the topic's znodes.
 //  3. Each assigned broker deletes its data, and creates a confirmation below the tombstone.
 //  4. planTombstone deletes the tombstone once all confirmations exist.
 //
 // To plan is to issue the next write to ZooKeeper. A plan function returns without one while earlier reads or writes
 // are in flight (partitionWrites, pendingReads, writing). The text passed with a write only describes it.
+
+// planRequestedDeletions begins the deletions that clients have requested among the named topics.
+func (c *Controller) planRequestedDeletions(names []string) {
+	for _, name := range names {
+		r := c.deletions[name]
+		t := c.topics[name]
+		deletable := t != nil && t.exists && !t.deleting
+		if r == nil || !deletable || !t.isIdle() {
+			continue
+		}
+		r.tries++
+		if r.tries == 1 && c.deletableAtOnce(t) { // a repeated attempt always sets the mark
+			c.planDeletion(t)
+			continue
+		}
+		c.writeTopic(t, "mark topic "+name+" for deletion",
+			zklayout.Check(zklayout.TopicPath(name), t.version), zklayout.Create(zklayout.DeleteTopicPath(name), nil))
+	}
+}
 
 // deletableAtOnce reports whether step 1 can be skipped, because one multi deletes the whole topic and leaves nothing
 // for a later controller. It cannot while a request to create the topic is pending: without the mark of step 1, that
@@ -43,7 +62,7 @@ func (c *Controller) planDeletion(t *topic) {
 		return
 	}
 	if !t.exists {
-		return // without a readable assignment, the tombstone could not list the brokers that hold data
+		return // the znode is there but unreadable, so the tombstone could not list the brokers that hold data
 	}
 	if t.value.ID.IsZero() { // a tombstone is named by the topic's id, which planTopic assigns
 		c.planTopic(t)
@@ -57,7 +76,7 @@ func (c *Controller) planDeletion(t *topic) {
 	}
 	partitionOps, more := c.deletePartitionOps(t)
 	ops = append(ops, partitionOps...)
-	if more {
+	if more { // the topic's znode stays for now, and must not have changed
 		ops = slices.Insert(ops, 0, zklayout.Check(zklayout.TopicPath(t.name), t.version))
 	} else {
 		ops = append(ops, deleteOps(c.existingPaths(zklayout.PartitionsPath(t.name), zklayout.TopicIDPath(t.name, id)))...)
@@ -110,6 +129,7 @@ func deleteOps(paths []string) []zklayout.Op {
 	return ops
 }
 
+// planTombstones works through the queued tombstones, as far as the limit on writes in flight allows.
 func (c *Controller) planTombstones() {
 	if len(c.inFlight) >= c.cfg.WritesMax {
 		return
@@ -150,23 +170,4 @@ func (c *Controller) planTombstone(id zklayout.ID) {
 	s.writing = true
 	c.writeFenced("topic "+s.value.Topic+" is gone everywhere", pendingWrite{tombstone: id},
 		append(ops, zklayout.Delete(zklayout.TombstonePath(id), zklayout.AnyVersion))...)
-}
-
-// planRequestedDeletions begins the deletions that clients have requested among the named topics.
-func (c *Controller) planRequestedDeletions(names []string) {
-	for _, name := range names {
-		r := c.deletions[name]
-		t := c.topics[name]
-		deletable := t != nil && t.exists && !t.deleting
-		if r == nil || !deletable || !t.isIdle() {
-			continue
-		}
-		r.tries++
-		if r.tries == 1 && c.deletableAtOnce(t) {
-			c.planDeletion(t)
-			continue
-		}
-		c.writeTopic(t, "mark topic "+name+" for deletion",
-			zklayout.Check(zklayout.TopicPath(name), t.version), zklayout.Create(zklayout.DeleteTopicPath(name), nil))
-	}
 }

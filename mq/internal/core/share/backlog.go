@@ -18,9 +18,10 @@ import (
 //	state   locked  blocked  backlog  free  backlog
 //
 //  1. addToBacklog starts A's backlog at offset 12, and extends it to the range [12, 15).
-//  2. Record 10 is finished, so 11 is A's only entry. That entry is now "starved", and its backlog "starving".
-//  3. The caller reads a page, a range of records, from offset 12. refillBacklogs gives entries to 12 and 14.
-//  4. Only now may record 11 be delivered.
+//  2. Record 10 is finished, so 11 is A's only entry. enterPhase marks it "starved", and its backlog "starving".
+//  3. The caller reads a page, a range of records, from offset 12 (starvedAt). refillBacklogs gives entries to
+//     12 and 14, and removes the empty backlog.
+//  4. Only now may record 11 be delivered (detachBacklog).
 //
 // Record 11 waits because of how a backlog is saved: as the flag Run.HasBacklog on the key's last entry, which means
 // that all later records of the key are unfinished. That entry must stay until another has the flag, or the backlog is
@@ -30,14 +31,10 @@ import (
 // backlog stands for the unfinished records of one key that have no entries.
 type backlog struct {
 	from, to int64 // the records lie in this range of offsets, which is not empty
-	entries  int   // about how many of the key's entries came from the backlog
-	starving bool  // the key's last entry is its only one
-	stopped  bool  // refillBacklogs has left a record of the current page in the backlog
+	entries  int   // counts against the quota of a refill: +1 for each entry from the backlog, -1 for each finished one
+	starving bool  // set in step 2, and cleared in step 3
+	stopped  bool  // only within refillBacklogs: the key has enough entries, and takes no more from this page
 }
-
-// refillsFrom reports whether the backlog takes further records from a page. A backlog that begins before the page
-// takes none, since that would skip its earlier records.
-func (b *backlog) refillsFrom(page *Page) bool { return !b.stopped && b.from >= page.From }
 
 // backlogs has a Partition's backlogs.
 type backlogs struct {
@@ -45,9 +42,10 @@ type backlogs struct {
 	starvingCount int
 	from          int64   // no backlog begins earlier
 	records       int64   // how many they hold; settings that change make it an estimate
-	duplicates    []int64 // the offsets within backlogs that are to be skipped, ascending
-	// From the offset orderedFrom on, every record with a key was ordered by that key. No backlog may follow an entry
-	// below that offset, because the next leader would mistake the unordered records for a part of the backlog.
+	duplicates    []int64 // the offsets within backlogs whose messages were sent twice, ascending
+	// orderedFrom lies after the last record that has a key but may have bypassed the key's chain, as when order was
+	// switched off. Such a record may be finished already. So no earlier entry may get Run.HasBacklog, which would
+	// declare it unfinished.
 	orderedFrom int64
 }
 
@@ -59,6 +57,7 @@ func (p *Partition) backlogAfter(e *entry) *backlog {
 	return p.backlogs.byKey[e.key]
 }
 
+// open gives a key the backlog [from, to), in place of any that it has.
 func (s *backlogs) open(key uint64, from, to int64) {
 	if len(s.byKey) == 0 {
 		s.byKey = map[uint64]*backlog{}
@@ -77,27 +76,15 @@ func (s *backlogs) setStarving(b *backlog, on bool) {
 	b.starving = on
 }
 
-// load rebuilds the backlogs from a saved state, whose runs are the entries in order of offset. A key's backlog begins
-// after its last run, and may reach to state.Next, the first offset that the group has not read.
-func (s *backlogs) load(state *State) {
-	s.records = state.Backlogged
-	s.orderedFrom = state.Next
-	for _, r := range state.Runs {
-		if r.Key != 0 && (r.HasBacklog || s.byKey[r.Key] != nil) {
-			s.open(r.Key, r.Last+1, state.Next)
-		}
-	}
-}
-
 // PendingLimit returns how many unfinished records the group keeps track of in a partition.
 func (s *Settings) PendingLimit() int {
 	switch {
-	case s.EntriesMax > 0:
+	case s.EntriesMax > 0: // only in tests
 		return s.EntriesMax
-	case s.LongJobs: // all brokers have this feature, without which they cannot read so large a state
+	case s.LongJobs: // every broker's release can read so large a state
 		return PendingMax
 	}
-	return EarlierPendingMax
+	return EarlierPendingMax // the limit of earlier releases
 }
 
 // backlogThreshold returns the number of entries from which busy keys get backlogs.
@@ -110,25 +97,12 @@ func (p *Partition) tracked() int { return len(p.entries) - p.goneCount + len(p.
 // AtLimit reports whether the group has as many unfinished records as it can keep track of, and so reads no new ones.
 func (p *Partition) AtLimit() bool { return p.tracked() >= p.settings.PendingLimit() }
 
-// noteDuplicate remembers a duplicate if it lies in a backlog. The duplicate window may have moved on by the time that
-// refillBacklogs reads the record again.
-func (s *backlogs) noteDuplicate(r *Record) {
-	if s.byKey[keyOf(r)] != nil && len(s.duplicates) < dedupEntriesMax {
-		s.duplicates = append(s.duplicates, r.Offset)
-	}
-}
-
-func (s *backlogs) isDuplicate(offset int64) bool {
-	_, found := slices.BinarySearch(s.duplicates, offset)
-	return found
-}
-
-// addToBacklog puts a new record into its key's backlog, and reports whether it has. key is the hash by which the
-// record is ordered, or 0 if the record is not to begin a backlog.
+// addToBacklog is step 1. It puts a new record into its key's backlog, and reports whether it has. key is keyOf(r),
+// the hash of the record's key, or 0 if the record must not begin a backlog: it is not ordered, or has expired.
 func (p *Partition) addToBacklog(r *Record, key uint64) bool {
 	s := &p.backlogs
-	// An existing backlog takes the record even if the group no longer keeps order. If the record got an entry now,
-	// refillBacklogs could later give it a second one.
+	// An existing backlog takes the record even if key is 0, so the hash is computed here. With an entry now,
+	// the record could get a second one from refillBacklogs.
 	if len(s.byKey) > 0 {
 		if b := s.byKey[keyOf(r)]; b != nil {
 			b.to = r.Offset + 1
@@ -137,7 +111,7 @@ func (p *Partition) addToBacklog(r *Record, key uint64) bool {
 		}
 	}
 
-	if key == 0 && r.Key != nil {
+	if outsideChain := key == 0 && r.Key != nil; outsideChain {
 		s.orderedFrom = r.Offset + 1
 	}
 	// Settings.Backlogs is off while some broker's release does not know backlogs.
@@ -167,11 +141,11 @@ func (s *backlogs) starvedAt() int64 {
 	return offset
 }
 
-// refillBacklogs gives entries to the records of a page that are next in their backlogs. It serves all keys whose
-// backlogs begin in the page, so that busy keys share the reading.
+// refillBacklogs is step 3. It gives entries to the records of a page that are next in their backlogs. It serves all
+// keys whose backlogs begin in the page, so that busy keys share the reading.
 func (p *Partition) refillBacklogs(page *Page) {
 	s := &p.backlogs
-	quota := p.settings.backlogThreshold() / 2 / len(s.byKey) // the entries that each key may have
+	quota := p.settings.backlogThreshold() / 2 / len(s.byKey) // the keys share half the threshold equally
 	var found []entry
 	for i := range page.Records {
 		r := &page.Records[i]
@@ -182,15 +156,16 @@ func (p *Partition) refillBacklogs(page *Page) {
 			continue
 		}
 		if !p.settings.Takes(p.group, p.Topic, r) || s.isDuplicate(r.Offset) {
-			continue
+			continue // the group's filters exclude the record, or it is a duplicate
 		}
 		hasEnough := b.entries >= quota || p.tracked()+len(found) >= p.settings.PendingLimit()
-		if hasEnough && !b.starving {
+		if hasEnough && !b.starving { // a starving backlog always gets one entry
 			b.from = r.Offset
 			b.stopped = true
 			continue
 		}
 
+		// No fetch has delivered the record together with others, so it counts as a fetch of one.
 		found = append(found, entry{offset: r.Offset, key: key, firstFetchSize: 1})
 		b.entries++
 		s.setStarving(b, false)
@@ -199,13 +174,17 @@ func (p *Partition) refillBacklogs(page *Page) {
 	p.insert(found)
 	s.records = max(s.records-int64(len(found)), 0)
 	for _, b := range s.byKey {
-		if b.refillsFrom(page) {
+		if b.refillsFrom(page) { // it has taken all its records in this page
 			b.from = max(b.from, page.To)
 		}
 		b.stopped = false
 	}
 	p.endBacklogs()
 }
+
+// refillsFrom reports whether the backlog takes further records from a page. A backlog that begins before the page
+// takes none, since that would skip its earlier records.
+func (b *backlog) refillsFrom(page *Page) bool { return !b.stopped && b.from >= page.From }
 
 // insert adds blocked entries, ascending, each behind the last one of its key.
 func (p *Partition) insert(found []entry) {
@@ -230,7 +209,9 @@ func (p *Partition) insert(found []entry) {
 func (p *Partition) detachBacklog(e *entry) {
 	p.alsoToSave = append(p.alsoToSave, e.offset)
 	if e.phase == starved {
-		p.enterPhase(0, e) // it has no backoff; if it is reserved, Tick ends that
+		// Time 0 will do: the entry has no backoff, and if it is reserved for a member, Tick ends that wait.
+		const now = 0
+		p.enterPhase(now, e)
 	}
 }
 
@@ -278,4 +259,30 @@ func (p *Partition) trimBacklogs(offset int64) (dropped int64) {
 	}
 	s.records = max(records-dropped, 0)
 	return dropped
+}
+
+// noteDuplicate remembers a record that repeats a recent message's id, if it lies in a backlog. The group may have
+// forgotten that id by the time that refillBacklogs reads the record again.
+func (s *backlogs) noteDuplicate(r *Record) {
+	if s.byKey[keyOf(r)] != nil && len(s.duplicates) < dedupEntriesMax {
+		s.duplicates = append(s.duplicates, r.Offset)
+	}
+}
+
+func (s *backlogs) isDuplicate(offset int64) bool {
+	_, found := slices.BinarySearch(s.duplicates, offset)
+	return found
+}
+
+// load rebuilds the backlogs from a saved state, whose runs are the entries in order of offset. A key's backlog begins
+// after its last run, and may reach to state.Next, the first offset that the group has not read.
+func (s *backlogs) load(state *State) {
+	s.records = state.Backlogged
+	s.orderedFrom = state.Next // the state does not say which records were ordered
+	for _, r := range state.Runs {
+		// The flag opens the backlog. Any later run of the same key opens it anew, which moves its start.
+		if r.Key != 0 && (r.HasBacklog || s.byKey[r.Key] != nil) {
+			s.open(r.Key, r.Last+1, state.Next)
+		}
+	}
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
-// A Broker is this package's engine for exchanges and queues, whereas "the brokers" are Kafka's. A letter is a message
-// that the gateway publishes by itself: a dead letter, or a delayed message that is due.
+// A Broker is this package's engine for exchanges and queues, whereas "the brokers" are Kafka's. For each ZooKeeper
+// session the Broker opens a new backend. This file builds a backend, starts it (Open) and ends it (Close).
 
 // backend is all that a Broker has for the life of one ZooKeeper session. Its state is divided among parts, each of
 // which is handed the other parts and the callbacks that it needs. The backend's own methods are the operations that
@@ -44,11 +44,11 @@ type backend struct {
 	rights        *rightsCache
 	quotas        *quotaMeter
 	topics        *topicAdmin
-	topicChecker  *topicChecker // finds the queues whose topics have lost their settings
-	slowCounts    *slowCounts   // knows whether counting a queue's messages is slow at present
-	peers         *peers        // talks to the other gateways
-	forwarder     *forwarder    // sends messages to the exclusive queues of other gateways
-	letters       *letterRouter
+	topicChecker  *topicChecker  // finds the queues whose topics have lost their settings
+	slowCounts    *slowCounts    // knows whether counting a queue's messages is slow at present
+	peers         *peers         // talks to the other gateways
+	forwarder     *forwarder     // sends messages to the exclusive queues of other gateways
+	letters       *letterRouter  // publishes "letters": dead letters, and delayed messages that are due
 	brokerLetters *brokerLetters // the topic of the dead letters that the brokers make
 	delays        *delayStore    // has the brokers keep letters until they are due
 	sweeper       *sweeper       // does the periodic cleanup
@@ -143,6 +143,7 @@ func (b *backend) Open() error {
 	if err := b.auth.findLogins(ctx); err != nil {
 		return err
 	}
+	// Keep Kafka clients out of the gateways' private topics.
 	guard := &topicGuard{session: b.session, kafka: b.own.kafka, znodes: b.znodes.Znodes, topics: b.topics}
 	if err := guard.start(b.brokerLetters.topic, b.delays.topic); err != nil {
 		return err
@@ -163,6 +164,7 @@ func (b *backend) Open() error {
 	if err := b.importDefinitions(); err != nil {
 		return fmt.Errorf("Config.Definitions: %w", err)
 	}
+	// Guard gives the znodes their ACL once no running gateway needs them open to everybody.
 	b.wg.Go(func() { b.znodes.Guard(b.ctx, b.protocol, b.log, b.cancel) })
 	return nil
 }

@@ -15,10 +15,14 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Each gateway routes by its catalog, a copy in memory of the znodes of exchanges, queues and gateways. It may do so
-// only for the time lease after it began to sync the catalog with ZooKeeper. Gateways ask one another to sync, and
-// forward copies of messages to exclusive queues, which live in one gateway's memory. A gateway that does not respond
-// is marked as suspected in its znode, and must rewrite that znode promptly, or it is evicted.
+// Gateways send one another three kinds of requests:
+//   - Sync (announce). Each gateway routes by its catalog, a copy in memory of the znodes of exchanges, queues and
+//     gateways. After changing a znode, a gateway asks the others to sync their catalogs with ZooKeeper.
+//   - Probe (hasQueue). An exclusive queue lives in one gateway's memory, so the others must ask whether it exists.
+//   - Forward (forward.go). The request carries copies of messages for such a queue.
+//
+// The sender repeats a request until it has a response (call). If that takes long, it marks the receiver's znode as
+// suspected. The receiver must clear the mark promptly, or it is evicted: its znode is deleted (evict.go).
 
 // peers is how a gateway talks to the other gateways. It sends requests through an mq.Relay, which passes messages
 // between clients without storing them. A request's subject is the receiver's id. A gateway opens the relay only once
@@ -29,7 +33,7 @@ type peers struct {
 	znodes  *znodeStore
 	topics  *topicAdmin
 	catalog *catalog
-	copies  *copyReceiver
+	copies  *copyReceiver // assembles the batches that other gateways forward
 
 	opening  bool // the relay is open, or is being opened
 	relay    atomic.Pointer[mq.Relay]
@@ -59,32 +63,17 @@ const callTimeout = time.Second
 
 var errPeerGone = errors.New("the gateway has ended")
 
-// gatewayChangedLocked follows a change of a gateway's znode, which is gone if e is nil.
-func (p *peers) gatewayChangedLocked(id string, e *entry) {
-	switch {
-	case id == p.id && e == nil:
-		p.cancel(errors.New("another gateway has taken this one for dead"))
-	case id == p.id && e.isSuspected(): // show the others that this gateway is alive
-		p.goLocked(func() { _ = p.bumpVersion(id, e) }) // if this fails, the gateway is evicted
-	case e == nil:
-		p.copies.forgetLocked(id)
-	case id != p.id && !p.opening:
-		p.opening = true
-		p.goLocked(p.openRelay)
-	}
-}
-
-// register creates the gateway's znode, after which the other gateways announce their changes to it.
+// register creates this gateway's znode. From then on, the other gateways ask this one to sync after their changes.
 func (p *peers) register(ctx context.Context) error {
-	if err := p.joinRelay(ctx); err != nil {
+	if err := p.subscribeUnlessAlone(ctx); err != nil {
 		return err
 	}
 	return p.znodes.create(topology.GatewaysDir, p.id, topology.Znode{Reads: topology.Format}, zk.Ephemeral)
 }
 
-// joinRelay opens the relay at the start, if there are other gateways. A gateway that cannot open the relay must not
-// register, because the others could not reach it.
-func (p *peers) joinRelay(ctx context.Context) error {
+// subscribeUnlessAlone opens the relay at the start, if there are other gateways. A gateway that cannot open the relay
+// must not register, because the others could not reach it.
+func (p *peers) subscribeUnlessAlone(ctx context.Context) error {
 	if n, err := p.znodes.Count(ctx, topology.GatewaysDir); n == 0 || err != nil {
 		return err
 	}
@@ -92,15 +81,23 @@ func (p *peers) joinRelay(ctx context.Context) error {
 	return p.subscribeToRelay()
 }
 
-// checkRelay returns an error if the gateway has a relay, and that does not work.
-func (p *peers) checkRelay() error {
-	if p.relay.Load() != nil && !p.responds(p.id, checkPeriod) {
-		return errors.New("the leader of the gateways' relay does not respond")
+// gatewayChangedLocked follows a change of the znode of gateway id. e is the catalog's copy, or nil if it is gone.
+func (p *peers) gatewayChangedLocked(id string, e *entry) {
+	switch {
+	case id == p.id && e == nil:
+		p.cancel(errors.New("another gateway has taken this one for dead"))
+	case id == p.id && e.isSuspected(): // raising the znode's version clears the mark
+		p.goLocked(func() { _ = p.bumpVersion(id, e) }) // if this fails, the gateway is evicted
+	case e == nil:
+		p.copies.forgetLocked(id)
+	case id != p.id && !p.opening: // this gateway is no longer alone
+		p.opening = true
+		p.goLocked(p.subscribeWithRetries)
 	}
-	return nil
 }
 
-func (p *peers) openRelay() {
+// subscribeWithRetries opens the relay for a gateway that has started alone.
+func (p *peers) subscribeWithRetries() {
 	for failures := 1; ; failures++ {
 		err := p.subscribeToRelay()
 		if err == nil {
@@ -158,11 +155,11 @@ func (p *peers) serve(ctx context.Context, m *mq.Message) error {
 		p.mu.Lock()
 		resp.Exists = p.catalog.queues[req.Probe] != nil
 		p.mu.Unlock()
-	case req.From != "":
+	case req.From != "": // forward
 		if resp = p.copies.receivePart(&req); resp == nil {
-			return nil
+			return nil // no response
 		}
-	default:
+	default: // sync
 		ctx, cancel := context.WithTimeout(ctx, lease)
 		defer cancel()
 		if p.catalog.sync(ctx) != nil {
@@ -191,6 +188,14 @@ func (p *peers) responds(id string, within time.Duration) bool {
 	return err == nil
 }
 
+// checkRelay returns an error if the gateway has a relay, and that does not work.
+func (p *peers) checkRelay() error {
+	if p.relay.Load() != nil && !p.responds(p.id, checkPeriod) {
+		return errors.New("the leader of the gateways' relay does not respond")
+	}
+	return nil
+}
+
 // call repeats a request until another gateway responds or ends, or ctx does.
 func (p *peers) call(ctx context.Context, id string, req *request) (resp response, _ error) {
 	value, _ := json.Marshal(req) // no field can fail
@@ -203,8 +208,8 @@ func (p *peers) call(ctx context.Context, id string, req *request) (resp respons
 			err = json.Unmarshal(reply.Value, &resp)
 			return resp, err
 		}
-		if time.Since(began) >= callTimeout/2 {
-			p.startEviction(id)
+		if time.Since(began) >= callTimeout/2 { // an attempt may fail at once, which alone is no reason for suspicion
+			p.startEviction(id) // in the background; it stops if the gateway responds
 		}
 		if err := retry.Sleep(ctx, pollBackoff.Delay(attempts)); err != nil {
 			return resp, err
@@ -213,8 +218,10 @@ func (p *peers) call(ctx context.Context, id string, req *request) (resp respons
 	return resp, errPeerGone
 }
 
-// announce returns when every gateway's routing includes the changes that were made before the call. It waits for
-// another gateway for one lease at most, since after that time the gateway must sync before it routes.
+// announce returns when every gateway's routing includes the changes that were made before the call.
+//
+// A gateway may route only if its last sync began less than the duration lease ago. So announce waits no longer than
+// that: by then a silent gateway has either synced or stopped routing.
 func (p *peers) announce(ctx context.Context) error {
 	waiting, cancel := context.WithTimeout(ctx, lease)
 	defer cancel()

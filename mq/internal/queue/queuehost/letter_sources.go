@@ -14,9 +14,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// A "source" is a topic whose records end up in a dead-letter topic. Dead letters must not bypass ACLs, so this file
-// has two checks. A reader of the letters needs Read on all their sources (protectLetters). And a member cannot add a
-// source unless somebody with Write on the dead-letter topic has allowed it (mayAddLetterSource).
+// Brokers copy a share group's failed records from a "source" topic, say orders, to a dead-letter topic, say dead.
+// They do so under their own principal, which must not let a client bypass the ACLs in either direction.
+//
+// Reading: a reader of dead needs Read on orders too. For that, protectLetters lists orders in dead's topic setting
+// share.KeyLetterSources.
+//
+// Writing: a client that could make the group consume any topic could thereby write to dead. So the group may consume
+// orders only under one of three rules:
+//  1. A client with Write on dead fetches from orders for the group, or sets the group's offsets there.
+//  2. The group's setting LettersFrom lists orders. Changing that list takes Write on dead.
+//  3. The group has no such list, and already has saved progress in orders.
 
 // sourceList is a dead-letter topic, and the sources that its brokers are known to list.
 type sourceList struct {
@@ -24,11 +32,12 @@ type sourceList struct {
 	sources string
 }
 
-// protectLetters denies a dead-letter topic to clients that may not read the source topic, or that topic's own sources.
-// A handler's error is protected like a payload, since it often quotes the message.
+// protectLetters denies the dead-letter topic "to" to clients that may not read the source "from". If from holds dead
+// letters itself, its own sources count too. A handler's error is protected like a payload, since it often
+// quotes the message.
 //
-// Each broker authorizes by its own image, so every in-sync replica must have the change before it gets a letter.
-// Errors are formatted with %v, so that the caller cannot take their codes for the refusal of a batch of letters.
+// Each broker authorizes by its own copy of the metadata, so every in-sync replica must have the change before it gets
+// a letter. Errors are formatted with %v, so that the caller cannot take their codes for the refusal of a batch.
 func (p *partition) protectLetters(to, from *metadata.Topic) error {
 	want := sourceList{to.ID, share.JoinSources(from.Name, from.Config[share.KeyLetterSources])}
 	if !listsSources(to.Config[share.KeyLetterSources], want.sources) {
@@ -37,7 +46,7 @@ func (p *partition) protectLetters(to, from *metadata.Topic) error {
 			return fmt.Errorf("%s cannot be changed: %v", share.KeyLetterSources, err)
 		}
 	}
-	if p.confirmedSources == want {
+	if p.confirmedSources == want { // an earlier call has asked the replicas
 		return nil
 	}
 	// Only the dead-letter partition that gets this partition's letters matters.
@@ -50,7 +59,8 @@ func (p *partition) protectLetters(to, from *metadata.Topic) error {
 	return nil
 }
 
-// listsSources reports whether a value of share.KeyLetterSources stays the same when the wanted sources are added.
+// listsSources reports whether the list has covers the list want, so that their union adds nothing. Both are
+// comma-separated, and JoinSources returns a sorted union.
 func listsSources(has, want string) bool {
 	return share.JoinSources(has, want) == share.JoinSources(has)
 }
@@ -80,19 +90,27 @@ func (s *Service) confirmSources(broker int32, topic, sources string) error {
 	return nil
 }
 
-// Brokers write dead letters under their own principal. A member that could make its group consume any topic could thus
-// write to the group's dead-letter topic. So a topic becomes a source of dead letters in one of three ways only:
-//
-//   - A client with Write on the dead-letter topic fetches from it, or sets the group's offsets in it.
-//   - share.KeyLettersFrom lists it. Changing that list takes Write on the dead-letter topic.
-//   - The group has no such list, and already has a state in the topic.
+// AdmitSource implements backend.ShareStates. It applies all three rules for a client with the given rights.
+func (s *Service) AdmitSource(ctx context.Context, group string, topic zklayout.ID, rights backend.Rights) kerr.Code {
+	s.awaitGroupConfig(ctx, group)
+	set := s.cfg.Cluster.Settings(s.cfg.Cluster.Image(), group)
+	if s.mayAddLetterSource(rights, set, topic) {
+		return kerr.None
+	}
+	if code := s.admitIfGroupHasState(ctx, set, group, topic); code != kerr.TopicAuthorizationFailed {
+		return code
+	}
+	return denyLetterSource(rights, set)
+}
 
 // mayAddLetterSource reports whether the first or the second rule admits a topic.
 func (s *Service) mayAddLetterSource(rights backend.Rights, set *share.Settings, topic zklayout.ID) bool {
+	// LetterTopics has the group's dead-letter topic, and any overridden one that could take over.
 	mayWriteAll := !slices.ContainsFunc(set.LetterTopics, func(name string) bool { return !rights.CanWrite(name) })
 	return mayWriteAll || s.isListedLetterSource(set, topic)
 }
 
+// isListedLetterSource applies the second rule.
 func (s *Service) isListedLetterSource(set *share.Settings, topic zklayout.ID) bool {
 	t := s.cfg.Cluster.Image().TopicByID(topic)
 	return t != nil && share.HasSource(set.LettersFrom, t.Name)
@@ -113,33 +131,21 @@ func (s *Service) admitIfGroupHasState(ctx context.Context, set *share.Settings,
 // denyLetterSource logs the right that a client lacks for adding a source, and returns the error code for that client.
 func denyLetterSource(rights backend.Rights, set *share.Settings) kerr.Code {
 	for _, name := range set.LetterTopics {
-		rights.NeedWrite(name)
+		rights.NeedWrite(name) // unlike CanWrite, it logs a denial
 	}
 	return kerr.TopicAuthorizationFailed
 }
 
-// AdmitSource implements backend.ShareStates.
-func (s *Service) AdmitSource(ctx context.Context, group string, topic zklayout.ID, rights backend.Rights) kerr.Code {
-	s.awaitGroupConfig(ctx, group)
-	set := s.cfg.Cluster.Settings(s.cfg.Cluster.Image(), group)
-	if s.mayAddLetterSource(rights, set, topic) {
-		return kerr.None
-	}
-	if code := s.admitIfGroupHasState(ctx, set, group, topic); code != kerr.TopicAuthorizationFailed {
-		return code
-	}
-	return denyLetterSource(rights, set)
-}
-
-// noteAdmittedByMember records that a member has admitted the partition as a source for this dead-letter topic.
+// noteAdmittedByMember remembers that a member has passed mayAddLetterSource, for later checks that have no client at
+// hand. That holds as long as the group's dead-letter topic, set.DeadLetters, stays the same.
 func (p *partition) noteAdmittedByMember(set *share.Settings) {
 	if last := p.admittedUnder.Load(); last == nil || last.DeadLetters != set.DeadLetters {
 		p.admittedUnder.Store(set)
 	}
 }
 
-// isAdmittedLetterSource reports whether the first or the second rule has admitted the partition under the group's
-// present settings.
+// isAdmittedLetterSource is that later check, of the first and the second rule. A group without a dead-letter topic
+// always passes.
 func (p *partition) isAdmittedLetterSource(set *share.Settings) bool {
 	last := p.admittedUnder.Load()
 	byMember := last != nil && last.DeadLetters == set.DeadLetters

@@ -15,8 +15,13 @@ import (
 )
 
 // Retention and the expiry of producers need to know when batches were appended, but the batches' timestamps come from
-// the producers and may be anything. The ages file adds what the broker's clock has said. Invariant: if the file is
-// lost, records and producers only stay longer, except the records of a slow clock (retention_holds.go).
+// the producers and may be anything. A partition's ages file has one remedy for each of three problems:
+//   - A batch dated next year would stop retention until then: clampFrom.
+//   - Timestamps do not tell for how long a producer has been idle: stamps (producers_expiry.go).
+//   - Batches written while the machine's clock said 1970 would expire once it is corrected: holds
+//     (retention_holds.go).
+//
+// If the file is lost, records under a hold may expire early. All other records, and producers, only stay longer.
 
 const (
 	agesFile  = "ages"
@@ -31,17 +36,15 @@ const (
 	stampsMax = 128
 )
 
-// ages is the content of the ages file, which adds times of appends to what the batches and the wal record. A log
-// without the file has noAges. Earlier releases ignore the file.
+// ages is the content of the ages file. A log without the file has noAges. Earlier releases ignore the file.
 type ages struct {
 	// clampFrom is the offset from which retention limits a batch's timestamp to the time of its append. Future-dated
 	// batches below it were stored by an earlier release, which kept them until their date.
 	clampFrom int64
-	// stamps tell for how long a producer has been idle (producers_expiry.go). They ascend in both fields.
+	// stamps ascend in both fields.
 	stamps []stamp
-	// holds keep the records that a slow clock has dated from expiring early: from a hold's offset on, records age only
-	// from the clock's correction, which may be pending. Holds come last in the file, and a release that does not know
-	// them ignores a file with holds as damaged.
+	// holds make the records from an offset on age only from the clock's correction. They fill the rest of the file,
+	// without a count. A release that does not know them ignores such a file as damaged.
 	holds []hold
 }
 
@@ -183,7 +186,7 @@ func (store *ageStore) truncate(end int64) error {
 		if end == 0 {
 			a.stamps = nil
 		} else if i >= 0 {
-			a.stamps = append(a.stamps[:i], stamp{end, a.stamps[i].time})
+			a.stamps = append(a.stamps[:i], stamp{end, a.stamps[i].time}) // stamp i is still true of the offsets below end
 		}
 	})
 }
@@ -196,9 +199,10 @@ const timeUnknown = 0
 func (store *ageStore) clampFuture(headers []batch.Header, now int64) error {
 	for i := range headers {
 		h := &headers[i]
-		if h.MaxTimestamp > now+aheadSlack { // the caller's time may be old, or timeUnknown
-			now = store.dir.cfg.Clock.Now()
+		if h.MaxTimestamp <= now+aheadSlack {
+			continue
 		}
+		now = store.dir.cfg.Clock.Now() // the caller's time may be old, or timeUnknown, so check again
 		if h.MaxTimestamp <= now+aheadSlack {
 			continue
 		}
