@@ -21,18 +21,12 @@ import (
 //   - ShareAcknowledge carries the other verdicts, and renewals of locks. The session also sends an empty one to end a
 //     long poll, or to learn of cancelled messages.
 //
-// A receiver (s.r) has a group member for each priority, and each member has a session with each of its brokers. Terms:
-//
-//   - A lease is a message whose lock the session holds. To reclaim is to ask for an earlier session's locks again.
-//   - A backlog is expected while the broker probably has more messages, so that a fetch would not wait.
-//   - A session may hold its accepts back for a moment, so that they share one sync at the broker.
-//   - A suspect is a message that may have crashed a receiver. While isolation is active, the receiver runs those
-//     alone.
-//   - An empty check asks the sessions whether the queue has no messages, and so needs prompt responses.
+// nextRequestLocked chooses the request, buildAckLocked or buildFetchLocked builds it, and fetchWaitLocked decides how
+// long a fetch may wait. The receiver (s.r) has a group member for each priority, and each member has a session with
+// each of its brokers.
 
 const (
-	// longPollWait is how long a broker holds a fetch. Vivarium brokers end the fetch when an acknowledgement follows.
-	// Apache Kafka makes the acknowledgement wait, so its fetches use sessionTick while one may follow.
+	// longPollWait is how long a broker normally holds a fetch.
 	longPollWait = time.Second
 	// idleLongPollWait replaces longPollWait while the session holds no lock, on a connection that many sessions share.
 	idleLongPollWait = 2 * time.Minute
@@ -54,8 +48,8 @@ type sessionRequests struct {
 	pendingFetch, pendingAck *shareCall // the requests in flight, or nil
 	lastSentAt               time.Time
 	partitionsAtBroker       []share.Part // the partitions in the broker's copy of the session
-	mode                     share.Mode   // how the broker was last told to treat suspects (queue_isolation.go)
-	reclaimedInTick          bool         // a reclaim was sent in this tick, so the next one waits (queue_reclaim.go)
+	mode                     share.Mode   // what addModeLocked has last told the broker
+	reclaimedInTick          bool         // limits nextReclaimLocked to one request per sessionTick
 
 	// These are reused, since a request is encoded as soon as it is built.
 	fetchRequest kmsg.ShareFetchRequest
@@ -116,24 +110,25 @@ func (s *shareSession) nextRequestLocked() *shareCall {
 	if s.lingerTimer != nil { // the session is collecting verdicts for one request
 		return nil
 	}
-	if call := s.nextReclaimLocked(); call != nil {
+	if call := s.nextReclaimLocked(); call != nil { // asks for an earlier session's locks again
 		return call
 	}
 
-	records := s.fetchSizeLocked()
+	records := s.fetchSizeLocked() // 0 if no fetch is due
 	piggyback := records > 0 && s.fetchMayCarryVerdictsLocked()
 	verdictsNeedAck := len(s.verdicts) > 0 && !piggyback
-	ackDue := verdictsNeedAck && !s.holdsAcceptsLocked()
+	ackDue := verdictsNeedAck && !s.holdsAcceptsLocked() // accepts may wait a moment, to share a sync at the broker
 	if s.pendingAck == nil && (ackDue || s.mustInterruptFetchLocked()) {
 		return s.buildAckLocked(s.nextEpoch())
 	}
 
-	// With Credit, a released message must come again before later ones, so no fetch may overtake a verdict.
+	// The option Credit promises that a released message comes again before later ones. So no fetch may overtake a
+	// verdict.
 	wouldOvertake := verdictsNeedAck && s.r.q.cfg.Credit > 0
 	if records > 0 && !wouldOvertake {
 		return s.buildFetchLocked(records, piggyback)
 	}
-	if s.cancelPollDueLocked() {
+	if s.cancelPollDueLocked() { // the response lists the messages that were cancelled
 		return s.buildAckLocked(s.nextEpoch())
 	}
 	return nil
@@ -145,7 +140,9 @@ func (s *shareSession) fetchMayCarryVerdictsLocked() bool {
 	if s.partitionsChangedLocked() || hasRenewal(s.verdicts) {
 		return false
 	}
-	if settleWaitsFor(s.verdicts) { // Settle must not wait for a long poll, so the fetch must return at once
+	if settleWaitsFor(s.verdicts) {
+		// A caller of Settle waits for the response, so the fetch must not be a long poll. fetchWaitLocked
+		// sees to that only for a vivarium broker that probably has more messages (a backlog).
 		return s.r.onVivarium && s.expectsBacklog()
 	}
 	return true
@@ -161,13 +158,14 @@ func (s *shareSession) partitionsChangedLocked() bool {
 	return !slices.Equal(s.assigned, s.partitionsAtBroker)
 }
 
-// releaseAllLocked queues a release for each message that a stopping session still holds.
+// releaseAllLocked queues a release for each lease (a locked message) that a stopping session still holds.
 func (s *shareSession) releaseAllLocked() {
 	for _, l := range s.leases {
 		neverStarted := l.state == leaseFetched
 		cutShort := l.state == leaseHandedOut && s.r.endedByCancel
 		stillRuns := l.state == leaseHandedOut && s.r.handlersAbandoned
 
+		// An Untouched release does not count towards the delivery limit, and a Surplus retry keeps its turn.
 		usesNoDelivery := neverStarted || cutShort || l.releaseUncounted
 		remark := share.Remark{Untouched: usesNoDelivery, Surplus: neverStarted}
 		if stillRuns && s.r.q.cfg.DurableLocks { // no other receiver may start the message within the lock's time
@@ -199,6 +197,36 @@ func (s *shareSession) nextEpoch() int32 {
 	epoch := s.epoch
 	s.epoch = epoch%math.MaxInt32 + 1
 	return epoch
+}
+
+// buildAckLocked builds a ShareAcknowledge with the unsent verdicts, which may be none.
+// wire.Extend reuses an element of an earlier request, so the lists in a new entry must be emptied.
+func (s *shareSession) buildAckLocked(epoch int32) *shareCall {
+	req := &s.ackRequest
+	*req = kmsg.ShareAcknowledgeRequest{GroupID: &s.r.q.cfg.Name, MemberID: &s.member.id, ShareSessionEpoch: epoch, Topics: req.Topics[:0]}
+	s.pendingAck = &shareCall{req: req, verdicts: s.takeVerdictsLocked()}
+	if s.pendingFetch != nil {
+		s.pendingFetch.interrupted = true
+	}
+
+	req.IsRenewAck = hasRenewal(s.pendingAck.verdicts)
+	var t *kmsg.ShareAcknowledgeRequestTopic
+	var p *kmsg.ShareAcknowledgeRequestTopicPartition
+	acknowledgements(s.pendingAck.verdicts, s.r.onVivarium, func(part share.Part, b ackBatch) {
+		if t == nil || t.TopicID != part.Topic {
+			t = wire.Extend(&req.Topics)
+			p = nil
+			t.TopicID = part.Topic
+			t.Partitions = t.Partitions[:0]
+		}
+		if p == nil || p.Partition != part.Index {
+			p = wire.Extend(&t.Partitions)
+			p.Partition = part.Index
+			p.AcknowledgementBatches = p.AcknowledgementBatches[:0]
+		}
+		p.AcknowledgementBatches = append(p.AcknowledgementBatches, kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch(b))
+	})
+	return s.pendingAck
 }
 
 // takeVerdictsLocked removes and returns the verdicts for one request, in the order that the protocol requires.
@@ -240,88 +268,29 @@ func acknowledgements(verdicts []verdict, remarks bool, yield func(share.Part, a
 	}
 }
 
-// partitionEntry returns a request's entry for a partition, which it appends unless it is already the last.
-// wire.Extend reuses an element of an earlier request, so the lists in a new entry must be emptied.
-func partitionEntry(topics *[]kmsg.ShareFetchRequestTopic, part share.Part) *kmsg.ShareFetchRequestTopicPartition {
-	if n := len(*topics); n == 0 || (*topics)[n-1].TopicID != part.Topic {
-		t := wire.Extend(topics)
-		t.TopicID = part.Topic
-		t.Partitions = t.Partitions[:0]
-	}
-	t := &(*topics)[len(*topics)-1]
-	if n := len(t.Partitions); n == 0 || t.Partitions[n-1].Partition != part.Index {
-		p := wire.Extend(&t.Partitions)
-		p.Partition = part.Index
-		p.AcknowledgementBatches = p.AcknowledgementBatches[:0]
-	}
-	return &t.Partitions[len(t.Partitions)-1]
-}
+// buildFetchLocked builds a fetch with a strict record limit. It carries either verdicts or the session's partitions.
+func (s *shareSession) buildFetchLocked(records int, piggyback bool) *shareCall {
+	prefers, waitMax := s.preferenceLocked() // new messages, retries, or by default both InTurn
+	wait := min(s.fetchWaitLocked(piggyback), waitMax)
+	req := s.newFetchRequestLocked()
+	req.MaxWaitMillis = int32(wait.Milliseconds())
+	req.MaxRecords = int32(records)
+	req.BatchSize = int32(records)
 
-// buildAckLocked builds a ShareAcknowledge with the unsent verdicts, which may be none.
-func (s *shareSession) buildAckLocked(epoch int32) *shareCall {
-	req := &s.ackRequest
-	*req = kmsg.ShareAcknowledgeRequest{GroupID: &s.r.q.cfg.Name, MemberID: &s.member.id, ShareSessionEpoch: epoch, Topics: req.Topics[:0]}
-	s.pendingAck = &shareCall{req: req, verdicts: s.takeVerdictsLocked()}
-	if s.pendingFetch != nil {
-		s.pendingFetch.interrupted = true
+	s.addModeLocked(req)
+	if prefers != share.InTurn {
+		req.UnknownTags.Set(wire.PreferenceTag, []byte{byte(prefers)})
 	}
 
-	req.IsRenewAck = hasRenewal(s.pendingAck.verdicts)
-	var t *kmsg.ShareAcknowledgeRequestTopic
-	var p *kmsg.ShareAcknowledgeRequestTopicPartition
-	acknowledgements(s.pendingAck.verdicts, s.r.onVivarium, func(part share.Part, b ackBatch) {
-		if t == nil || t.TopicID != part.Topic {
-			t = wire.Extend(&req.Topics)
-			p = nil
-			t.TopicID = part.Topic
-			t.Partitions = t.Partitions[:0]
-		}
-		if p == nil || p.Partition != part.Index {
-			p = wire.Extend(&t.Partitions)
-			p.Partition = part.Index
-			p.AcknowledgementBatches = p.AcknowledgementBatches[:0]
-		}
-		p.AcknowledgementBatches = append(p.AcknowledgementBatches, kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch(b))
-	})
-	return s.pendingAck
-}
-
-// fetchWaitLocked returns how long the broker may hold the next fetch. With piggyback, that fetch carries verdicts.
-func (s *shareSession) fetchWaitLocked(piggyback bool) time.Duration {
-	if s.r.isolation.active {
-		return 0
+	s.r.fetchCount++
+	s.lastFetch = s.r.fetchCount
+	s.pendingFetch = &shareCall{req: req, recordsMax: records, prefers: prefers, wait: wait, opensSession: req.ShareSessionEpoch == openingEpoch}
+	if piggyback {
+		s.piggybackVerdictsLocked(req)
+	} else {
+		s.listPartitionsLocked(req)
 	}
-	otherSessionsWait := s.r.sessionCount > 1 && s.r.prefetchLimitLocked() == 0 // with slow handlers they take turns
-
-	if s.r.onVivarium {
-		lowerPrioritiesWait := s.member.priority > 0
-		settleWaits := piggyback && settleWaitsFor(s.verdicts)
-		responseAwaited := lowerPrioritiesWait || settleWaits || otherSessionsWait
-		if s.emptyCheckPendingLocked() || (s.expectsBacklog() && responseAwaited) {
-			return 0
-		}
-		return s.longPollWaitLocked()
-	}
-
-	switch {
-	case s.emptyCheckPendingLocked(): // Apache Kafka needs a moment to load a partition's state
-		return sessionTick
-	case s.expectsBacklog() && s.epoch != openingEpoch && otherSessionsWait:
-		return turnWait
-	case s.expectsBacklog() || len(s.leases) > 0: // an acknowledgement may follow, and would wait behind the fetch
-		return sessionTick
-	}
-	return s.longPollWaitLocked()
-}
-
-// longPollWaitLocked returns how long the broker may hold a fetch whose response holds nothing up.
-func (s *shareSession) longPollWaitLocked() time.Duration {
-	mayIdle := len(s.leases) == 0 && (!s.expectsBacklog() || len(s.r.members) == 1)
-	isFailure := func(v verdict) bool { return v.failedLease != nil } // a failure is logged only after the response
-	if s.conn.Shared() && mayIdle && !slices.ContainsFunc(s.verdicts, isFailure) {
-		return idleLongPollWait
-	}
-	return min(longPollWait, max(s.lockDuration/10, sessionTick))
+	return s.pendingFetch
 }
 
 // newFetchRequestLocked returns the session's next request, as a fetch for no records.
@@ -337,22 +306,16 @@ func (s *shareSession) newFetchRequestLocked() *kmsg.ShareFetchRequest {
 
 	// The opening fetch tells a vivarium broker which extensions the session uses.
 	s.r.addReceiverConfig(&req.UnknownTags)
-	req.UnknownTags.Set(wire.NoticeTag, []byte{0})
+	req.UnknownTags.Set(wire.NoticeTag, []byte{0}) // asks for a share.Notice in the response
 	if s.r.wantsReclaimableLocks() {
 		req.UnknownTags.Set(wire.ReclaimTag, share.EncodeReclaims(nil))
 	}
 	return req
 }
 
-// buildFetchLocked builds a fetch with a strict record limit. It carries either verdicts or the session's partitions.
-func (s *shareSession) buildFetchLocked(records int, piggyback bool) *shareCall {
-	prefers, waitMax := s.preferenceLocked()
-	wait := min(s.fetchWaitLocked(piggyback), waitMax)
-	req := s.newFetchRequestLocked()
-	req.MaxWaitMillis = int32(wait.Milliseconds())
-	req.MaxRecords = int32(records)
-	req.BatchSize = int32(records)
-
+// addModeLocked tells the broker how to treat suspects, if that has changed. A suspect is a message that may have
+// crashed a receiver. While isolation is active, the receiver fetches and runs suspects alone (queue_isolation.go).
+func (s *shareSession) addModeLocked(req *kmsg.ShareFetchRequest) {
 	mode := s.modeLocked()
 	if mode == share.Alone {
 		s.r.isolation.fetcher = s
@@ -361,19 +324,6 @@ func (s *shareSession) buildFetchLocked(records int, piggyback bool) *shareCall 
 		s.mode = mode
 		req.UnknownTags.Set(wire.ModeTag, []byte{byte(mode), s.r.q.cfg.crashesMax()})
 	}
-	if prefers != share.InTurn {
-		req.UnknownTags.Set(wire.PreferenceTag, []byte{byte(prefers)})
-	}
-
-	s.r.fetchCount++
-	s.lastFetch = s.r.fetchCount
-	s.pendingFetch = &shareCall{req: req, recordsMax: records, prefers: prefers, wait: wait, opensSession: req.ShareSessionEpoch == openingEpoch}
-	if piggyback {
-		s.piggybackVerdictsLocked(req)
-	} else {
-		s.listPartitionsLocked(req)
-	}
-	return s.pendingFetch
 }
 
 // piggybackVerdictsLocked adds the verdicts that are due to the fetch that is being built.
@@ -410,4 +360,68 @@ func (s *shareSession) listPartitionsLocked(req *kmsg.ShareFetchRequest) {
 func (s *shareSession) isAssigned(part share.Part) bool {
 	_, ok := slices.BinarySearchFunc(s.assigned, part, share.Part.Compare)
 	return ok
+}
+
+// partitionEntry returns a request's entry for a partition, which it appends unless it is already the last.
+func partitionEntry(topics *[]kmsg.ShareFetchRequestTopic, part share.Part) *kmsg.ShareFetchRequestTopicPartition {
+	if n := len(*topics); n == 0 || (*topics)[n-1].TopicID != part.Topic {
+		t := wire.Extend(topics)
+		t.TopicID = part.Topic
+		t.Partitions = t.Partitions[:0]
+	}
+	t := &(*topics)[len(*topics)-1]
+	if n := len(t.Partitions); n == 0 || t.Partitions[n-1].Partition != part.Index {
+		p := wire.Extend(&t.Partitions)
+		p.Partition = part.Index
+		p.AcknowledgementBatches = p.AcknowledgementBatches[:0]
+	}
+	return &t.Partitions[len(t.Partitions)-1]
+}
+
+// fetchWaitLocked returns how long the broker may hold the next fetch. With piggyback, that fetch carries verdicts.
+// A fetch is a long poll unless something waits for its response, such as a check whether the queue is empty.
+func (s *shareSession) fetchWaitLocked(piggyback bool) time.Duration {
+	if s.r.isolation.active { // see addModeLocked
+		return 0
+	}
+	// A receiver with slow handlers prefetches nothing, and its sessions fetch in turns.
+	otherSessionsWait := s.r.sessionCount > 1 && s.r.prefetchLimitLocked() == 0
+	if !s.r.onVivarium {
+		return s.apacheFetchWaitLocked(otherSessionsWait)
+	}
+
+	// These three wait only for a broker that probably has more messages. If it has none, they must learn that at once.
+	lowerPrioritiesWait := s.member.priority > 0
+	settleWaits := piggyback && settleWaitsFor(s.verdicts)
+	responseAwaited := lowerPrioritiesWait || settleWaits || otherSessionsWait
+	if s.emptyCheckPendingLocked() || (s.expectsBacklog() && responseAwaited) {
+		return 0
+	}
+	return s.longPollWaitLocked()
+}
+
+// apacheFetchWaitLocked is fetchWaitLocked for Apache Kafka, which differs in two ways. It needs a moment to load a
+// partition's state, so the wait is never 0. And an acknowledgement does not end a long poll, but waits behind it.
+func (s *shareSession) apacheFetchWaitLocked(otherSessionsWait bool) time.Duration {
+	switch {
+	case s.emptyCheckPendingLocked():
+		return sessionTick
+	case s.expectsBacklog() && s.epoch != openingEpoch && otherSessionsWait:
+		return turnWait // much shorter than sessionTick
+	case s.expectsBacklog() || len(s.leases) > 0: // an acknowledgement may follow
+		return sessionTick
+	}
+	return s.longPollWaitLocked()
+}
+
+// longPollWaitLocked returns how long the broker may hold a fetch whose response holds nothing up.
+func (s *shareSession) longPollWaitLocked() time.Duration {
+	// With several priorities, the handlers go by the expected backlogs, which the response corrects.
+	backlogMatters := s.expectsBacklog() && len(s.r.members) != 1
+	mayIdle := len(s.leases) == 0 && !backlogMatters
+	isFailure := func(v verdict) bool { return v.failedLease != nil } // a failure is logged only after the response
+	if s.conn.Shared() && mayIdle && !slices.ContainsFunc(s.verdicts, isFailure) {
+		return idleLongPollWait
+	}
+	return min(longPollWait, max(s.lockDuration/10, sessionTick)) // a poll takes only a small part of a lock's time
 }

@@ -15,6 +15,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// A Relay is publish and subscribe through a broker's memory. A link is its connection to that broker, on which
+// requests and responses each carry a list of operations (relay.Op).
+//
 // A relay must follow its topic's leader, and the broker keeps subscriptions only for the life of a connection.
 // Messages may be lost between two connections, so the relay reports each possible gap with ErrMessagesLost.
 //
@@ -22,9 +25,6 @@ import (
 //  2. After the first response, the link registers all subscriptions and accepts messages.
 //  3. At least one request is always in flight, so that the broker can deliver messages in the response.
 //  4. When the link fails or the leader changes, waiting requests fail, and run connects again.
-//
-// A Relay is publish and subscribe through a broker's memory. A "link" is its connection, on which requests and
-// responses each carry a list of operations (relay.Op).
 
 const (
 	// Publishers block at relayUnsentBytes. While relayInFlightMax requests are in flight, messages are batched.
@@ -42,7 +42,7 @@ func (r *Relay) run() {
 	const createMissing = false
 	c.cluster.Track(r.ctx, createMissing, r.metadataChanged, r.topic)
 	defer c.pool.CloseClass(r.class)
-	var streak retry.Lasting
+	var streak retry.Lasting // how long the failures have lasted, for the log
 	var topicRedeclarer redeclarer
 	for failures := 1; ; failures++ {
 		began := time.Now()
@@ -62,7 +62,7 @@ func (r *Relay) run() {
 			failures = 1
 			streak = retry.Lasting{}
 		}
-		if c.missing(r.topic) {
+		if c.missing(r.topic) { // create the topic again, in the background
 			topicRedeclarer.start(r.ctx, c, []string{r.topic}, func(ctx context.Context) error { return c.ensureTopic(ctx, r.topic, nil) })
 		}
 
@@ -269,7 +269,7 @@ func (r *Relay) decodeMessage(op relay.Op) *Message {
 	both := &struct { // one allocation for the message and its origin
 		Message
 		from relayed
-	}{from: relayed{r, op.Peer, op.ID}}
+	}{from: relayed{r: r, peer: op.Peer, requestID: op.ID}}
 	m := &both.Message
 	record := relay.Decode(op.Body)
 	m.read(&record)

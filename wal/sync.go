@@ -33,9 +33,9 @@ func (l *Log) waitDurableLocked(target uint64) error {
 		switch {
 		case l.flushing && target <= l.flushTarget: // the running flush covers target
 			l.waitForFlushLocked(l.flushNumber)
-		case l.flushing || l.exclusive:
+		case l.flushing || l.exclusive: // a later flush is needed; the end of an exclusive operation wakes all waiters
 			l.waitForFlushLocked(l.flushNumber + 1)
-		case l.flushLeaderYielding:
+		case l.flushLeaderYielding: // another caller is about to flush, and will cover target
 			l.waitForFlushLocked(l.flushNumber)
 		default:
 			l.leadFlushLocked() // a failure poisons the log, which the next iteration finds
@@ -59,7 +59,8 @@ func (l *Log) leadFlushLocked() {
 }
 
 // waitForFlushLocked waits for a wake-up from the flush with the number n. Log.flushNumber is the number of the running
-// flush or, if none is running, of the next.
+// flush or, if none is running, of the next. Only that flush and the one after it have waiters, so n%2 tells them
+// apart.
 func (l *Log) waitForFlushLocked(n uint64) {
 	l.flushWaiters[n%2]++
 	l.flushDone[n%2].Wait()
@@ -86,7 +87,7 @@ func (l *Log) flushLocked() error {
 	l.wakeFlushWaitersLocked()
 
 	l.flushNumber++
-	if l.exclusive {
+	if l.exclusive { // an exclusive operation has arrived during the I/O, and waits for this flush
 		l.idleCond.Broadcast()
 	}
 	l.scheduleFlushLocked()
@@ -94,7 +95,7 @@ func (l *Log) flushLocked() error {
 }
 
 // wakeFlushWaitersLocked wakes all callers that waited for the flush that has just ended, and one of those that wait
-// for the next. No later flush has waiters, so two condition variables take turns.
+// for the next.
 func (l *Log) wakeFlushWaitersLocked() {
 	ended, next := l.flushNumber%2, (l.flushNumber+1)%2
 	l.expectedSyncers = 1 + l.flushWaiters[ended] + l.flushWaiters[next]

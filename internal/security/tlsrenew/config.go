@@ -70,8 +70,8 @@ func Load(c *tls.Config, f Files) error {
 	c.GetConfigForClient = o.configForClient
 	o.mark(c)
 	if f.SkipHostname {
-		// These checks serve dialers of other libraries; Dialing replaces them. Each verifies the chain alone, so the
-		// caller may overwrite one.
+		// crypto/tls can skip the host name only by skipping all verification, so callbacks verify the chain instead.
+		// Either is enough, in case the caller overwrites one. They serve other libraries: Dialing replaces them.
 		c.InsecureSkipVerify = true
 		c.VerifyPeerCertificate = s.verifyPeer
 		c.VerifyConnection = s.verifyConnection
@@ -123,7 +123,7 @@ func (o *origin) withCurrentFiles(c *tls.Config) *tls.Config {
 		return c
 	}
 	if callerHasAdded := !o.callersPool.Equal(o.atLoad.pool); callerHasAdded {
-		return c
+		return c // the new pool would lack the caller's certificates
 	}
 	if c.RootCAs == o.callersPool {
 		c.RootCAs = latest.pool
@@ -139,7 +139,7 @@ func CanServe(c *tls.Config) bool {
 	if len(c.Certificates) > 0 || c.GetCertificate != nil {
 		return true
 	}
-	if hasLoadedCallback(c) {
+	if hasLoadedCallback(c) { // Load sets it even without a key file, so see whether it gives a certificate
 		c = renewed(c)
 		return len(c.Certificates) > 0 || c.GetCertificate != nil
 	}

@@ -21,6 +21,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
 )
 
+// This file derives each server's configuration for an ensemble in one process. It also refuses to start on existing
+// directories with a number of servers that could lose acknowledged writes.
+
 // configure chooses each member's addresses and disk, and prepares its directory.
 func (e *Ensemble) configure(ctx context.Context, cfg *Config) error {
 	specs := make([]membership.ServerSpec, 0, cfg.Servers)
@@ -99,7 +102,7 @@ func newMember(cfg *Config, id int64) *member {
 func (e *Ensemble) prepareDirs(cfg *Config) (isNew bool, err error) {
 	restore := datadir.Restorer(cfg.Backup)
 	isNew = true
-	hadOneVoter := true   // at most one server has voted, so that server holds the whole history
+	hadOneVoter := true   // no directory knows of a second voter, so one server holds the whole history
 	var maybeLost []int64 // servers whose directories are empty and lack markNew's mark, as after the loss of a disk
 	for _, id := range e.IDs() {
 		m := e.members[id]
@@ -151,7 +154,7 @@ func (e *Ensemble) publishedSpecs(specs []membership.ServerSpec, cfg *Config) []
 		host, clientAddress := publishedAddress(endpoints[at])
 		spec.Client = clientAddress
 		if inMemory {
-			spec.Peer = net.JoinHostPort(host, strconv.Itoa(peerPort+i))
+			spec.Peer = net.JoinHostPort(host, strconv.Itoa(peerPort+i)) // only listed; +i keeps them distinct
 		}
 	}
 	return published
@@ -181,7 +184,8 @@ func (e *Ensemble) markNew() error {
 		if err := vfs.MakeDir(m.fs, m.cfg.DataDir); err != nil {
 			return err
 		}
-		if err := txnlog.Create(m.fs, m.cfg.DataDir, true); err != nil {
+		const bootstrap = true
+		if err := txnlog.Create(m.fs, m.cfg.DataDir, bootstrap); err != nil {
 			return err
 		}
 	}

@@ -290,7 +290,7 @@ func (s *loop) afterApplying() {
 	s.passFence()
 	s.checkServing()
 	s.retryBacklog()
-	s.snapshots.refillAfterWrites()
+	s.snapshots.checkSpaceAfterWrites()
 	s.digests.AnswerPolls()
 }
 

@@ -16,10 +16,7 @@ import (
 //  2. It does what zab asks for in return: it sends messages, starts a write and applies entries (drain).
 //  3. It flushes the output to the peers.
 //
-// An idle loop sleeps through several ticks, and counts them when it wakes (countSleptTicks).
-//
-// s.pace slows the timers of an idle cluster in tests. s.lead is nil unless the server is an established leader. A
-// "move" takes the ensemble to new addresses (Config.Relocate).
+// An idle loop sleeps through several ticks, and counts them when it wakes (loop_sleep.go).
 
 // eventsKeepMax bounds the mailbox capacity that is kept after a burst. sweepPerTick bounds the old versions that an
 // idle server's tree frees at a time.
@@ -33,7 +30,7 @@ const (
 func (s *loop) run() {
 	spawn.GrowStack()
 	defer s.disk.watchdog.Stop()
-	s.ticker = s.pace.New(s.tick)
+	s.ticker = s.pace.New(s.tick) // in tests, pace slows the ticks of an idle cluster
 	defer s.ticker.Stop()
 	var events []event
 	s.drain()
@@ -64,7 +61,7 @@ func (s *loop) run() {
 		s.cachedTime.invalidate()
 		s.drain()
 		s.peers.Flush(smallBatch, firstPeer)
-		s.wakeIfBusy()
+		s.wakeIfBusy() // ends a sleep, so that the ticks resume
 	}
 }
 
@@ -118,17 +115,18 @@ func (s *loop) onPeerEvent(e *peer.Event) {
 	switch e.Kind {
 	case peer.EventMessage:
 		s.zab.Step(*e.Message)
-		s.sendMembers(e.Message)
+		s.sendMembers(e.Message) // only to a looking server whose configuration is outdated
 	case peer.EventUnreachable:
 		delete(s.peerInfos, e.Peer)
 		s.disk.spaceLedger.Forget(int64(e.Peer))
 		s.zab.Unreachable(e.Peer)
-	case peer.EventProgress:
+	case peer.EventProgress: // a long transfer has advanced, so the peer is alive
 		s.zab.Heard(e.Peer)
-	case peer.EventWork:
+	case peer.EventWork: // a request to the leader, or the leader's response
 		s.onWork(e.Peer, e.Work)
-	case peer.EventInfo:
+	case peer.EventInfo: // the peer describes itself and its history
 		s.onPeerInfo(e.Peer, e.Info)
+	// These two occur while the ensemble moves to new addresses (relocate.go).
 	case peer.EventReached:
 		s.reachedAtNewAddress = true
 		s.advanceMove()
@@ -141,10 +139,10 @@ func (s *loop) onPeerEvent(e *peer.Event) {
 // drain carries out the protocol's Ready values until there are none. Once the server has failed, it applies and sends
 // nothing more.
 func (s *loop) drain() {
-	// zab may have no use for a snapshot that it was offered.
+	// A snapshot that zab was offered for a learner pins the tree. Release it if no message has taken it.
 	defer func() { s.unsentSnapshots = snapshot.ReleaseUnsent(s.unsentSnapshots) }()
 	for s.ctx.Err() == nil {
-		rd, ok := s.zab.Ready()
+		rd, ok := s.zab.Ready()   // rd is empty unless ok
 		s.recordBeforeActing(&rd) // the voters and the accepted epoch, which a peer needs if it loses its disk
 		if s.ctx.Err() != nil {
 			return
@@ -166,7 +164,7 @@ func (s *loop) actOn(rd *zab.Ready) {
 	onLoop := rd.Persist != nil && s.writesOnLoop()
 	if rd.Persist != nil {
 		s.outstandingWrite = rd.Persist
-		if s.lead == nil {
+		if s.lead == nil { // this server is not an established leader
 			s.observeAge(&s.stats.EntryAge.Proposed, rd.Persist.Entries)
 		}
 		if !onLoop {
@@ -181,11 +179,11 @@ func (s *loop) actOn(rd *zab.Ready) {
 		s.yieldsLeft = yieldsAfterBatch // see gather
 	}
 	s.apply(rd.Committed)
-	for _, b := range rd.Barriers {
+	for _, b := range rd.Barriers { // a quorum has confirmed the leadership, as a client's sync needs
 		s.onBarrier(b)
 	}
 
-	s.digests.WantSnapshots(rd.SnapshotsWanted)
+	s.digests.WantSnapshots(rd.SnapshotsWanted) // the tree is compared with the peers' before a learner gets it
 	for i := range rd.HistoryWanted {
 		s.readHistory(rd.HistoryWanted[i])
 	}
@@ -193,7 +191,7 @@ func (s *loop) actOn(rd *zab.Ready) {
 	if rd.Role != nil {
 		s.onRole(rd.Role)
 	}
-	s.proveMembership()
+	s.proveMembership() // a leader follows a committed configuration with an empty entry
 	s.advanceMove()
 	if onLoop {
 		s.writeOnLoop(diskWrite{write: rd.Persist, afterSync: rd.AfterSync})
@@ -259,13 +257,13 @@ func (s *loop) onPersisted(e *event) {
 	if completesCopy && durable {
 		s.endRepair()
 	}
-	if completesCopy && s.peers.Info().Has(peer.InfoPartial) {
+	if completesCopy && s.peers.Info().Has(peer.InfoPartial) { // the peers were last told that the copy is partial
 		s.announceInfo()
 	}
-	if s.mustDiscardHistory {
+	if s.mustDiscardHistory { // reviewVote does that, but not during a write
 		s.reviewVote()
 	}
-	s.rewriteIfDue() // a busy server is between two writes only now
+	s.rewriteIfDue() // replaces damaged files; a busy server is between two writes only now
 }
 
 // onTick advances the clocks of the protocol and of sessions.
@@ -283,10 +281,10 @@ func (s *loop) onTick() {
 
 	now := time.Since(s.started)
 	s.advanceClock(now)
-	s.reaper.Tick(now, s.lead != nil)
+	s.reaper.Tick(now, s.lead != nil) // deletes expired TTL znodes and empty containers
 	if now-s.lastHousekeeping < s.cfg.TickTime/2 {
 		if s.leases.touchesDue() {
-			s.leases.touchSessions()
+			s.leases.touchSessions() // tells the leader which clients are alive
 		}
 		return
 	}
@@ -297,9 +295,13 @@ func (s *loop) onTick() {
 func (s *loop) housekeep(now time.Duration) {
 	s.lastHousekeeping = now
 	s.wallClock.Read() // notices and logs a jump of the wall clock, on followers too
+
+	// Replace a history that has diverged or is damaged.
 	s.startOverIfDiverged()
 	s.repairIfDue(now)
 	s.rewriteIfDue()
+
+	// Review who votes and at which address, and report an election that does not end.
 	s.reviewVote()
 	s.correctMembership()
 	s.advanceMove()
@@ -308,6 +310,7 @@ func (s *loop) housekeep(now time.Duration) {
 	s.reportNoLeader(now)
 	s.hasOldVersions = s.tree.Load().Sweep(sweepPerTick)
 
+	// Look after the clients and their sessions.
 	s.dropClosedRequests()
 	s.leases.touchSessions()
 	s.expireSessions()
@@ -315,10 +318,11 @@ func (s *loop) housekeep(now time.Duration) {
 	s.checkReadOnly(now)
 	s.digests.Tick(now, s.role.Established)
 
-	s.snapshots.refillPeriodically()
+	// Free disk space.
+	s.snapshots.checkSpacePeriodically()
 	s.snapshots.saveIfDue()
 	s.snapshots.purgeIfDue(now)
-	s.pruneTailsIfDue(now)
+	s.pruneTailsIfDue(now) // the entries that startOverIfDiverged has set aside
 }
 
 // advanceClock moves the session clock to now, an uptime, but by at most one TickTime.

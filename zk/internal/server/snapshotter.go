@@ -22,13 +22,11 @@ import (
 //
 // A full disk needs more. The server holds back a reserve of disk space, so that it can still write then:
 //
-//  1. Whenever the log has grown notably, refillReserve tries to bring the reserve back to its full size.
-//  2. If that finds the disk nearly full, the log rolls to a new segment. compactZxid is the last entry before it.
+//  1. refillReserve tries to bring the reserve back to its full size. It runs when the log has grown, while the reserve
+//     is short, and when deletions have shrunk the tree, so that a new snapshot would be smaller than the last.
+//  2. If the disk turns out to be nearly full, the log rolls to a new segment. compactZxid is the last entry before it.
 //  3. Once that entry is applied, a snapshot covers all older segments. compact saves one, and deletes those segments
 //     and all older snapshots.
-//
-// The log's growth is measured by spaceLedger.Spent (Ledger.Spent), a running total of the disk space that applied
-// entries may take.
 //
 // The decisions are made on the loop, the goroutine that owns the server's state. The I/O runs on other goroutines,
 // which pass their results back through inbox.
@@ -46,12 +44,16 @@ type snapshotter struct {
 	nextPurgeAt          time.Duration // the uptime at which the next purge is due
 
 	// The state of the three steps for a full disk.
-	refilling         bool  // a goroutine is refilling the disk's reserve
-	spentAtRefill     int64 // Ledger.Spent when the last refill began
-	compactDue        bool  // a compaction begins once compactZxid is applied
-	compactZxid       zab.Zxid
-	spentAtCompaction int64 // Ledger.Spent at the last compaction
-	compactedBytes    int64 // the size of the last compaction's snapshot; 0 before the first
+	refilling   bool // a goroutine is doing steps 1 and 2
+	compactDue  bool // set after step 2, and cleared by step 3
+	compactZxid zab.Zxid
+
+	// Growth and shrinking are measured from these baselines.
+	spentAtRefill     int64 // for logGrownSince: when the last refill began
+	spentAtCompaction int64 // for logGrownSince: when the last compaction began
+	// baselineTreeBytes is the tree's size at the last compaction, or 0 before the first. It is lowered when the tree
+	// shrinks on a disk that needs no compaction, so that one shrinking causes only one refill.
+	baselineTreeBytes int64
 }
 
 // countEntry counts an applied entry of that size towards the next snapshot.
@@ -61,7 +63,7 @@ func (s *snapshotter) countEntry(bytes int) {
 }
 
 // pin pins this server's tree for a goroutine to read. If the reader finds the tree damaged, the server
-// stops, because saving that tree would replace good data.
+// stops, because saving that tree would replace good data. members, the configuration as of the tree, may be nil.
 func (s *snapshotter) pin(members *zab.Membership) *snapshot.Handle {
 	return snapshot.Take(s.tree.Load(), members, func(err error) { s.inbox.call(func() { s.fail(err) }) })
 }
@@ -122,23 +124,22 @@ func (s *snapshotter) purgeIfDue(now time.Duration) {
 	})
 }
 
-// refillAfterWrites refills the disk's reserve once enough has been written since the last refill.
-func (s *snapshotter) refillAfterWrites() {
+// checkSpaceAfterWrites starts the steps for a full disk that writes make due: step 3, and step 1 if the log has grown.
+func (s *snapshotter) checkSpaceAfterWrites() {
 	s.compactIfDue()
 	if !s.refilling && s.logGrownSince(s.spentAtRefill) {
-		const treeShrunk = false // only refillPeriodically looks for that
+		const treeShrunk = false // only checkSpacePeriodically looks for that
 		s.refillReserve(treeShrunk)
 	}
 }
 
-// refillPeriodically is refillAfterWrites for housekeeping. It also refills while the reserve is short, and after
-// deletions have shrunk the tree, when a compaction could free space.
-func (s *snapshotter) refillPeriodically() {
+// checkSpacePeriodically starts step 3 if it is due, and step 1 for any of its three reasons.
+func (s *snapshotter) checkSpacePeriodically() {
 	s.compactIfDue()
 	if s.refilling {
 		return
 	}
-	treeShrunk := s.compactedBytes-snapshot.EstimateBytes(s.tree.Load()) >= s.notableBytes()
+	treeShrunk := s.baselineTreeBytes-snapshot.EstimateBytes(s.tree.Load()) >= s.notableBytes()
 	if treeShrunk || s.logGrownSince(s.spentAtRefill) || s.disk.reserves.ReserveShort() {
 		s.refillReserve(treeShrunk)
 	}
@@ -147,14 +148,14 @@ func (s *snapshotter) refillPeriodically() {
 // notableBytes returns the least change in size that is worth the I/O of a refill or a compaction.
 func (s *snapshotter) notableBytes() int64 { return s.disk.reserves.LogReserveBytes() / 8 }
 
-// logGrownSince reports whether the log has grown notably since Ledger.Spent, the disk space that all applied entries
-// may take, had the given value.
+// logGrownSince reports whether the log has grown notably since spaceLedger.Spent had the given value. Spent is a
+// running total of the disk space that applied entries may take.
 func (s *snapshotter) logGrownSince(spent int64) bool {
 	return s.disk.spaceLedger.Spent()-spent >= s.notableBytes()
 }
 
-// refillReserve starts a goroutine that refills the disk's reserve. If the disk is too full, a compaction becomes due.
-// treeShrunk says that the tree is notably smaller than at the last compaction.
+// refillReserve starts a goroutine for steps 1 and 2. treeShrunk says that the tree is notably smaller than
+// baselineTreeBytes.
 func (s *snapshotter) refillReserve(treeShrunk bool) {
 	treeBytes := snapshot.EstimateBytes(s.tree.Load())
 	mayCompact := s.worthCompacting(treeBytes)
@@ -167,9 +168,9 @@ func (s *snapshotter) refillReserve(treeShrunk bool) {
 			if rolled {
 				s.compactDue = true
 				s.compactZxid = last
-				s.refillAfterWrites()
-			} else if treeShrunk && mayCompact { // the disk has space, so this shrinking need not be looked at again
-				s.compactedBytes = treeBytes
+				s.checkSpaceAfterWrites() // that entry may be applied already
+			} else if treeShrunk && mayCompact { // a compaction was allowed, but the disk needs none
+				s.baselineTreeBytes = treeBytes
 			}
 		})
 	})
@@ -181,8 +182,8 @@ func (s *snapshotter) worthCompacting(treeBytes int64) bool {
 	if keepsAllHistory || s.compactDue || s.busy {
 		return false
 	}
-	treeResized := max(treeBytes-s.compactedBytes, s.compactedBytes-treeBytes) >= s.notableBytes()
-	return s.compactedBytes == 0 || s.logGrownSince(s.spentAtCompaction) || treeResized
+	treeResized := max(treeBytes-s.baselineTreeBytes, s.baselineTreeBytes-treeBytes) >= s.notableBytes()
+	return s.baselineTreeBytes == 0 || s.logGrownSince(s.spentAtCompaction) || treeResized
 }
 
 // refillOrRoll does the I/O of refillReserve. If the disk is nearly full and mayCompact is set, it begins a new log
@@ -199,6 +200,7 @@ func (s *snapshotter) refillOrRoll(mayCompact bool) (last zab.Zxid, rolled bool)
 	return last, err == nil
 }
 
+// compactIfDue starts step 3. The digest checker sees every applied entry, and so knows the last zxid.
 func (s *snapshotter) compactIfDue() {
 	maySnapshot := !s.busy && !s.digests.Disputed()
 	if s.compactDue && s.digests.Applied() >= s.compactZxid && maySnapshot {
@@ -210,7 +212,7 @@ func (s *snapshotter) compactIfDue() {
 func (s *snapshotter) compact() {
 	s.compactDue = false
 	s.spentAtCompaction = s.disk.spaceLedger.Spent()
-	s.compactedBytes = snapshot.EstimateBytes(s.tree.Load())
+	s.baselineTreeBytes = snapshot.EstimateBytes(s.tree.Load())
 	snap := s.begin()
 	s.goroutines.Go(func() {
 		defer snap.Release() // in case writing never began

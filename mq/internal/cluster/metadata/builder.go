@@ -37,7 +37,7 @@ type Builder struct {
 	topics map[string]*topicNodes
 	image  *Image
 	dirty  map[string]*changes // of topics to rebuild
-	// reports are the health reports by broker. reportsDirty says that the next image needs a new diagnosis.
+	// reports are the brokers' health reports. After a change (reportsDirty), diagnose computes Image.Diagnosis anew.
 	reports      map[int32]zklayout.Report
 	reportsDirty bool
 	copied       copiedParts
@@ -410,7 +410,7 @@ func (b *Builder) Image() (img *Image, changed []string) {
 		slices.Sort(changed)
 		clear(b.dirty)
 	}
-	if b.copied.brokers || b.copied.features || b.copied.configs {
+	if b.copied.brokers || b.copied.features || b.copied.configs { // a part is copied only when it changes
 		b.image.brokersRevision = newRevision()
 	}
 	if b.digest != b.image.Digest {
@@ -441,7 +441,8 @@ func (b *Builder) rebuild(next *Image, name string) {
 	}
 
 	t := &Topic{Name: name, ID: n.topic.ID, Created: n.created, Czxid: n.czxid, Version: n.version, Config: n.config, Partitions: make([]Partition, len(n.topic.Replicas))}
-	if t.ID.IsZero() && n.backupIDCzxid >= n.czxid { // a tool has left out the id, and the controller is about to restore it
+	backupIsCurrent := n.backupIDCzxid >= n.czxid // an older id znode belongs to an earlier topic of this name
+	if t.ID.IsZero() && backupIsCurrent {         // a tool has left out the id, which the controller will restore
 		t.ID = n.backupID
 	}
 	t.Adding = n.topic.Adding

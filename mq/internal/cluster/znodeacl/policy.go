@@ -13,7 +13,10 @@ import (
 )
 
 // A znode is "closed" if it has the brokers' ACL, and "open" if everybody may write it. A cluster is closed if
-// /brokers/ids is. A node is a broker that runs with its own ZooKeeper server.
+// /brokers/ids is. An open cluster stays open until every broker has a login to ZooKeeper, since closing it would lock
+// the others out (close.go).
+//
+// A node is a broker that runs with its own ZooKeeper server. Any other broker is standalone.
 
 // Policy decides which ACL a broker gives its znodes. A nil Policy leaves them open. It is safe for concurrent use.
 type Policy struct {
@@ -23,7 +26,7 @@ type Policy struct {
 	// passwords.
 	owners []zk.ID
 
-	awaitsLogins atomic.Bool            // the cluster is open, and some broker may have no login
+	awaitsLogins atomic.Bool            // set by Probe in an open cluster; cleared once all brokers have a login
 	whyOpen      atomic.Pointer[string] // why znodes are open; nil if none is known to be
 }
 
@@ -58,6 +61,7 @@ func (p *Policy) ACL(path string) []zk.ACL {
 	return nil
 }
 
+// closedACL returns a znode's ACL in a closed cluster, or nil if the znode stays open even there.
 func (p *Policy) closedACL(path string) []zk.ACL {
 	switch {
 	case p.isNode() || holdsPasswords(path):
@@ -85,7 +89,7 @@ func (p *Policy) isClosed(path string, list []zk.ACL) bool {
 	if p.isNode() {
 		return len(list) == len(want) && !slices.ContainsFunc(want, func(a zk.ACL) bool { return !slices.Contains(list, a) })
 	}
-	return worldPerms(list)&^worldPerms(want) == 0
+	return worldPerms(list)&^worldPerms(want) == 0 // the world has no permission beyond the wanted ones
 }
 
 var world = zk.WorldACL(0).ID
@@ -143,6 +147,7 @@ func (p *Policy) MayWrite(who []zk.ID, perm zk.Perm, path string) bool {
 	if path == "/" {
 		return perm != zk.PermAdmin
 	}
+	// A quota on /x is set by writing /zookeeper/quota/x/zookeeper_limits.
 	if quota, isQuota := strings.CutPrefix(path, "/zookeeper/quota"); isQuota {
 		limited, setsLimit := strings.CutSuffix(quota, "/zookeeper_limits")
 		return !setsLimit || !p.belongsToBrokers(limited)
@@ -153,7 +158,7 @@ func (p *Policy) MayWrite(who []zk.ID, perm zk.Perm, path string) bool {
 // belongsToBrokers reports whether an absolute path is one of the brokers' znodes, their chroot, or an ancestor of it.
 func (p *Policy) belongsToBrokers(path string) bool {
 	chroot := *p.chroot.Load()
-	if within(chroot, path) {
+	if within(chroot, path) { // path is the chroot or an ancestor
 		return true
 	}
 	path, inChroot := strings.CutPrefix(path, chroot)

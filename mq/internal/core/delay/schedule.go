@@ -7,28 +7,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
-// A log may hold more delayed messages than fit into memory, due in any order. A Schedule therefore keeps only spans of
-// offsets. Every indexed message that still waits lies in a span that is due no later than the message.
+// Delayed messages wait in a log, which may hold more of them than fit into memory, due in any order. A Schedule
+// therefore keeps only spans of offsets, each with the earliest due time of its messages. It delivers in rounds. The
+// caller does the I/O, and passes in the log a page (a range of records) at a time:
 //
 //  1. Index adds new messages to the spans.
-//  2. BeginRound starts a round, which takes the messages that are due by now.
-//  3. NextReadOffset and Read visit the due spans page by page, and advance Progress.
+//  2. BeginRound chooses the round's Cut, which selects the messages below an offset that are due by a time.
+//  3. NextReadOffset and Read visit the spans that have such messages, and return the messages.
 //  4. The last call of NextReadOffset drops the empty spans, and ends the round.
 //
-// A round is one pass of delivery. Its Cut, an offset and a time, selects the messages below that offset that are due
-// by that time. Progress has the Cuts of the current round (Round) and of the last finished one (Done), the offset that
-// the round has reached (At), and the offset below which no message waits (Floor).
-//
-// A round may also "move" the messages that go on waiting, which means appending them again at the log's end.
-// BeginRound chooses among three kinds of round:
-//
-//	when                                   due messages  the others
-//	normally                               delivered     stay
-//	most of the log is delivered           delivered     moved, so that the log's start can be trimmed
-//	the clock was set back, or corrected   moved         moved, so that all get timestamps by the new clock
-//
-// A page is a range of the log that the caller has read, up to the offset page.To. AddressOf returns a message's target
-// and due time, or false for another kind of record, such as the saved Progress.
+// A delivered message stays in the log. Only the Cuts tell it from a waiting one: after a round with the Cut
+// {End: 100, Time: 9:00}, the message at offset 40 counts as delivered if it was due at 8:59, and waits if at 9:01.
 
 // Limits bound the memory of a Schedule, and the size of its log.
 type Limits struct {
@@ -38,8 +27,7 @@ type Limits struct {
 	SlackBytes int64
 }
 
-// clockSlack is how long a Schedule waits for a clock that is behind the last cut, in milliseconds. If the clock is
-// further behind, a round moves all messages beyond the cut instead.
+// clockSlack is how long a Schedule waits for a clock that was set back, in milliseconds. See WakeAt.
 const clockSlack = 10_000
 
 // span summarizes the waiting messages in the offsets [first, end).
@@ -47,7 +35,7 @@ type span struct {
 	first, end  int64
 	due         int64 // the earliest due time
 	bytes       int64 // their size; 0 if none is left
-	bytesBefore int64 // the size of all records that were indexed before first, or less
+	bytesBefore int64 // Schedule.indexedBytes when the span began; not raised when the span shrinks
 }
 
 // recordOverhead stands for a record's share of its batch's header and frame.
@@ -69,19 +57,25 @@ func (s *span) add(t span) {
 	s.bytes += t.bytes
 }
 
-// Schedule is one partition of Topic. Times are in milliseconds. It is not safe for concurrent use.
+// Schedule tracks one log of delayed messages. Times are in milliseconds. It is not safe for concurrent use.
 type Schedule struct {
+	// Progress is the part that is saved in the log:
+	//   - Round is the Cut of the current round, which has reached the offset At. Between rounds At is 0.
+	//   - Done is the Cut of the last finished round.
+	//   - No message waits below the offset Floor.
 	Progress
 	// Cancellations holds the log's cancellations. The caller adds the existing ones before it calls Index.
 	Cancellations Cancellations
 	limits        Limits
 	spans         []span // ascending
 	indexedTo     int64
-	indexedBytes  int64          // the size of all records that were indexed
-	waitingBytes  int64          // the sum over the spans, between rounds
-	wakeAt        int64          // the earliest due of the spans, between rounds
-	timestamps    timestampRange // of the messages that were indexed since CheckDates last called Redate
-	mustRedate    bool           // the clock was set back or corrected, so the next round gives all messages new timestamps
+	indexedBytes  int64 // the size of all records that were indexed
+	waitingBytes  int64 // the sum over the spans, between rounds
+	wakeAt        int64 // the earliest due of the spans, between rounds
+
+	// CheckDates (steps.go) sets mustRedate if timestamps shows that the clock was set back or corrected.
+	timestamps timestampRange // of the messages that were indexed since it last did so
+	mustRedate bool           // the next round gives all messages new timestamps; BeginRound clears it
 
 	// The state of the current round. It is at offset cursor in spans[spanIndex], and remainder collects the messages
 	// of that span that go on waiting. With movesAll it also takes the messages that are not due, to append them again.
@@ -100,7 +94,8 @@ func New(limits Limits, p Progress) *Schedule {
 // Indexed is the offset that the next page for Index begins at.
 func (s *Schedule) Indexed() int64 { return s.indexedTo }
 
-// Index takes note of new messages, between rounds.
+// Index takes note of new messages, between rounds. AddressOf returns a message's target and due time, or false for
+// another kind of record, such as a saved Progress.
 func (s *Schedule) Index(page *share.Page) {
 	for i := range page.Records {
 		r := &page.Records[i]
@@ -155,15 +150,22 @@ func (s *Schedule) WakeAt(now int64) int64 {
 		return now
 	}
 	// Each Cut must include the last one, or delivered messages would seem to wait again. So if the clock is a little
-	// behind Done.Time, the next round waits for it. If it is far behind, the round does not wait, and only moves
-	// messages.
+	// behind Done.Time, the next round waits for it. If it is far behind, the round does not wait, and keeps the
+	// last Cut (case 2 of BeginRound).
 	if now < s.Done.Time-clockSlack {
 		return s.wakeAt
 	}
 	return max(s.wakeAt, s.Done.Time)
 }
 
-// BeginRound starts a round if a message is due or all are to be moved, or resumes the round of the last leader.
+// BeginRound starts a round, unless it is too early. Besides delivering messages, a round may move them, which means
+// appending them again at the log's end.
+//
+//  1. The previous leader has left a round unfinished. That round continues.
+//  2. The clock was set back or corrected, so the due times mean nothing. The round delivers no message, and moves all,
+//     which gives them timestamps by the new clock.
+//  3. Normally the round delivers the due messages. If most of the log is delivered, it also moves the others, so that
+//     the log's start can be trimmed.
 func (s *Schedule) BeginRound(now int64) bool {
 	if now < s.WakeAt(now) {
 		return false
@@ -171,17 +173,17 @@ func (s *Schedule) BeginRound(now int64) bool {
 	s.spanIndex = 0
 	s.cursor = 0
 	s.movesAll = false
-	if s.At > 0 { // the previous leader's round continues
+	if s.At > 0 { // case 1
 		return true
 	}
 
-	if now < s.Done.Time || s.mustRedate { // the due times mean nothing by this clock, so the round delivers nothing
+	if now < s.Done.Time || s.mustRedate { // case 2
 		s.Round = s.Done // includes no message that still waits
 		s.movesAll = true
 		s.mustRedate = false
 		return true
 	}
-	s.Round = Cut{End: s.indexedTo, Time: now}
+	s.Round = Cut{End: s.indexedTo, Time: now} // case 3
 	s.movesAll = s.mostlyDelivered()
 	return true
 }
@@ -210,8 +212,8 @@ func (s *Schedule) endRound() {
 		s.wakeAt = min(s.wakeAt, t.due)
 		s.waitingBytes += t.bytes
 	}
-	s.mustRedate = s.mustRedate && len(s.spans) > 0
-	if s.Floor >= s.Done.End { // no waiting message lies below the cut, so the cut is obsolete
+	s.mustRedate = s.mustRedate && len(s.spans) > 0 // without spans, no message is left to redate
+	if s.Floor >= s.Done.End {                      // no waiting message lies below the cut, so the cut is obsolete
 		s.Done = Cut{}
 	}
 }
@@ -222,7 +224,7 @@ type Leaving struct {
 	*share.Record
 	Address
 	IsDue bool
-	// AddedBytes is the size of the headers that cancellations add.
+	// AddedBytes is the size of the headers that mark the message as cancelled for some of its topic's queues.
 	AddedBytes int
 }
 

@@ -14,8 +14,7 @@ import (
 //  2. If the leader reports a divergence, HandleFetch orders a truncation, and the next fetch compares again.
 //  3. Otherwise HandleFetch orders an append. The next fetch, after the sync, acknowledges the records.
 //
-// To reset a log is to empty it, and start it anew at some offset. A response's Erased is the offset below which the
-// leader's compaction may have dropped tombstones. The action Stale means: fetch again after a pause.
+// A log that can be neither continued nor truncated is reset: emptied, and started anew at an offset of the leader.
 
 // idleFollower reports whether the replica follows, and its log is not being changed.
 func (r *Replica) idleFollower() bool { return r.role.Kind == Follower && r.logChange == idle }
@@ -23,8 +22,11 @@ func (r *Replica) idleFollower() bool { return r.role.Kind == Follower && r.logC
 // Retire prepares for shutdown: once out of the ISR the replica stops fetching, so the leader does not add it back.
 func (r *Replica) Retire() { r.retiring = true }
 
-// NextFetch returns the follower's next fetch. It returns false if there is no leader, the log is being changed, the
-// broker is not registered, or records are unsynced (on durable topics the fetch offset is the synced end).
+// NextFetch returns the follower's next fetch. It returns false in these cases:
+//   - There is no leader, or the log is being changed.
+//   - A durable topic has unsynced records (beyond countedEnd), which the fetch would acknowledge.
+//   - The broker is not registered, and so has no Incarnation.
+//   - The replica is out of the ISR, and awaits the repair of a damaged log or is retiring.
 func (r *Replica) NextFetch() (FetchRequest, bool) {
 	if !r.idleFollower() || r.countedEnd() < r.end || r.cfg.Incarnation < 0 {
 		return FetchRequest{}, false
@@ -57,7 +59,7 @@ func (r *Replica) lastEpoch() int32 {
 }
 
 // HandleFetch handles a fetch response. After Append, Truncate or Reset the caller changes the log and calls
-// EndAppend, EndTruncate or EndReset.
+// EndAppend, EndTruncate or EndReset. After Stale it fetches again after a pause.
 func (r *Replica) HandleFetch(resp FetchResponse, hasRecords bool) Action {
 	if !r.idleFollower() {
 		return Action{Kind: Ignore}
@@ -73,6 +75,7 @@ func (r *Replica) HandleFetch(resp FetchResponse, hasRecords bool) Action {
 	if resp.DivergingEpoch >= 0 {
 		return r.truncate(resp)
 	}
+	// Below Erased, the leader's compaction may have dropped tombstones that this log has not got yet.
 	if resp.Erased > r.end { // keys whose tombstones are gone would stay here forever, and return when this replica leads
 		return r.reset(resp.LogStart, resp.Erased)
 	}
@@ -130,7 +133,7 @@ func (r *Replica) truncate(resp FetchResponse) Action {
 	if epoch, end := r.epochs.EndOffsetFor(resp.DivergingEpoch); epoch >= 0 {
 		target = min(end, resp.DivergingEnd, r.end)
 	}
-	if target < r.start {
+	if target < r.start { // the logs diverge before this one's first record
 		return r.withSetAside(r.reset(resp.LogStart, resp.Erased), resp.LogStart)
 	}
 	r.logChange = truncating

@@ -12,10 +12,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
-// This file implements AMQP's basic.get. An exclusive queue lives in its gateway's memory. Any other queue is a topic
-// for each priority level, read by a share group. A source hands a queue's messages to the consumers or the Gets of one
-// user, and fetches them through a receiver, a member of that group. Credit is how many more messages its consumers
-// accept.
+// This file implements AMQP's basic.get, which takes one message (takeOne) and says how many are left (readyAfterGet).
+//
+// Both are simple for an exclusive queue, which lives in its gateway's memory. Any other queue is stored as one topic
+// for each priority level, created with one partition. The gateway reads those through sources: each is a receiver in
+// the queue's share group, and serves either the consumers or the Gets of one user. A source may have fetched more
+// messages than it can hand out, and soon gives this surplus back.
 
 // Get takes one message, if one is ready, and passes it to deliver with the number of messages that are left. Like the
 // methods of a Handler, deliver runs with the backend's mutex held.
@@ -34,7 +36,7 @@ func (ch *Channel) Get(ctx context.Context, name string, noAck bool, deliver fun
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		if err != nil || ch.stopped {
-			taken[0].s.giveBackLocked(taken, c)
+			taken[0].s.giveBackLocked(taken, c) // s is the message's source
 			return cmp.Or(err, error(errStopped))
 		}
 		found = true
@@ -68,15 +70,17 @@ func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, 
 	}
 
 	// Other sources must first give back their surplus messages, or this Get would take a later one out of order.
-	if err := cmp.Or(q.awaitNewConsumer(ctx), q.awaitOtherSources(ctx, sourceKey{user: c.user, polls: true})); err != nil {
+	ownSource := sourceKey{user: c.user, polls: true} // the one for Gets
+	if err := cmp.Or(q.awaitNewConsumer(ctx), q.awaitOtherSources(ctx, ownSource)); err != nil {
 		return nil, err
 	}
 	if taken, err := q.take(ctx, c.user, 1); len(taken) > 0 || err != nil {
 		return taken, err
 	}
 
-	// An empty poll does not prove an empty queue: a receiver of this gateway may be about to give messages back, or
-	// the share group may have reached its limit of locks.
+	// Finding nothing does not prove an empty queue: a source may still hold a surplus, or the share group may have
+	// reached its limit of locked messages. An exactCount waits for the surplus. Unless it shows an empty queue,
+	// takeDespiteLocks tries again, and raises that limit if it can.
 	if !b.slowCounts.isSlow() {
 		if n, err := q.count(ctx, exactCount); n == 0 {
 			return nil, err
@@ -88,8 +92,8 @@ func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, 
 // receiverStartTime is how long a Get gives way to a new consumer, whose receiver must first join its share group.
 const receiverStartTime = time.Second
 
-// awaitNewConsumer waits while a consumer that has just started has credit and the queue has messages. In RabbitMQ that
-// consumer would have got the messages at once, before any later Get.
+// awaitNewConsumer waits while a consumer that has just started accepts more messages (has credit), and the queue has
+// some. In RabbitMQ that consumer would have got the messages at once, before any later Get.
 func (q *queue) awaitNewConsumer(ctx context.Context) error {
 	q.b.mu.Lock()
 	deadline := q.consumerStarted.Add(receiverStartTime)
@@ -103,7 +107,7 @@ func (q *queue) awaitNewConsumer(ctx context.Context) error {
 			return nil
 		}
 
-		if ready, err := q.count(ctx, quickCount); ready == 0 {
+		if ready, err := q.count(ctx, quickCount); ready == 0 { // a quickCount does not wait for a surplus
 			return err
 		}
 		if err := retry.Sleep(ctx, pollBackoff.Delay(attempts)); err != nil {
@@ -117,7 +121,12 @@ func (q *queue) awaitNewConsumer(ctx context.Context) error {
 // way.
 const longQueue, countLasts = 100, 100 * time.Millisecond
 
-// readyAfterGet returns the number of ready messages after Get has taken one.
+// readyAfterGet returns the number of ready messages after Get has taken one. Counting a stored queue asks every
+// broker, so it takes the first of these that applies:
+//
+//  1. A long queue without consumers was counted just now: that count, less the Gets since.
+//  2. Counting is slow at present: an estimate.
+//  3. Otherwise a new count, which it caches.
 func (q *queue) readyAfterGet(ctx context.Context, taken *item) (n int, err error) {
 	b := q.b
 	if q.exclusive() {
@@ -130,7 +139,8 @@ func (q *queue) readyAfterGet(ctx context.Context, taken *item) (n int, err erro
 	b.mu.Unlock()
 	if cacheUsable {
 		return n, nil
-	} else if slow {
+	}
+	if slow {
 		return q.estimate(ctx, taken)
 	}
 	n, err = q.count(ctx, quickCount)
@@ -144,7 +154,7 @@ func (q *queue) readyAfterGet(ctx context.Context, taken *item) (n int, err erro
 // estimate approximates the number of ready messages, and asks only the queue's leaders. It counts the records after
 // taken and the records of lower priority levels, although some may not be ready.
 func (q *queue) estimate(ctx context.Context, taken *item) (n int, _ error) {
-	for level := range q.options().Levels() {
+	for level := range q.options().Levels() { // from the lowest priority up to that of taken
 		kafka := q.b.own.kafka
 		topic := topology.LevelTopic(q.def.Topic, level)
 		ends, err := kafka.ListOffsets(ctx, topic, mq.OffsetLatest)
@@ -169,12 +179,13 @@ const slowCount = 400 * time.Millisecond
 // slowCounts tracks whether counting a queue's messages is slow, as it is while any broker does not respond. Get then
 // estimates the number, so that one dead broker does not slow down the queues on all others.
 type slowCounts struct {
-	*session
-	kafka *mq.Client
-	slow  bool
+	*session // for its mutex, which guards slow, and its context and goroutines
+	kafka    *mq.Client
+	slow     bool
 }
 
-// note makes Get stop counting messages, until a count in the background is fast again.
+// note is called when a count has taken longer than slowCount (queue.info). It makes Get stop counting messages, until
+// a count in the background is fast again.
 func (s *slowCounts) note(group string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -10,22 +10,20 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// A queue needs some work even while no receiver fetches. For example, a message with a time to live of a minute must
-// be given up after that minute. The sweeper, a background goroutine of the broker (sweep.go), does this work. It keeps
-// a watch for each queue in each log that the broker leads, and checks the watch when workAt says so.
+// A queue (a share group) needs some work even while no receiver fetches. The sweeper, a goroutine of the broker
+// (sweep.go), keeps a watch for each queue in each log that the broker leads. A watch looks for four kinds of work:
 //
-// A queue is a share group. Its progress in one log is a share.State, which a coordinator keeps ("the store"). Only the
-// group's "partition" can change that state: the object on this broker that serves the group's fetches from the log,
-// and runs only while it has members. Starting it costs a write, so check looks before it acts:
+//   - A message's time to live has passed, so the queue must give it up.
+//   - Retention has removed unfinished messages, and that loss must be reported.
+//   - The queue remembers message ids to drop duplicates, and may forget the old ones (remembersIDs).
+//   - A lock that a former leader granted must run out.
 //
-//  1. readProgress gets the state, from the partition if that runs, and otherwise from the store.
-//  2. scan reads the unfinished records, a page (a range of the log) at a time, and notes when they expire.
-//  3. Only if there is work, visit joins the partition as a guest: a member that takes no records. That starts the
-//     partition, in which expireAndReport then updates the state.
+// The work is done in the group's partition: the object on this broker that serves the group's fetches from the log.
+// It runs only while it has members, and starting it costs a write. So check looks before it acts:
 //
-// A queue that drops duplicates remembers the message ids from the state's Recall up to its Next, the first unread
-// offset. The ids are stored only in the records themselves, so the log is kept from Recall on. To raise Recall, the
-// partition must run and read those ids again.
+//  1. readProgress gets the group's state, from the partition if that runs, or else from the coordinator's store.
+//  2. scan reads the unfinished records, and notes when they expire.
+//  3. If there is work, visitIfNeeded joins the partition as a guest: a member that takes no records.
 
 const (
 	// busyOffsets is the progress since the last sweep at which a group counts as busy. The sweeper does not search a
@@ -34,8 +32,8 @@ const (
 	// A check copies the group's unfinished records. Unless one expires, the next check waits a millisecond for each
 	// checkedPerMilli of them.
 	checkedPerMilli = 25
-	// The ids of a queue without receivers are read again, to forget the old ones. While that fails, the pauses double
-	// from rereadIDsMillis to rereadIDsMillisMax, because each attempt writes to the store.
+	// While old ids cannot be forgotten, the pause between attempts doubles from rereadIDsMillis to
+	// rereadIDsMillisMax, because each attempt writes to the store.
 	rereadIDsMillis, rereadIDsMillisMax = 60_000, 6 * 3_600_000
 	// backoffMillisMax is the longest time between two reads of the stored progress of a queue that nobody uses. Only
 	// an administrator can change that progress.
@@ -49,28 +47,31 @@ type watch struct {
 	group     string
 	settings  settingsCache // for the time in which the group's partition does not run
 	// state is the group's progress when the sweeper last looked. Its zero value needs the whole log.
-	state    share.State
-	hasState bool
-	retryAt  int64 // after a failure
-	// idleChecks counts the consecutive checks that have found no change. The next one is due at backoffUntil.
-	idleChecks   int
-	backoffUntil int64
-	// expiring lists the unfinished messages with a time to live below the offset scannedTo. nextExpiryAt is the
-	// earliest expiry that the sweeper has not acted on.
-	expiring                []expiry
-	scannedTo, nextExpiryAt int64
-	checkedStart            int64 // the log start offset at the last look for lost messages
-	rereadIDsAt             int64 // when to read the ids of the duplicate window again
-	rereadIDsPause          int64 // the last pause before ids were reread; 0 after any progress
-	// horizon is an earlier end of the log, which a queue that lags has to reach. publishIDNeeds runs again at
-	// idNeedsAt, by the steady clock.
+	state        share.State
+	hasState     bool
+	checkedStart int64    // the log start offset at the last look for lost messages
+	guest        *session // keeps the group's partition running from a visit to the end of that sweep
+
+	// expiring lists the unfinished messages with a time to live below the offset scannedTo.
+	expiring  []expiry
+	scannedTo int64
+
+	// workAt takes the earliest of these three times that applies, but none before retryAt. All are in milliseconds.
+	backoffUntil int64 // the next routine check; set by checkAndBackOff
+	nextExpiryAt int64 // the earliest expiry not acted on; lowered by scan, and raised by expired
+	rereadIDsAt  int64 // the next visit to forget ids; see scheduleRereadOfIDs
+	retryAt      int64 // set after a check that has failed, or was costly
+
+	idleChecks     int   // consecutive checks that have found no change; each doubles the pause until backoffUntil
+	rereadIDsPause int64 // the last pause until rereadIDsAt; 0 after any progress
+
+	// Only publishIDNeeds (sweep_ids.go) uses these: an earlier log end, and the monotonic time of its next run.
 	horizon   share.Horizon
 	idNeedsAt int64
-	// heldAt is the first offset of the last open transaction that the scan has met.
+
+	// Only noteEndOfScan (holdups.go) uses these: an open transaction's first offset, and when it was met and logged.
 	heldAt                  int64
 	heldSince, heldLoggedAt time.Time
-	// guest keeps the group's partition running until the end of a sweep after a visit, so that it can forget ids.
-	guest *session
 }
 
 // workAt returns when the sweeper has to check the watch, or share.Never.
@@ -80,12 +81,13 @@ func (w *watch) workAt() int64 {
 		return at
 	}
 	logMoved := w.scannedTo < w.end || w.start > w.checkedStart
+	// A topic may delete what all its queues have finished. That goes by w.state, which must then be kept fresh.
 	blocksDeletion := w.deletesFinished && w.state.FirstNeeded() < w.end
 	if !w.hasState || logMoved || blocksDeletion {
 		at = w.backoffUntil
 	}
 	if w.hasState && w.nextExpiryAt < at {
-		at = w.nextExpiryAt + 1
+		at = w.nextExpiryAt + 1 // a message is still valid at its deadline
 	}
 	if w.remembersIDs() {
 		at = min(at, w.rereadIDsAt)
@@ -99,29 +101,11 @@ func (w *watch) resetBackoff() {
 	w.backoffUntil = 0
 }
 
-// checkAndBackOff checks the watch, and doubles its backoff if nothing has changed.
-func (w *watch) checkAndBackOff() {
-	needs := w.state.FirstNeeded()
-	scanned := w.scannedTo
-	w.check()
-	// Backlogged records wait only in the log, so a check does not copy them.
-	if pause := (w.state.Pending() - w.state.Backlogged) / checkedPerMilli; pause > sweepPeriod.Milliseconds() {
-		w.retryAt = max(w.retryAt, min(w.s.now()+pause, w.nextExpiryAt))
-	}
-
-	if w.state.FirstNeeded() != needs || w.scannedTo != scanned {
-		w.resetBackoff()
-		return
-	}
-	w.idleChecks++
-	pause := retry.Backoff{First: sweepPeriod, Max: backoffMillisMax * time.Millisecond}.Delay(w.idleChecks)
-	w.backoffUntil = w.s.now() + pause.Milliseconds()
-}
-
-// skipUnwanted spares the sweeper from reading records that a group's filter rejects.
+// skipUnwanted runs before each check, and moves the scan past the records that the group's filter rejects. It returns
+// false if that leaves nothing to check.
 //
-// It applies to a sleeping partition. Such a partition does not read new records itself: the log's dispatcher reads
-// them once for all sleepers (dispatch.go), and knows the range that this group does not want.
+// Those records are known only while the group's partition is asleep: the log's dispatcher then reads the new records
+// for it (dispatch.go), and notes the range in which none has matched.
 func (w *watch) skipUnwanted(now int64) (needsCheck bool) {
 	p := w.runningPartition()
 	if p == nil || !p.asleep.Load() {
@@ -141,6 +125,25 @@ func (w *watch) skipUnwanted(now int64) (needsCheck bool) {
 	return w.nextExpiryAt <= now || w.remembersIDs()
 }
 
+// checkAndBackOff checks the watch, and doubles its backoff if nothing has changed.
+func (w *watch) checkAndBackOff() {
+	needs := w.state.FirstNeeded()
+	scanned := w.scannedTo
+	w.check()
+	copiedRecords := w.state.Pending() - w.state.Backlogged // the unfinished ones, less those that wait only in the log
+	if pause := copiedRecords / checkedPerMilli; pause > sweepPeriod.Milliseconds() {
+		w.retryAt = max(w.retryAt, min(w.s.now()+pause, w.nextExpiryAt))
+	}
+
+	if w.state.FirstNeeded() != needs || w.scannedTo != scanned {
+		w.resetBackoff()
+		return
+	}
+	w.idleChecks++
+	pause := retry.Backoff{First: sweepPeriod, Max: backoffMillisMax * time.Millisecond}.Delay(w.idleChecks)
+	w.backoffUntil = w.s.now() + pause.Milliseconds()
+}
+
 // runningPartition returns the group's partition, or nil.
 func (w *watch) runningPartition() *partition {
 	w.s.mu.Lock()
@@ -153,8 +156,9 @@ func (w *watch) check() {
 	before := w.state
 	set := w.currentSettings()
 	isRunning, code := w.readProgress()
-	// This code means that the group has no state in this log. A visit stores one.
-	if code == kerr.UnknownTopicOrPartition && w.mayCreateState(set) { // only a stored state reveals later losses
+	// A group that has never read this log has no state, and its losses would go unnoticed. Any visit stores a state.
+	neverRead := code == kerr.UnknownTopicOrPartition
+	if neverRead && w.mayCreateState(set) {
 		w.visit(func(*partition) {})
 		isRunning, code = w.readProgress()
 	}
@@ -173,38 +177,15 @@ func (w *watch) check() {
 		w.scannedTo = 0
 	}
 
-	// A busy group is not scanned. Without an earlier state, its pace is unknown.
-	if before.Next == 0 || w.state.Next-before.Next < busyOffsets {
+	// Next is the first unread offset. Without an earlier state, the group's pace is unknown.
+	busy := before.Next != 0 && w.state.Next-before.Next >= busyOffsets
+	if !busy {
 		w.scan(set)
 	}
 	if w.state.Recall != before.Recall || w.state.Next != before.Next {
 		w.rereadIDsPause = 0
 	}
 	w.visitIfNeeded(isRunning)
-}
-
-// visitIfNeeded is step 3. isRunning says whether the group's partition runs already.
-func (w *watch) visitIfNeeded(isRunning bool) {
-	reading := w.s.cfg.Clock.Read()
-	now := reading.Now
-	due, newlyExpired := w.expired(reading)
-	lost := w.start > w.checkedStart && w.state.Start() < w.start // the log start has passed unfinished messages
-	rereadsIDs := !isRunning && w.remembersIDs() && now >= w.rereadIDsAt
-	// The wait for a former leader's renewed lock counts from the partition's start, which must not need a receiver.
-	inheritsLock := !isRunning && slices.ContainsFunc(w.state.Runs, func(r share.Run) bool { return r.Renewal != 0 })
-	if isRunning {
-		w.rereadIDsAt = now + retryMillis
-	}
-
-	needsVisit := newlyExpired || lost || rereadsIDs || inheritsLock
-	if !needsVisit {
-		w.checkedStart = w.start
-		return
-	}
-	if !w.visit(func(p *partition) { w.expireAndReport(p, due) }) {
-		w.retryAt = now + retryMillis
-		w.nextExpiryAt = 0 // the next check takes all expired messages for newly expired
-	}
 }
 
 // currentSettings returns the group's settings, from the cache of its partition if that is running.
@@ -228,9 +209,6 @@ func (w *watch) mayCreateState(set *share.Settings) bool {
 	w.s.awaitGroupConfig(w.s.ctx, w.group) // the group may lack a state because it has just been deleted
 	return w.s.cfg.Cluster.Image().GroupConfig(w.group)[share.KeyTopics] != ""
 }
-
-// remembersIDs reports whether the group still remembers message ids to detect duplicates.
-func (w *watch) remembersIDs() bool { return w.state.Recall < w.state.Next }
 
 // readProgress reads the group's progress, from memory if its partition is running.
 func (w *watch) readProgress() (isRunning bool, _ kerr.Code) {
@@ -281,6 +259,51 @@ func (w *watch) scan(set *share.Settings) {
 	}
 }
 
+// visitIfNeeded is step 3. isRunning says whether the group's partition runs already.
+func (w *watch) visitIfNeeded(isRunning bool) {
+	reading := w.s.cfg.Clock.Read()
+	now := reading.Now
+	due, newlyExpired := w.expired(reading)
+	lost := w.start > w.checkedStart && w.state.Start() < w.start // the log start has passed unfinished messages
+	rereadsIDs := !isRunning && w.remembersIDs() && now >= w.rereadIDsAt
+	// A former leader may have renewed a lock beyond its stored end. Only a running partition waits that out.
+	inheritsLock := !isRunning && slices.ContainsFunc(w.state.Runs, func(r share.Run) bool { return r.Renewal != 0 })
+	if isRunning { // it has the ids in memory, but may have stopped by the next check
+		w.rereadIDsAt = now + retryMillis
+	}
+
+	needsVisit := newlyExpired || lost || rereadsIDs || inheritsLock
+	if !needsVisit {
+		w.checkedStart = w.start
+		return
+	}
+	if !w.visit(func(p *partition) { w.expireAndReport(p, due) }) {
+		w.retryAt = now + retryMillis
+		w.nextExpiryAt = 0 // the next check takes all expired messages for newly expired
+	}
+}
+
+// visit runs fn as a member that takes no records, once the group's partition has its state.
+func (w *watch) visit(fn func(*partition)) (ok bool) {
+	if w.guest == nil {
+		w.guest = w.s.newGuest(w.group)
+	}
+	p, code := w.s.joinPartition(w.guest, w.Part)
+	if code != kerr.None || !p.awaitState(w.s.ctx) {
+		return false
+	}
+	fn(p)
+	return true
+}
+
+// endVisit makes the guest leave the group's partition, which then stops unless members use it.
+func (w *watch) endVisit() {
+	if w.guest != nil {
+		w.guest.end(closedByMember)
+		w.guest = nil
+	}
+}
+
 // expired returns the unfinished messages that have expired, ascending, and whether any of them has expired since the
 // last call.
 func (w *watch) expired(now clock.Reading) (offsets []int64, newlyExpired bool) {
@@ -308,7 +331,7 @@ func (w *watch) expireAndReport(p *partition, due []int64) {
 		end = due[len(due)-1] + 1
 	}
 
-	p.readAhead(end)
+	p.readAhead(end) // the group can give up only records that it has read
 	p.lock()
 	defer p.unlock()
 	c := p.mu.core
@@ -322,7 +345,7 @@ func (w *watch) expireAndReport(p *partition, due []int64) {
 	now := w.s.now()
 	w.state = c.State()
 	w.checkedStart = w.start
-	if w.state.Next < end { // the group tracks no more records until some are finished
+	if w.state.Next < end { // readAhead has stopped early, as at the group's limit of unfinished records
 		w.nextExpiryAt = 0 // the next check takes all expired messages for newly expired
 		if w.state.Next == nextBefore {
 			w.retryAt = now + retryMillis
@@ -331,38 +354,23 @@ func (w *watch) expireAndReport(p *partition, due []int64) {
 	w.scheduleRereadOfIDs(now, c.ForgetIDsAt())
 }
 
+// remembersIDs reports whether the group still remembers message ids to detect duplicates: those of the records from
+// Recall up to Next. The ids are stored only in those records, which the log must therefore keep. To forget old ids and
+// raise Recall, a stopped partition must start and reread them.
+func (w *watch) remembersIDs() bool { return w.state.Recall < w.state.Next }
+
 // scheduleRereadOfIDs sets the time of the next visit that is to forget message ids. forgetAt is when the oldest id
-// leaves the duplicate window, or share.Never. The visit comes transitMillis later, since a duplicate may take that
-// long to become readable. If the id is overdue even by that measure, the visits back off.
+// leaves the duplicate window. The id is kept transitMillis longer, since a duplicate may still be on its way.
 func (w *watch) scheduleRereadOfIDs(now, forgetAt int64) {
 	switch {
-	case forgetAt == share.Never:
+	case forgetAt == share.Never: // no id is left
 		w.rereadIDsAt = 0
-	case forgetAt <= now-transitMillis: // if this sweep cannot forget the ids, a delayed message may still repeat them
+	case forgetAt <= now-transitMillis:
+		// The id is old enough, and this sweep will try to forget it (sweep_ids.go). That fails for as long as a
+		// delayed message may repeat the id, so the visits back off.
 		w.rereadIDsPause = min(max(2*w.rereadIDsPause, rereadIDsMillis), rereadIDsMillisMax)
 		w.rereadIDsAt = now + w.rereadIDsPause
 	default:
 		w.rereadIDsAt = max(forgetAt, now) + transitMillis
-	}
-}
-
-// visit runs fn as a member that takes no records, once the group's partition has its state.
-func (w *watch) visit(fn func(*partition)) (ok bool) {
-	if w.guest == nil {
-		w.guest = w.s.newGuest(w.group)
-	}
-	p, code := w.s.joinPartition(w.guest, w.Part)
-	if code != kerr.None || !p.awaitState(w.s.ctx) {
-		return false
-	}
-	fn(p)
-	return true
-}
-
-// endVisit makes the guest leave the group's partition, which then stops unless members use it.
-func (w *watch) endVisit() {
-	if w.guest != nil {
-		w.guest.end(closedByMember)
-		w.guest = nil
 	}
 }

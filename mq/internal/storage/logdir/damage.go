@@ -91,7 +91,9 @@ func (d *Dir) OpenDamaged(key Key) (*damagedlog.Reader, error) {
 
 // salvageJournal returns what is intact in the damaged journal, even of partitions that have a new copy by now.
 func (d *Dir) salvageJournal() (*vfs.Mem, error) {
-	const nameOfNoFile = damagedSuffix // Salvage would skip a partition whose directory has the MarkerFile
+	// Salvage skips each partition whose directory on the disk has the MarkerFile, as a new copy does. With a name that
+	// no file has, it skips none.
+	const nameOfNoFile = damagedSuffix
 	salvaged, err := packfs.Salvage(packfs.Config{Disk: d.unpackedFS, Root: d.name(topicsDir), MarkerFile: nameOfNoFile})
 	switch {
 	case err == nil:
@@ -198,7 +200,8 @@ func (d *Dir) Quarantine(key Key) error {
 	}
 	alreadyQuarantined := err == nil
 
-	// Only a directory on the disk can be renamed. A packed one cannot be unpacked if it lacks its marker file.
+	// Only a directory on the disk can be renamed, so a packed partition is unpacked first. If it lacks its marker
+	// file, it does not count as existing, and what is left of it is removed.
 	if packed := d.pack.Find(from); packed != nil {
 		err := packed.Unpack()
 		if errors.Is(err, fs.ErrNotExist) {

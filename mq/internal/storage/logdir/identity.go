@@ -17,14 +17,12 @@ import (
 )
 
 // A path may lead to another broker's directory, to an empty mount point, or to a replaced disk. The identity file
-// tells these apart. Invariant: a broker uses only directories that name it and its cluster (R12).
+// tells these apart. Invariant: a broker uses only directories that name it and its cluster.
 //
 //  1. loadIdentity checks the broker's id, or claims an empty directory under a new random id.
 //  2. joinCluster checks or adds the cluster's id, once the broker has a session.
 //  3. MendIdentities replaces a damaged file, if the broker's last registration shows that this is safe.
 //  4. CheckIdentity reads the file again while the broker runs.
-//
-// A Consent is the operator's permission, which an offline repair leaves in the directory for the next start.
 
 // identityBytesMax bounds the identity file when it is read.
 const identityBytesMax = 64 << 10
@@ -34,8 +32,8 @@ var ErrIdentityDamaged = errors.New(identityFile + " is damaged")
 
 // identity says which broker and cluster a data directory belongs to. The cluster's id is added once it is known.
 type identity struct {
-	// Version is 1, or packedVersion (1.1) once small partitions share a journal. Releases that cannot read the journal
-	// ignore the value, but refuse a fraction.
+	// Version is 1, or packedVersion (1.1) once small partitions share a journal. The fraction keeps out the releases
+	// that cannot read the journal: they never compare the version, but fail to decode it as an integer.
 	Version   float64     `json:"version"`
 	Broker    int32       `json:"broker"`
 	Directory zklayout.ID `json:"directory"`
@@ -184,9 +182,11 @@ func (set *Set) MendIdentities(former []zklayout.Directory, lastCopy func() stri
 // reidentify decides which directory d is, given the text of its damaged identity file. It describes either the outcome
 // or the obstacle that keeps d from being used.
 //
-// If the text still contains the id of a registered directory, d gets that id back. Otherwise d becomes a new
-// directory, whose contents are not trusted. That needs a Consent if no registered directory is absent, since d may
-// then be another broker's. It also needs one if lastCopy names a partition that no other broker has in sync.
+//  1. If the text still contains the id of a registered directory that is absent, d gets that id back.
+//  2. If the operator has vouched for d in an offline repair (d.consent), d is used under a new id.
+//  3. If no registered directory is absent, d may be another broker's, and is refused.
+//  4. If this broker has a partition's last in-sync copy, d is refused, since it could not catch up.
+//  5. Otherwise d becomes a new directory, whose contents are not trusted.
 func (set *Set) reidentify(d *Dir, text []byte, former []zklayout.Directory, lastCopy func() string) (outcome, obstacle string) {
 	isOnline := func(f zklayout.Directory) bool { return set.Among([]zklayout.Directory{f}) }
 	absent := slices.DeleteFunc(slices.Clone(former), isOnline)
@@ -238,7 +238,7 @@ func (d *Dir) rewriteIdentity(damage error) error {
 	return d.writeIdentity()
 }
 
-// joinCluster checks that the directory belongs to this cluster, or makes it so (R12).
+// joinCluster checks that the directory belongs to this cluster, or makes it so.
 func (d *Dir) joinCluster(id string) error {
 	switch d.id.Cluster {
 	case id:

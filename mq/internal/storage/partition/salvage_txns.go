@@ -8,13 +8,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
-// A transaction whose marker is lost would stay open for ever, or share the outcome of its producer's next one. So a
-// salvage writes a marker at a lost offset. A checkpoint tells the true outcome of the transactions below its end. Any
-// other transaction that may have lost its marker is aborted: hiding committed records is a loss that can be named,
-// and showing aborted ones cannot be undone.
+// A salvage rebuilds a damaged log from its intact batches, with gaps where batches are lost. A transaction whose
+// marker lay in a gap would stay open for ever, or share the outcome of its producer's next one. So followTxn finds
+// such transactions during the scan, and placeMarkers then writes new markers at lost offsets.
 //
-// A salvage rebuilds a damaged log from its intact batches. A gap is a run of offsets whose batches are lost. The
-// checkpoint is the partition's saved state at some offset, its end, with the open and the aborted transactions.
+// The checkpoint, the partition's saved state at some offset (its end), tells the true outcome of the transactions
+// below that offset. Any other transaction that may have lost its marker is aborted: hiding committed records is a loss
+// that can be named, and showing aborted ones cannot be undone.
 
 // salvagedTxn is a transaction of which the scan has seen records, and no marker yet.
 type salvagedTxn struct {
@@ -122,11 +122,11 @@ func (s *salvageScan) replaceLostMarker(t *salvagedTxn, next *batch.Header, m ba
 		missing.how = batch.Commit
 	case outcomeOpen, outcomeUnknown:
 		openAfterGap := outcome == outcomeOpen && t.lastGapEnd <= s.checkpoint.end
-		if openAfterGap {
+		if openAfterGap { // so the gap held no marker of it
 			return false
 		}
-		s.aborted = append(s.aborted, t.span())
-		if nextIsMarker(batch.Abort) { // that marker aborts these records too
+		s.aborted = append(s.aborted, t.span()) // reported in Salvage.Aborted, since it may have been committed
+		if nextIsMarker(batch.Abort) {          // that marker aborts these records too
 			return false
 		}
 	}
@@ -147,7 +147,8 @@ func (s *salvageScan) hasCommittedRecords(h *batch.Header) bool {
 // behind the end instead, which raises it. A transaction loses its records if no offset is free before its producer's
 // next batch.
 func (s *salvageScan) placeMarkers(plan *Salvage, end int64) int64 {
-	// Markers whose offsets are known choose first, and then those that must come earliest.
+	// Markers whose offsets are known choose first: descending order puts -1 last. Of the others, those that must come
+	// earliest choose first.
 	slices.SortStableFunc(s.missingMarkers, func(a, b missingMarker) int {
 		return cmp.Or(cmp.Compare(b.formerOffset, a.formerOffset), cmp.Compare(a.before, b.before))
 	})

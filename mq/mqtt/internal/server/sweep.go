@@ -19,15 +19,15 @@ import (
 // A will must be sent, and a session must expire, even if the client's gateway has died. So every gateway has a sweeper
 // that watches all sessions. A single elected sweeper could be on the one gateway that cannot reach the brokers.
 //
-// Invariant: a sweeper changes a session only while it holds the session's lock, so only one of them acts.
-//  1. The deletion of a client's znode makes each sweeper visit that session. After missed events it visits all.
+// Invariant: a sweeper changes a session only while it holds the session's lock, so only one of them acts. The lock is
+// an ephemeral znode in clientsDir, which a connected client holds.
+//  1. The deletion of that znode makes each sweeper visit the session. After missed events it visits all.
 //  2. visit reads the session. If nothing is due yet, it schedules the next visit.
-//  3. Otherwise sweepSession takes the lock, and applyDeadlines sends the will or deletes the session.
+//  3. Otherwise sweepSession takes the lock, and sends the will, deletes the session, or clears its sequence ids.
 //
-// The client's znode, an ephemeral in clientsDir, is also the session's lock. A sequence id is the producer id and
-// sequence by which brokers drop the repeat of a QoS 2 publication (once.go). A sweeper removes the ids of written
-// publications from a session: the brokers may forget the producer before the client returns, and would then append the
-// record again.
+// A sequence id is the producer id and sequence under which a QoS 2 publication is written, so that the brokers drop a
+// repeat (once.go). But they may forget the producer before the client returns. So once the record is in the log, a
+// sweeper clears the id, which marks the publication as written.
 
 const (
 	// sweepPause is the least time between two scans of the sessions' due times. A will may be late by this much.
@@ -101,7 +101,9 @@ func (s *sweeper) run() {
 				return nil
 			})
 		}
-		s.b.feed.indexLoaded() // the visits have given the stored sessions' filters to the feed's index
+		// Reading a session also enters its filters in the index of the feed, which reads the logs for subscribers.
+		// Tell the feed that the visits of all stored sessions have begun. Only the first call has an effect.
+		s.b.feed.indexLoaded()
 		if len(names) == 0 {
 			select {
 			case <-s.more:
@@ -242,7 +244,7 @@ func (b *backend) sweepSession(name, clientID string) error {
 	if err != nil {
 		_ = retry.Sleep(b.ctx, time.Second) // the release makes every gateway try again
 	}
-	return errors.Join(err, l.release(b.ctx))
+	return errors.Join(err, l.release(b.ctx)) // even a failed try may have taken the lock
 }
 
 // applyDueChanges loads a locked session, and applies its deadlines or clears its sequence ids.
@@ -253,7 +255,7 @@ func (b *backend) applyDueChanges(ctx context.Context, l *lock) error {
 	}
 
 	nothingDue := state.Due() > b.dates.nowFor(l.name, state)
-	if nothingDue { // asking the brokers must not delay a will
+	if nothingDue { // clearing asks the brokers, which must not delay a will that is due
 		cleared := b.clearSequenceIDs(ctx, state)
 		if cleared {
 			return l.save(ctx, state)
