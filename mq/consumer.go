@@ -335,9 +335,11 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 	c.awaitHandler(ctx)
 	err := c.commitLast(ctx)
 	c.cancel()
-	// The rest waits for the callbacks, so it runs in the background if one of them has called Shutdown.
+	// The rest waits for the goroutines that run the callbacks. If a callback has called Shutdown, that would deadlock,
+	// so closing.run then does the rest in the background.
 	c.closing.run([]*callback{&c.callback}, func() {
-		defer c.client.warnWhileClosing(c.name())()
+		stopWarning := c.client.warnWhileClosing(c.name()) // logs if the closing takes long
+		defer stopWarning()
 		c.wg.Wait()
 		if c.group != nil {
 			if c.closing.background.Load() { // the caller has returned, so ctx may have ended
@@ -365,7 +367,8 @@ func (c *Consumer) name() string {
 // awaitedCallback tells a closing Client which callbacks the consumer's Close waits for.
 func (c *Consumer) awaitedCallback() *callback { return &c.callback }
 
-// closeTimeout bounds the best-effort requests of Consumer.Close.
+// closeTimeout bounds the best-effort requests of Consumer.Close. It is measured by Client.running, the client's clock
+// for timeouts.
 const closeTimeout = 2 * time.Second
 
 // Close is Shutdown within 2 seconds. It is idempotent.

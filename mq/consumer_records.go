@@ -10,21 +10,25 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
-	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
 )
 
-// This file is the loop of Consumer.Records. Fetchers queue chunks of raw batches (consumer_fetch.go), and the loop
-// decodes and yields them without holding the mutex. Before a record's loop body, the partition's position moves past
-// the record. After the body, so does its consumedOffset, which is what a commit stores.
+// This file is the loop of Consumer.Records. Fetchers queue chunks of raw batches (consumer_fetch.go). The loop takes
+// one (nextChunk), and works down through yieldChunk, yieldBatch and yieldRecord without holding the mutex.
 //
-// Another goroutine may seek or revoke at any time. So the loop checks for that before each record, and advances
+// Before a record's loop body, the partition's position moves past the record. After the body, so does its
+// consumedOffset, which is what a commit stores.
+//
+// Another goroutine may interfere at any time, and leaves a mark on the partition:
+//
+//	mark          set by        effect
+//	seekCount     a seek        the chunks that were fetched under a lower count are dropped
+//	repositioned  a seek        the chunk that is being yielded stops; taking the next valid one clears the mark
+//	revoked       a revocation  both
+//
+// The loop checks the last two before each record. A seek may still come right after the check, so the loop advances
 // position and consumedOffset only by compare-and-swap.
-//
-// A seek leaves two marks on the partition. It raises seekCount, which outdates the queued chunks, and sets
-// repositioned, which stops the chunk that is being yielded. The consumer is "enlisted" (c.txn) while a transaction
-// reads its input from it.
 
 // recordSlab is how many records are allocated at a time.
 const recordSlab = 64
@@ -77,7 +81,7 @@ func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 			}
 			running := c.client.loops.begin(ctx, "the loop of "+c.name())
 			defer c.client.loops.end(running)
-			intake = running.intakeCtx
+			intake = running.intakeCtx // also ends when Client.Shutdown stops the loops
 		}
 		c.records(intake, untilStopped, c.withHandleHook(ctx, yield))
 	}
@@ -92,7 +96,7 @@ func (c *Consumer) records(ctx context.Context, end loopEnd, yield func(*Record,
 	defer c.iterating.Store(false)
 
 	c.mu.Lock()
-	c.consumeLoopExitLocked()
+	c.consumeLoopExitLocked() // the record at which the previous loop was left
 	c.mu.Unlock()
 	for {
 		chunk, err := c.nextChunk(ctx, end)
@@ -100,7 +104,7 @@ func (c *Consumer) records(ctx context.Context, end loopEnd, yield func(*Record,
 		case err != nil && errors.Is(err, ctx.Err()):
 			return
 		case err != nil:
-			err = cmp.Or(c.client.Err(), err)
+			err = cmp.Or(c.client.Err(), err) // if the whole client has ended, report why
 			if !yield(nil, err) || errors.Is(err, ErrClosed) {
 				return
 			}
@@ -109,22 +113,6 @@ func (c *Consumer) records(ctx context.Context, end loopEnd, yield func(*Record,
 		if chunk == nil || !c.yieldChunk(ctx, chunk, yield) {
 			return
 		}
-	}
-}
-
-// setConsumedLocked sets the offset that Commit commits, regardless of what was consumed. Negative means none.
-func (c *Consumer) setConsumedLocked(pp *consumerPartition, offset int64) {
-	pp.consumedOffset.Store(offset)
-	if c.mu.loopExitPartition == pp {
-		c.mu.loopExitPartition = nil
-	}
-}
-
-// consumeLoopExitLocked counts a record as consumed whose loop body was left by break or return.
-func (c *Consumer) consumeLoopExitLocked() {
-	if pp := c.mu.loopExitPartition; pp != nil {
-		pp.consumedOffset.Store(c.mu.loopExitOffset)
-		c.mu.loopExitPartition = nil
 	}
 }
 
@@ -164,7 +152,9 @@ func (c *Consumer) nextChunk(ctx context.Context, end loopEnd) (*consumerChunk, 
 // takeChunkLocked removes the oldest valid chunk from the queue, and marks its partition as being yielded. It returns
 // nil if there is none.
 func (c *Consumer) takeChunkLocked() *consumerChunk {
-	if c.txn.enlisted && c.mu.revoking { // the revocation waits for the transaction's end, which more records would delay
+	// The consumer is enlisted while a transaction reads from it. A revocation waits for that transaction's end, which
+	// more records would delay.
+	if c.txn.enlisted && c.mu.revoking {
 		return nil
 	}
 
@@ -180,7 +170,7 @@ func (c *Consumer) takeChunkLocked() *consumerChunk {
 		c.yieldingPartition.Store(chunk.pp)
 		c.watchBodyLocked() // so that a loop body that hangs is logged
 		c.yieldingTopicID = chunk.pp.topicID
-		c.txn.hasRecords = c.txn.enlisted
+		c.txn.hasRecords = c.txn.enlisted // the transaction, if there is one, now has input
 		return chunk
 	}
 	return nil
@@ -236,7 +226,7 @@ func (c *Consumer) yieldChunk(ctx context.Context, chunk *consumerChunk, yield f
 		switch {
 		case errors.Is(err, errLoopLeft):
 			return false
-		case errors.Is(err, errOutOfDate):
+		case errors.Is(err, errChunkInterrupted):
 			return ctx.Err() == nil
 		case err != nil:
 			return c.yieldCorrupt(chunk.pp, h.NextOffset(), err, yield)
@@ -248,8 +238,8 @@ func (c *Consumer) yieldChunk(ctx context.Context, chunk *consumerChunk, yield f
 
 // These errors tell yieldChunk why a batch has ended early. The caller's loop never sees them.
 var (
-	errLoopLeft  = errors.New("loop left")
-	errOutOfDate = errors.New("chunk out of date")
+	errLoopLeft         = errors.New("loop left")         // by break or return
+	errChunkInterrupted = errors.New("chunk interrupted") // by a seek, a revocation or the end of ctx
 )
 
 // yieldCorrupt reports bytes that cannot be read, up to the offset next, and fetches them again after a while.
@@ -313,43 +303,15 @@ func (y *chunkYielder) yieldVisible(h batch.Header, b []byte) error {
 		}
 	}
 
+	// yieldedEpoch is the leader epoch of the last yielded record, and a seek resets it. If this store has overwritten
+	// such a reset, it is taken back.
 	y.pp.yieldedEpoch.Store(h.LeaderEpoch)
 	if y.pp.repositioned.Load() {
-		y.pp.yieldedEpoch.Store(unknownEpoch) // another goroutine's Seek may have come between
-		return errOutOfDate
+		y.pp.yieldedEpoch.Store(unknownEpoch)
+		return errChunkInterrupted
 	}
 	y.consumer.commitReminder.noteRecords()
 	return y.yieldRecords(h, section)
-}
-
-// skipTo consumes the offsets after a batch's last visible record, such as those of markers or compacted records.
-func (y *chunkYielder) skipTo(batchEnd int64) error {
-	position := y.pp.position.Load()
-	consumed := y.pp.consumedOffset.Load()
-	if y.pp.revoked.Load() || y.pp.repositioned.Load() {
-		return errOutOfDate
-	}
-	if !y.pp.position.CompareAndSwap(position, batchEnd) { // another goroutine's Seek came between
-		return errOutOfDate
-	}
-	// consumedOffset follows only if it has kept up with the position, or is not set yet. Otherwise it would pass
-	// records that do not count as consumed.
-	if consumed == position || consumed < 0 {
-		y.pp.consumedOffset.CompareAndSwap(consumed, batchEnd)
-	}
-	return nil
-}
-
-// warnOfUncommitted is called for records whose transaction may be open or aborted. It warns once if they are the input
-// of another transaction.
-func (c *Consumer) warnOfUncommitted(topic string) {
-	c.mu.Lock()
-	feedsTransaction := c.txn.enlisted
-	c.mu.Unlock()
-	if feedsTransaction && !c.warnedOfUncommitted.Swap(true) {
-		c.client.alerts.Warn("a transaction reads uncommitted records, and so also those of aborted transactions; set ConsumerConfig.Isolation to ReadCommitted",
-			"group", c.cfg.Group, "topic", topic)
-	}
 }
 
 // yieldRecords yields the records of a batch's decompressed section.
@@ -409,10 +371,10 @@ func (y *chunkYielder) yieldRecord(rec *Record) error {
 	position := pp.position.Load()
 	consumed := pp.consumedOffset.Load()
 	if pp.revoked.Load() || pp.repositioned.Load() || y.ctx.Err() != nil {
-		return errOutOfDate
+		return errChunkInterrupted
 	}
 	if !pp.position.CompareAndSwap(position, rec.Offset+1) { // another goroutine's Seek came between
-		return errOutOfDate
+		return errChunkInterrupted
 	}
 
 	if !y.yield(rec, nil) {
@@ -431,7 +393,70 @@ func (y *chunkYielder) yieldRecord(rec *Record) error {
 	return nil
 }
 
+// consumeLoopExitLocked counts a record as consumed whose loop body was left by break or return.
+func (c *Consumer) consumeLoopExitLocked() {
+	if pp := c.mu.loopExitPartition; pp != nil {
+		pp.consumedOffset.Store(c.mu.loopExitOffset)
+		c.mu.loopExitPartition = nil
+	}
+}
+
+// setConsumedLocked sets the offset that Commit commits, and forgets the partition's loop exit. Negative means none.
+func (c *Consumer) setConsumedLocked(pp *consumerPartition, offset int64) {
+	pp.consumedOffset.Store(offset)
+	if c.mu.loopExitPartition == pp {
+		c.mu.loopExitPartition = nil
+	}
+}
+
+// skipTo consumes the offsets after a batch's last visible record, such as those of markers or compacted records.
+func (y *chunkYielder) skipTo(batchEnd int64) error {
+	position := y.pp.position.Load()
+	consumed := y.pp.consumedOffset.Load()
+	if y.pp.revoked.Load() || y.pp.repositioned.Load() {
+		return errChunkInterrupted
+	}
+	if !y.pp.position.CompareAndSwap(position, batchEnd) { // another goroutine's Seek came between
+		return errChunkInterrupted
+	}
+	// consumedOffset follows only if it has kept up with the position, or is not set yet. Otherwise it would pass
+	// records that do not count as consumed.
+	if consumed == position || consumed < 0 {
+		y.pp.consumedOffset.CompareAndSwap(consumed, batchEnd)
+	}
+	return nil
+}
+
+// warnOfUncommitted is called for records whose transaction may be open or aborted. It warns once if they are the input
+// of another transaction.
+func (c *Consumer) warnOfUncommitted(topic string) {
+	c.mu.Lock()
+	feedsTransaction := c.txn.enlisted
+	c.mu.Unlock()
+	if feedsTransaction && !c.warnedOfUncommitted.Swap(true) {
+		c.client.alerts.Warn("a transaction reads uncommitted records, and so also those of aborted transactions; set ConsumerConfig.Isolation to ReadCommitted",
+			"group", c.cfg.Group, "topic", topic)
+	}
+}
+
 func (c *Consumer) hasHook() bool { return c.client.cfg.OnHandle != nil && !c.cfg.DisableHooks }
+
+// withHandleHook returns a loop's body with OnHandle around it.
+func (c *Consumer) withHandleHook(ctx context.Context, yield func(*Record, error) bool) func(*Record, error) bool {
+	if !c.hasHook() {
+		return yield
+	}
+	return func(r *Record, err error) (more bool) {
+		if err != nil {
+			return yield(r, err)
+		}
+		_ = c.withinHandleHook(ctx, r, 0, func(context.Context) error {
+			more = yield(r, nil)
+			return nil
+		})
+		return more
+	}
+}
 
 // withinHandleHook calls fn with OnHandle around it, if the consumer has that hook.
 func (c *Consumer) withinHandleHook(ctx context.Context, r *Record, deliveries int, fn func(context.Context) error) error {
@@ -477,65 +502,4 @@ func (f *abortFilter) advance(h *batch.Header, b []byte) {
 // hides reports whether the current batch is a transaction marker, or belongs to an aborted transaction.
 func (f *abortFilter) hides(h *batch.Header) bool {
 	return h.IsControl() || (h.IsTransactional() && f.open[h.ProducerID])
-}
-
-// denialInterval is how often a consumer yields a lasting authorization error. It keeps trying, since ACLs may change.
-const denialInterval = time.Second
-
-// queueDenialLocked queues an authentication or authorization error, at most one per denialInterval.
-func (c *Consumer) queueDenialLocked(err error) {
-	if now := time.Now(); now.Sub(c.mu.deniedAt) >= denialInterval {
-		c.mu.deniedAt = now
-		c.queueErrorLocked(err)
-	}
-}
-
-// reportDeniedTopicsLocked reports topics that the consumer may not describe, which would otherwise just seem empty.
-func (c *Consumer) reportDeniedTopicsLocked(v *transport.View) {
-	note := func(topic string) {
-		if tv := v.Topics.Get(topic); tv != nil && Error(tv.ErrorCode) == ErrTopicAuthorizationFailed {
-			c.queueDenialLocked(&OpError{Op: "consume", Subject: topic, Err: ErrTopicAuthorizationFailed})
-		}
-	}
-	for _, topic := range c.cfg.Topics {
-		note(topic)
-	}
-	for tp := range c.cfg.Partitions {
-		note(tp.Topic)
-	}
-}
-
-// consumerErrorsMax bounds the errors that wait to be yielded; the oldest are dropped first.
-const consumerErrorsMax = 64
-
-// queueError queues an error for Records to yield.
-func (c *Consumer) queueError(err error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.queueErrorLocked(err)
-}
-
-func (c *Consumer) queueErrorLocked(err error) {
-	if len(c.mu.errs) >= consumerErrorsMax {
-		c.mu.errs = slices.Delete(c.mu.errs, 0, 1)
-	}
-	c.mu.errs = append(c.mu.errs, err)
-	wake.Up(c.readyToYield)
-}
-
-// withHandleHook returns a loop's body with OnHandle around it.
-func (c *Consumer) withHandleHook(ctx context.Context, yield func(*Record, error) bool) func(*Record, error) bool {
-	if !c.hasHook() {
-		return yield
-	}
-	return func(r *Record, err error) (more bool) {
-		if err != nil {
-			return yield(r, err)
-		}
-		_ = c.withinHandleHook(ctx, r, 0, func(context.Context) error {
-			more = yield(r, nil)
-			return nil
-		})
-		return more
-	}
 }

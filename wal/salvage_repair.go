@@ -115,8 +115,8 @@ func (r *repairer) repairSegment(seg salvageSegment, addCount int) error {
 	records := 0
 	scanned := seg // the scan corrects end and lastKey in this copy
 	r.onRecord = func(rec Record) error {
-		firstLost := records == 0 && rec.Key != seg.firstKey
-		overlapsPut := len(r.toAdd) > 0 && r.toAdd[0].Key <= rec.Key
+		firstLost := records == 0 && rec.Key != seg.firstKey         // the segment's first record has not survived
+		overlapsPut := len(r.toAdd) > 0 && r.toAdd[0].Key <= rec.Key // an added record precedes or replaces rec
 		changed = changed || !r.keeps(rec.Key) || firstLost || overlapsPut
 		scanned.lastKey = rec.Key
 		records++
@@ -253,6 +253,7 @@ func (r *repairer) commit() error {
 // obsolete reports whether a file is a segment that was replaced or left out, or an index that is of no use.
 func (r *repairer) obsolete(name string) bool {
 	if num, ok := parseSegName(name); ok {
+		// With a guessed manifest, any segment file that the new one leaves out is obsolete, not only a rewritten one.
 		superseded := r.manifestGuessed || slices.Contains(r.replaced, num)
 		return superseded && r.entryOf(num) == nil
 	}

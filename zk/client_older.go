@@ -8,15 +8,18 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// A server closes the connection on a request that it does not know: ZooKeeper 3.4 responds with ErrUnimplemented
-// first, ClickHouse Keeper not at all. Every other request in flight is lost too. It is tempting to detect that with
-// the first create, but without a response the client cannot know whether the create was executed. So on its first
-// connection the client sends a harmless probe, checkWatches, which came to ZooKeeper together with create2. If that
-// fails, the client keeps to the requests of older servers. The probe also asks for leases, so a client whose servers
-// support it sends it on every connection: a read-only server sends no leases, and an older one may be upgraded.
+// A server closes the connection on a request that it does not know, and every other request in flight is lost too. It
+// is tempting to detect an older server with the first create2, but without a response the client cannot know whether
+// the create was executed. So a connection begins with a harmless probe: checkWatches, which came to ZooKeeper together
+// with create2.
 //
-// A lease is this project's extension by which a server tells the client when its session was last renewed. The client
-// asks for leases by naming jute.LeasePath in the probe.
+//	the server                                    level           later connections
+//	responds                                      knowsCreate2    probe again
+//	responds with Unimplemented (ZooKeeper 3.4)   knowsOnly34     do not probe
+//	keeps hanging up (ClickHouse Keeper)          knowsAtLeast34  do not probe
+//
+// The probe is repeated because, by naming jute.LeasePath, it also asks for leases: this project's extension by which a
+// server tells the client when its session was last renewed. One server may send them while another does not.
 
 // featureLevel says which requests a client's servers support.
 type featureLevel = int32
@@ -47,7 +50,7 @@ func (cn *clientConn) detectFeatures() error {
 	c := cn.c
 	level := c.features.Load()
 	if lacksProbe(level) || c.skipNextProbe {
-		c.skipNextProbe = false // the program may log in on this connection, and then the next probe passes
+		c.skipNextProbe = false // set below, for one connection
 		return nil
 	}
 
@@ -81,7 +84,8 @@ func (cn *clientConn) detectFeatures() error {
 
 	c.features.Store(knowsCreate2)
 	if h.Err == jute.CodeSessionClosedSASL {
-		// The server demands a login. The next connection skips the probe, so that the program gets this error.
+		// The server demands a login. The next connection skips the probe, so that the program can log in there, or
+		// else gets this error for a request of its own.
 		c.skipNextProbe = true
 		return fmt.Errorf("first request: %w", Error(h.Err))
 	}

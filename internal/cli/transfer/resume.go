@@ -13,17 +13,21 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// This file finds where the copy of each partition resumes, after an earlier run that may have been killed. The journal
-// has three offsets of the target's partition:
+// A copy from a source cluster to a target may be killed at any moment. This file finds where each partition resumes.
+//
+// Before the copier sends records, it writes their planned target offsets to the offset map in its journal. So the
+// journal may be ahead of the target. It has three offsets of the target's partition:
 //
 //	targetStart ... acknowledged copies ... confirmedEnd ... copies that may not have arrived ... targetEnd
 //
-// resume waits for late writes of the earlier run, cuts the journal's offset map at the target's real end, and checks
-// the unacknowledged copies against the source. The only other records that the target may have are deliveries: delayed
-// messages that the copier has sent ahead (handovers), and that the target appends itself when they are due.
+// resume first waits for late writes of the earlier run (settledRanges). Each partition is then in one of three cases:
 //
-// The journal is the copy's durable state. Its offset map gives the target offset of each source record, and is written
-// before the records are. An offsetRange runs from a partition's log start (from) to its end (to).
+//  1. The target's partition is empty: the copy begins anew (beginCopy).
+//  2. It may have "deliveries" among the unacknowledged copies. The copier hands delayed messages over early
+//     (journal.handovers), and the target itself appends them when they are due, which shifts the later copies.
+//     continueCopy rebuilds that part of the offset map from the target's records.
+//  3. It has only copies there: continueCopy cuts the map at the target's real end, and checks the unacknowledged
+//     copies against the source.
 
 // resume brings the journal into line with what the target's partitions hold.
 func (c *copier) resume(ctx context.Context, t *topic, target mq.TopicInfo) error {
@@ -38,13 +42,13 @@ func (c *copier) resume(ctx context.Context, t *topic, target mq.TopicInfo) erro
 	}
 
 	var entries []entry
-	for i, targetRange := range targetRanges {
+	for i, targetRange := range targetRanges { // each runs from a partition's log start (.from) to its end (.to)
 		tp := mq.TopicPartition{Topic: t.Name, Partition: int32(i)}
 		p := c.journal.partitions[tp]
 		if p != nil && targetRange.to < p.confirmedEnd { // the target has lost acknowledged records
 			c.journal.handovers.dropLostDeliveries(tp, targetRange.to)
 		}
-		if p == nil || !p.mapChecked { // count each partition once in a run
+		if p == nil || !p.mapChecked { // this run has not resumed the partition before, and so not counted it
 			c.summary.Partitions++
 		}
 
@@ -62,69 +66,6 @@ func (c *copier) resume(ctx context.Context, t *topic, target mq.TopicInfo) erro
 		p.nextSourceOffset = p.sourceEnd()
 	}
 	return c.journal.write(entries)
-}
-
-// describesTarget reports whether the journal's partition p, which may be nil, is about the log that the target has
-// now.
-func describesTarget(p *partition, target mq.TopicInfo, targetRange offsetRange) bool {
-	return p != nil && !wasRecreated(p.targetID, target) && targetRange.to >= p.targetStart
-}
-
-// startsEmpty reports whether the target's partition is empty, and not merely because retention has removed the copies.
-func startsEmpty(p *partition, target mq.TopicInfo, targetRange offsetRange) bool {
-	if targetRange.to == 0 {
-		return true
-	}
-	return targetRange.from == targetRange.to && !describesTarget(p, target, targetRange)
-}
-
-// beginCopy begins the copy into an empty partition of the target, and replaces what the journal has about it.
-func (c *copier) beginCopy(tp mq.TopicPartition, source, target mq.TopicInfo, targetRange offsetRange) *partition {
-	if old := c.journal.partitions[tp]; old != nil {
-		copiesLost := old.confirmedEnd > old.targetStart
-		if copiesLost || !describesTarget(old, target, targetRange) || wasRecreated(old.sourceID, source) {
-			c.journal.handovers.resetPartition(tp)
-		}
-	}
-	return c.journal.beginPartition(tp, topicIDText(source), topicIDText(target), targetRange.to)
-}
-
-// continueCopy checks a partition into which an earlier run has copied, and returns the journal's entry for the result.
-func (c *copier) continueCopy(ctx context.Context, tp mq.TopicPartition, t *topic, target mq.TopicInfo, sourceRange, targetRange offsetRange) (entry, error) {
-	p := c.journal.partitions[tp]
-	if !describesTarget(p, target, targetRange) {
-		return entry{}, c.unknownRecordsError(tp)
-	}
-
-	sameSource := !wasRecreated(p.sourceID, t.TopicInfo)
-	if sameSource && c.journal.handovers.mayInterleave(p) {
-		// Deliveries may lie between the unacknowledged copies, so the offset map is rebuilt from the target's records.
-		from := min(p.confirmedEnd, targetRange.to)
-		if err := c.reconcile(ctx, p, sourceRange, targetRange); err != nil {
-			return entry{}, fmt.Errorf("%w: %s", err, startOverAdvice)
-		}
-		return p.entryFrom(from), nil
-	}
-
-	if targetRange.to > p.targetEnd {
-		return entry{}, c.unknownRecordsError(tp)
-	}
-	if !sameSource {
-		return entry{}, errors.New("the source has deleted it and created another: " + startOverAdvice)
-	}
-
-	p.truncate(targetRange.to)
-	unacknowledged := comparison{partition: p, from: p.confirmedEnd, sourceRange: sourceRange, targetRange: targetRange, settings: &t.settings}
-	if _, err := c.compare(ctx, unacknowledged); err != nil {
-		return entry{}, fmt.Errorf("%w: %s", err, startOverAdvice)
-	}
-	p.confirmedEnd = p.targetEnd
-	return p.entryFrom(p.targetEnd), nil
-}
-
-func (c *copier) unknownRecordsError(tp mq.TopicPartition) error {
-	return fmt.Errorf("partition %d has records in the target that the state in %s does not know: name the state that they were copied with, or, %s",
-		tp.Partition, c.Dir, startOverAdvice)
 }
 
 // settledRanges returns the offsets of the target's partitions, once no write of an earlier run can still appear. Where
@@ -187,6 +128,72 @@ func (c *copier) logEndsAt(ctx context.Context, tp mq.TopicPartition, offset int
 	}
 	listed := topics[0].Partitions[0]
 	return listed.ErrorCode == 0 && listed.Offset == offset
+}
+
+// describesTarget reports whether the journal's partition p, which may be nil, is about the log that the target has
+// now.
+func describesTarget(p *partition, target mq.TopicInfo, targetRange offsetRange) bool {
+	return p != nil && !wasRecreated(p.targetID, target) && targetRange.to >= p.targetStart
+}
+
+// startsEmpty reports whether the target's partition is empty, and not merely because retention has removed the copies.
+func startsEmpty(p *partition, target mq.TopicInfo, targetRange offsetRange) bool {
+	if targetRange.to == 0 {
+		return true
+	}
+	return targetRange.from == targetRange.to && !describesTarget(p, target, targetRange)
+}
+
+// beginCopy begins the copy into an empty partition of the target, and replaces what the journal has about it.
+func (c *copier) beginCopy(tp mq.TopicPartition, source, target mq.TopicInfo, targetRange offsetRange) *partition {
+	if old := c.journal.partitions[tp]; old != nil {
+		copiesLost := old.confirmedEnd > old.targetStart // some were acknowledged, yet the partition is empty
+		logReplaced := !describesTarget(old, target, targetRange) || wasRecreated(old.sourceID, source)
+		if copiesLost || logReplaced { // what the journal knows of the delayed messages is then out of date too
+			c.journal.handovers.resetPartition(tp)
+		}
+	}
+	return c.journal.beginPartition(tp, topicIDText(source), topicIDText(target), targetRange.to)
+}
+
+// continueCopy checks a partition into which an earlier run has copied, and corrects its offset map. It returns the
+// journal entry with the corrected part.
+func (c *copier) continueCopy(ctx context.Context, tp mq.TopicPartition, t *topic, target mq.TopicInfo, sourceRange, targetRange offsetRange) (entry, error) {
+	p := c.journal.partitions[tp]
+	if !describesTarget(p, target, targetRange) {
+		return entry{}, c.unknownRecordsError(tp)
+	}
+
+	sameSource := !wasRecreated(p.sourceID, t.TopicInfo)
+	if sameSource && c.journal.handovers.mayInterleave(p) {
+		// Case 2: deliveries may lie between the unacknowledged copies.
+		from := min(p.confirmedEnd, targetRange.to)
+		if err := c.reconcile(ctx, p, sourceRange, targetRange); err != nil {
+			return entry{}, fmt.Errorf("%w: %s", err, startOverAdvice)
+		}
+		return p.entryFrom(from), nil
+	}
+
+	// Case 3: each record from confirmedEnd on must be a planned copy.
+	if targetRange.to > p.targetEnd {
+		return entry{}, c.unknownRecordsError(tp)
+	}
+	if !sameSource {
+		return entry{}, errors.New("the source has deleted it and created another: " + startOverAdvice)
+	}
+
+	p.truncate(targetRange.to)
+	unacknowledged := comparison{partition: p, from: p.confirmedEnd, sourceRange: sourceRange, targetRange: targetRange, settings: &t.settings}
+	if _, err := c.compare(ctx, unacknowledged); err != nil {
+		return entry{}, fmt.Errorf("%w: %s", err, startOverAdvice)
+	}
+	p.confirmedEnd = p.targetEnd
+	return p.entryFrom(p.targetEnd), nil
+}
+
+func (c *copier) unknownRecordsError(tp mq.TopicPartition) error {
+	return fmt.Errorf("partition %d has records in the target that the state in %s does not know: name the state that they were copied with, or, %s",
+		tp.Partition, c.Dir, startOverAdvice)
 }
 
 // topicIDText is a topic's id as Kafka shows it; empty before Kafka 2.8.

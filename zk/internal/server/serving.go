@@ -11,15 +11,13 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// This file follows the server's role, and decides from it which clients are served.
+// This file follows the server's role, and decides from it which clients are served. A role is Established once a
+// quorum, and this server, are synchronized with the leader.
 //
-// Read-only mode: a server that has lost its quorum keeps serving reads to clients that allow it
-// (ClientConfig.ReadOnly). Its tree is a prefix of the history, so a client sees no zxid twice. Writes fail with code
-// NotReadOnly. Its sessions are not replicated and end with their connection. When the server has a leader again it
-// closes them, as Apache ZooKeeper does.
-//
-// A role is Established once a quorum, and this server, are synchronized with the leader. Connections wait for one of
-// two flags: front.serving for full service, and front.readOnly.
+//   - With an established role, checkServing sets front.serving, for which new connections wait.
+//   - Without one, dropClientsIfLeaderless soon sends the clients to other servers. If read-only mode is configured,
+//     checkReadOnly sets front.readOnly, which admits the clients that allow it (ClientConfig.ReadOnly).
+//   - A leader that stops first lets its followers receive the last commits (awaitCommitsReceived).
 
 // onRole handles a change of this server's role.
 func (s *loop) onRole(r *zab.Role) {
@@ -42,6 +40,7 @@ func (s *loop) onRole(r *zab.Role) {
 	if was.Established {
 		s.leaderLostAt = time.Since(s.started)
 	}
+	// Drop what belonged to the former role. becomeLeader and openFence set up the new one.
 	s.lead = nil
 	s.fence = fence{}
 	s.historyReads = nil // the log may lose what was read
@@ -59,6 +58,10 @@ func (s *loop) onRole(r *zab.Role) {
 }
 
 // checkReadOnly turns read-only mode on when there has been no leader for a tick, and off again.
+//
+// In that mode the server serves reads from its tree, which is a prefix of the history, and writes fail with
+// NotReadOnly. Its sessions are not replicated and end with their connection. When the server has a leader again it
+// closes them, as Apache ZooKeeper does.
 func (s *loop) checkReadOnly(now time.Duration) {
 	leaderless := !s.role.Established && now-s.leaderLostAt >= s.cfg.TickTime
 	on := s.cfg.ReadOnlyMode && leaderless && !s.repairing.Load()
@@ -135,6 +138,7 @@ func (s *Server) awaitCommitsReceived(ctx context.Context) {
 	defer cancel()
 	passed := make(chan struct{})
 	s.onLoop(ctx, func(s *loop) {
+		// Barrier starts the round of pings. It fails only if this server does not lead, and then nothing is awaited.
 		if s.lead == nil || s.zab.Barrier(s.lead.barrierToken+1) != nil {
 			close(passed)
 			return

@@ -5,13 +5,17 @@ import "math"
 // A server may start from an older copy of its disk, and cannot tell. Its vote could then elect a leader that lacks
 // committed entries. So until its first synchronization, a voter supports a leader only in one of these cases:
 //
-//   - A quorum without this server already follows that leader.
-//   - This server has heard every voter, and none is ahead of that leader.
-//   - StartWaitTicks have passed. The server then makes the leader skip many epochs, because a missing voter may hold
+//  1. A quorum without this server already follows that leader.
+//  2. This server has heard every voter, and none is ahead of that leader.
+//  3. StartWaitTicks have passed. The server then makes the leader skip many epochs, because a missing voter may hold
 //     entries of the next ones, and a zxid must never stand for two entries.
 //
-// A contact is what this server knows of another. Its leaderOffer is that server's last notification, if that server
-// leads and this one has not joined it yet; the type msgNone means that there is no offer.
+// A new leader picks an epoch above those that its followers say they have accepted. So the server causes the skip by
+// claiming a higher accepted epoch than it has. Say its own is 5, and the highest that it has heard of is 7. It claims
+// 7 in case 2, and at least 7 + EpochGapMin in case 3.
+//
+// noteReport collects what the other servers say, and maySupport decides. A leader that this server may not follow yet
+// is kept as an "offer", which joinOfferedLeader tries again.
 
 // EpochGapMin is the least number of epochs that a server skips when it takes part in an election without having heard
 // all voters since its start. Ordinary elections skip a few at most.
@@ -20,7 +24,7 @@ const EpochGapMin = 256
 // report is what another server last said about itself in a notification.
 type report struct {
 	heard    bool
-	voter    bool
+	voter    bool     // it may vote, because it has forgotten nothing that it acknowledged; a wiped server may not
 	leader   ServerID // whom it follows, or itself if it leads; 0 while it looks or is unreachable
 	history  Vote     // its current epoch and last zxid; Leader is unused
 	accepted uint32   // its accepted epoch
@@ -30,17 +34,17 @@ type report struct {
 type startup struct {
 	active       bool
 	deadline     uint64 // tick at which the wait for all voters ends; 0: no election has had to wait yet
-	skipTo       uint32 // the epoch that it claims to have accepted once the wait has failed; 0: not drawn yet
-	claimedEpoch uint32 // the lowest accepted epoch that FOLLOWERINFO may report
+	skipTo       uint32 // the random epoch for case 3, which is drawn only once; 0: not yet
+	claimedEpoch uint32 // the claim that maySupport last decided on; 0: none
 }
 
-// noteReport records what a notification says about its sender.
+// noteReport records what an election's notification says about its sender, the server c.
 func (c *contact) noteReport(m *Message) {
 	r := report{heard: true, voter: m.Flags.has(FlagVoter), history: m.Vote, accepted: m.Epoch}
-	// Older releases leave Prev 0. Their vote then stands in for their history: a looking server never votes for a
-	// history behind its own.
+	// Older releases do not send their own history, and leave Prev 0. Their vote, as set above, then stands in for it:
+	// a looking server never votes for a history behind its own.
 	if m.Prev != 0 {
-		// Prev packs the sender's current epoch and its accepted epoch.
+		// In a notification, Prev is no real zxid. Its two halves are the sender's current and accepted epoch.
 		r.history = Vote{Epoch: m.Prev.Epoch(), Zxid: m.Zxid}
 		r.accepted = max(m.Epoch, m.Prev.Counter())
 	}
@@ -52,7 +56,7 @@ func (c *contact) noteReport(m *Message) {
 		r = report{} // the sender's disk is stalled, so it has not said what that holds
 	}
 	c.report = r
-	c.leaderOffer.Type = msgNone
+	c.leaderOffer.Type = msgNone // drops the sender's earlier offer, if any
 }
 
 // othersFollow reports whether a quorum without this server says that it follows or is the given leader.
@@ -70,15 +74,16 @@ func (p *Peer) maySupport(v Vote) bool {
 	if !s.active || !p.isVotingMember() {
 		return true
 	}
-	if v.Leader != p.cfg.ID && p.othersFollow(v.Leader) {
+	if v.Leader != p.cfg.ID && p.othersFollow(v.Leader) { // case 1
 		return true
 	}
 	accepted, allAgree := p.reviewReports(v)
-	if allAgree {
+	if allAgree { // case 2
 		s.claimedEpoch = accepted
 		return true
 	}
 
+	// Case 3. The wait begins with the first call that gets here.
 	if s.deadline == 0 {
 		s.deadline = p.now + uint64(p.cfg.StartWaitTicks)
 	}
@@ -100,7 +105,7 @@ func (p *Peer) reviewReports(v Vote) (accepted uint32, allAgree bool) {
 	allAgree = true
 	for i := range p.others {
 		r := &p.others[i].report
-		if p.isVoterAt(i) {
+		if p.isVoterAt(i) { // by the configuration, whether or not it may vote now
 			aheadOfLeader := r.voter && r.history.ahead(v)
 			allAgree = allAgree && r.heard && !aheadOfLeader
 			accepted = max(accepted, r.accepted)
@@ -119,8 +124,8 @@ func (p *Peer) skipEpochs(accepted uint32) uint32 {
 	return accepted
 }
 
-// takeOffer follows the leader whose notification is in c.leaderOffer, unless this server has to wait for other voters
-// first.
+// takeOffer follows the server c, whose notification that it leads is in c.leaderOffer. If this server has to wait for
+// other voters first, the offer stays.
 func (p *Peer) takeOffer(c *contact) {
 	m := c.leaderOffer
 	v := Vote{Epoch: m.Vote.Epoch, Zxid: m.Vote.Zxid, Leader: m.From}
@@ -132,8 +137,9 @@ func (p *Peer) takeOffer(c *contact) {
 
 	purpose := sessionJoin
 	if established && m.Epoch < p.epochs.Current {
-		// Either that leader was deposed and does not know it yet, or this server's history was abandoned.
-		if !p.othersFollow(m.From) {
+		// The leader's epoch is older than this server's. Either that leader was deposed and does not know it yet, or
+		// this server's history was abandoned.
+		if !p.othersFollow(m.From) { // only a quorum behind that leader points to the latter
 			return
 		}
 		purpose = sessionProbe // writes nothing, and only finds where the two histories diverge
@@ -141,7 +147,7 @@ func (p *Peer) takeOffer(c *contact) {
 	if !p.maySupport(v) {
 		return
 	}
-	c.leaderOffer.Type = msgNone
+	c.leaderOffer.Type = msgNone // the offer is used up
 	p.election.round = m.Round
 	p.election.vote = m.Vote
 	p.follow(m.From, purpose)

@@ -15,11 +15,8 @@ import (
 // The rules for the management of queues (package queueadmin). A queue is a share group with the topics that it reads,
 // so an operation needs rights on both. The handler calls NeedQueue before the operation, and ScreenQueue on the
 // result.
-//
-// A queue's filter selects the messages that it wants. Its redrive group (the name plus share.RedriveSuffix) records
-// which dead letters were sent back or dropped. Unused topics are those that no other group uses.
 
-// needEach is Need for several resources. Its error names the first denied resource.
+// needEach checks the right to op on each named resource. It returns the refusal for the first denied one, or nil.
 func (a *Access) needEach(op acl.Operation, t acl.Type, names ...string) *queueadmin.Error {
 	for _, name := range names {
 		if code := a.Need(op, t, name); code != kerr.None {
@@ -29,57 +26,64 @@ func (a *Access) needEach(op acl.Operation, t acl.Type, names ...string) *queuea
 	return nil
 }
 
-// NeedQueue authorizes an operation on a queue. Some topics in q are optional for the operation: NeedQueue removes
-// those from q if the client lacks the right to them.
+// NeedQueue authorizes an operation on a queue, and returns the refusal for the first missing right. Where the
+// operation can do without a topic, NeedQueue removes a denied topic from q instead.
 func (a *Access) NeedQueue(img *metadata.Image, op queueadmin.Op, q *queueadmin.Queue) *queueadmin.Error {
 	name := string(q.Name)
 	if len(name) > backend.GroupNameMax {
 		return queueadmin.Refusal(kerr.InvalidGroupID, "the name has %d bytes", len(name))
 	}
-	if name == "" { // all queues
+	if name == "" { // asks for all queues: the handler checks the rights to each one in the result
 		return nil
 	}
 
 	needGroup := func(op acl.Operation) *queueadmin.Error { return a.needEach(op, acl.Group, name) }
 	needTopics := func(op acl.Operation) *queueadmin.Error { return a.needEach(op, acl.Topic, q.Topics...) }
 
-	var denials []*queueadmin.Error // nil for each right that the client has
+	var checks []*queueadmin.Error // one result for each right: nil if the client has it, or else the refusal
 	switch op {
 	case queueadmin.CountDelayed, queueadmin.CountMessages:
-		denials = append(denials, needTopics(countRight(img, q)))
+		checks = append(checks, needTopics(countRight(img, q)))
 	case queueadmin.CountDead:
-		denials = append(denials, a.needEach(acl.Describe, acl.Topic, q.DeadLetters))
+		checks = append(checks, a.needEach(acl.Describe, acl.Topic, q.DeadLetters))
 	case queueadmin.ListDelayed:
-		denials = append(denials, needTopics(acl.Read))
+		checks = append(checks, needTopics(acl.Read))
 	case queueadmin.CancelDelayed:
-		denials = append(denials, needGroup(acl.Read), needTopics(acl.Read), needTopics(acl.Delete))
+		checks = append(checks, needGroup(acl.Read), needTopics(acl.Read), needTopics(acl.Delete))
 	case queueadmin.PurgeDelayed, queueadmin.Purge, queueadmin.PurgeChosenDelayed, queueadmin.Cancel:
 		// Read is enough, since any member could discard these messages by acknowledging them.
-		denials = append(denials, needGroup(acl.Read), needTopics(acl.Read))
+		checks = append(checks, needGroup(acl.Read), needTopics(acl.Read))
+		// Unused lists the topics that no other group uses. Only those that the client may delete count as such.
 		q.Unused = slices.DeleteFunc(q.Unused, func(topic string) bool { return !a.Can(acl.Delete, acl.Topic, topic) })
 	case queueadmin.ListRunning, queueadmin.ListRetrying, queueadmin.RetryNow, queueadmin.FindDelayed, queueadmin.Find:
 		// Describe is not enough, since the results have the error texts of the queue's members.
-		denials = append(denials, needGroup(acl.Read), needTopics(acl.Read))
+		checks = append(checks, needGroup(acl.Read), needTopics(acl.Read))
 	case queueadmin.Create:
-		denials = append(denials, needGroup(acl.Read), needGroup(acl.DescribeConfigs), needGroup(acl.AlterConfigs), needTopics(acl.Read))
+		checks = append(checks, needGroup(acl.Read), needGroup(acl.DescribeConfigs), needGroup(acl.AlterConfigs), needTopics(acl.Read))
 	case queueadmin.DeleteOrphan:
-		denials = append(denials, needGroup(acl.Read), needGroup(acl.Delete), needGroup(acl.AlterConfigs), needTopics(acl.Read))
+		checks = append(checks, needGroup(acl.Read), needGroup(acl.Delete), needGroup(acl.AlterConfigs), needTopics(acl.Read))
 	case queueadmin.MarkLetters:
+		// This needs no right on the queue's own group. It writes to a second one, the redrive group, which records the
+		// dead letters that were sent back or dropped.
 		return cmp.Or(a.needEach(acl.Read, acl.Group, name+share.RedriveSuffix), a.needEach(acl.Read, acl.Topic, q.DeadLetters))
 	case queueadmin.Users: // asks which of the topics other groups use
 		q.Topics = slices.DeleteFunc(q.Topics, func(topic string) bool { return !a.canDescribe(topic) })
 		if q.Deleting && q.DeadLetters != "" {
-			denials = append(denials, a.needEach(acl.Delete, acl.Group, name+share.RedriveSuffix), a.needEach(acl.Describe, acl.Topic, q.DeadLetters))
+			checks = append(checks, a.needEach(acl.Delete, acl.Group, name+share.RedriveSuffix), a.needEach(acl.Describe, acl.Topic, q.DeadLetters))
 		}
 	}
-	if op == queueadmin.Delete || q.Deleting {
-		denials = append(denials, needGroup(acl.Delete), needGroup(acl.AlterConfigs))
+	if op == queueadmin.Delete || q.Deleting { // Deleting marks an operation that prepares the deletion of the queue
+		checks = append(checks, needGroup(acl.Delete), needGroup(acl.AlterConfigs))
 	}
-	return cmp.Or(needGroup(acl.Describe), cmp.Or(denials...))
+	// All these operations also need Describe on the group, as do those without a case above.
+	return cmp.Or(needGroup(acl.Describe), cmp.Or(checks...))
 }
 
-// countRight returns the right on its topics that counting a queue takes. A count under a filter reveals something
-// about the messages' headers. So it takes Read, unless a reader of these topics has declared the filter.
+// countRight returns the right on its topics that counting a queue's messages takes. That is usually Describe.
+//
+// But a queue may have a filter, and then only matching messages count. A client that can apply a filter of its choice
+// to a topic could thus probe the messages' headers, so it needs Read. A filter is harmless for the topics that the
+// queue was declared with (stored in its group's configuration), since the declaration took Read on them.
 func countRight(img *metadata.Image, q *queueadmin.Queue) acl.Operation {
 	config := img.GroupConfig(string(q.Name))
 	if usesCallersFilter(config, q) || mayFilterUndeclaredTopic(config, q.Topics) {
@@ -88,9 +92,11 @@ func countRight(img *metadata.Image, q *queueadmin.Queue) acl.Operation {
 	return acl.Describe
 }
 
-// usesCallersFilter reports whether the request brings a filter, which applies while the queue is undeclared.
+// usesCallersFilter reports whether the count uses the request's own filter, q.Assumed. It does so only while the queue
+// is undeclared.
 func usesCallersFilter(config map[string]string, q *queueadmin.Queue) bool {
-	// Every declaration sets KeyReset. A purge or a cancellation before that sets it too, but leaves a placeholder.
+	// Every declaration sets KeyReset. So does a purge or a cancellation on an undeclared queue, but that also marks
+	// the configuration as a placeholder.
 	isDeclared := config[share.KeyReset] != "" && !share.HasPlaceholder(config)
 	bringsFilter := q.Assumed != nil && len(q.Assumed.Subjects)+len(q.Assumed.Headers) > 0
 	return bringsFilter && !isDeclared
@@ -102,6 +108,7 @@ func mayFilterUndeclaredTopic(config map[string]string, topics []string) bool {
 	// KeyReceivers lists the receivers' configurations, each of which may have a filter.
 	mayHaveFilter := config[share.KeyFilter] != "" || config[share.KeyReceivers] != ""
 	return mayHaveFilter && slices.ContainsFunc(topics, func(topic string) bool {
+		// Each priority has a topic. Declaring that of priority 0, the base topic, covers them all.
 		return !slices.Contains(declared, topic) && !slices.Contains(declared, share.BaseTopic(topic))
 	})
 }
@@ -112,8 +119,13 @@ func (a *Access) HidesQueueTopic(d *queueadmin.Definition) bool {
 	return d != nil && d.OnlyTopic && slices.ContainsFunc(d.Topics, func(topic string) bool { return !a.canDescribe(topic) })
 }
 
-// ScreenQueue checks the rights to the topics that only an operation's result names, and edits or fails that result. q
-// is the first queue of the request.
+// ScreenQueue checks the rights to the topics that only an operation's result names. q is the first queue of the
+// request. There are three checks:
+//
+//  1. A queue that HidesQueueTopic hides gets an empty definition.
+//  2. Any other definition is refused unless the client may describe all its topics.
+//  3. A client that is deleting the queue will go on to delete r.Unused, the topics that no other group uses. It is
+//     refused now if it would fail halfway.
 func (a *Access) ScreenQueue(img *metadata.Image, q *queueadmin.Queue, r *queueadmin.Result) {
 	if a.HidesQueueTopic(r.Definition) {
 		r.Definition = new(queueadmin.Definition)
@@ -122,7 +134,7 @@ func (a *Access) ScreenQueue(img *metadata.Image, q *queueadmin.Queue, r *queuea
 		r.Definition = nil
 		r.Error = queueadmin.Refusal(kerr.TopicAuthorizationFailed, "Describe on the queue's topics")
 	}
-	if q.Deleting && r.Error == nil { // the client will delete the topics that no other group uses, and must not fail halfway
+	if q.Deleting && r.Error == nil {
 		// A topic that does not exist is no reason to refuse.
 		r.Unused = slices.DeleteFunc(r.Unused, func(topic string) bool { return img.Topics.Get(topic) == nil && !a.Can(acl.Delete, acl.Topic, topic) })
 		r.Error = a.needEach(acl.Delete, acl.Topic, r.Unused...)

@@ -19,10 +19,14 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// A broker checks its clock against reports of the other brokers' time. A witness is a broker whose report is
-// independent evidence: it runs in another process, and its release sends reports.
+// A broker checks its clock in rounds: periodically, when the registered brokers change, and when the clock jumps.
 //
-// A broker's session is the ZooKeeper session that owns its registration (Broker.Owner), so a restart changes it.
+//  1. compare asks the other brokers for reports of their time, and passes them to the Clock, which counts them as
+//     votes. Only a "witness" has a vote: a broker in another process, whose release sends reports.
+//  2. compare tells the Clock how many possible witnesses are absent. While those could outvote it, the Clock may hold
+//     back the expiry of data.
+//  3. syncRecords (store.go) keeps a record of this broker's clock in a znode that all brokers share. After a restart,
+//     that record shows whether the clock has gone back.
 
 // clockPeriod is the time between two comparisons of clocks.
 const clockPeriod = 2 * time.Second
@@ -48,8 +52,8 @@ type Watch struct {
 	ctx            context.Context
 	cfg            Config
 	brokersChanged chan struct{}
-	// nonWitnessSession has, for each broker that has responded without an independent report, the session in which it
-	// did so.
+	// nonWitnessSession has the brokers that have turned out to be no witnesses, each with the ZooKeeper session of its
+	// registration (Broker.Owner). Such a broker is asked again only when it has a new session, as after a restart.
 	nonWitnessSession map[int32]int64
 	// loggedAsWrong has the brokers whose clocks the log has named as wrong.
 	loggedAsWrong map[int32]bool
@@ -57,8 +61,7 @@ type Watch struct {
 	compared atomic.Pointer[metadata.Image]
 	finished chan struct{}
 
-	// Each broker keeps a record of its clock in a shared znode, from which it learns after a restart that the clock
-	// has gone back. These fields serve syncRecords (store.go), which reads the records and saves this broker's.
+	// These fields serve syncRecords.
 	client         atomic.Pointer[zk.Client]   // of the newest session; nil before Join
 	saved          atomic.Pointer[savedRecord] // nil before the first save
 	mustReread     atomic.Bool                 // the znode or the registered brokers have changed since the last read
@@ -71,36 +74,6 @@ func New(ctx context.Context, cfg Config) *Watch {
 		ctx: ctx, cfg: cfg, brokersChanged: make(chan struct{}, 1), finished: make(chan struct{}, 1),
 		nonWitnessSession: map[int32]int64{}, loggedAsWrong: map[int32]bool{}, recordsChanged: make(chan struct{}, 1),
 	}
-}
-
-// AwaitComparison waits until each other registered broker has told its time or failed to, or until ctx or the broker
-// ends. It is for one caller at a time.
-func (w *Watch) AwaitComparison(ctx context.Context) {
-	for !w.askedAll() {
-		select {
-		case <-w.finished:
-		case <-ctx.Done():
-			return
-		case <-w.ctx.Done():
-			return
-		}
-	}
-}
-
-// askedAll reports whether the last comparison included the present registration of each other broker. A lone
-// broker needs one comparison too, since its date is not trusted before.
-func (w *Watch) askedAll() bool {
-	compared := w.compared.Load()
-	for id, b := range w.cfg.Image().Brokers {
-		if id == w.cfg.BrokerID && w.cfg.Clock.Compared() {
-			continue
-		}
-		included := compared != nil && compared.Brokers[id] != nil && compared.Brokers[id].Owner == b.Owner
-		if !included {
-			return false
-		}
-	}
-	return true
 }
 
 // ImageChanged triggers a comparison when the registered brokers have changed.
@@ -141,6 +114,7 @@ const (
 	reuseRecent = clockPeriod * 3 / 4 // less than a period, so that the last round's reports are too old
 )
 
+// runRound does one round, and wakes AwaitComparison.
 func (w *Watch) runRound(sender *peer.Sender[*peer.Call], ageMax time.Duration) {
 	img := w.cfg.Image()
 	if len(img.Brokers) > 0 {
@@ -223,4 +197,35 @@ func (w *Watch) logWrongClocks() {
 			w.cfg.Logger.Warn("the clock of another broker differs", "other broker", id, "ahead by", ahead)
 		}
 	}
+}
+
+// AwaitComparison waits until each other registered broker has told its time or failed to, or until ctx or the broker
+// ends. It is for one caller at a time.
+func (w *Watch) AwaitComparison(ctx context.Context) {
+	for !w.askedAll() {
+		select {
+		case <-w.finished:
+		case <-ctx.Done():
+			return
+		case <-w.ctx.Done():
+			return
+		}
+	}
+}
+
+// askedAll reports whether the last comparison included the present registration of each other broker.
+func (w *Watch) askedAll() bool {
+	compared := w.compared.Load()
+	for id, b := range w.cfg.Image().Brokers {
+		// This broker is skipped only once there has been a comparison. That makes even a lone broker wait for its
+		// first round, before which the Clock does not trust its date.
+		if id == w.cfg.BrokerID && w.cfg.Clock.Compared() {
+			continue
+		}
+		included := compared != nil && compared.Brokers[id] != nil && compared.Brokers[id].Owner == b.Owner
+		if !included {
+			return false
+		}
+	}
+	return true
 }

@@ -14,15 +14,18 @@ import (
 //  3. A newer version settles all earlier writes. If the version is unchanged and an outcome is unknown, the replica
 //     writes the state as it is, which raises the version.
 //
-// The state is the partition's state znode, and r.version its version, or -1 if unknown. A member is a follower as the
-// leader sees it. Its end (the fetch offset) and its incarnation (which registration of its broker has fetched) are -1
-// until it fetches. A sick broker is alive, but has a failing disk or failing links.
+// The state is the partition's state znode, and r.version its version, or -1 if unknown. The replica does no I/O
+// itself: its caller collects the writes and reads from Ready.
 
 // isrWrite tracks the replica's writes at the current version of the partition's state.
 //
-// proposeState sets inFlight and unsent, and Ready clears unsent when it hands the write to the caller. If the write
-// does not commit, WriteDone replaces inFlight with refused or unknown, and sets wantRead. Ready turns wantRead into
-// reading, which ReadDone clears.
+//	flag      set by                                   cleared by
+//	unsent    proposeState                             Ready, which hands out the write
+//	inFlight  proposeState                             WriteDone
+//	refused   WriteDone, after a refusal               ReadDone
+//	unknown   WriteDone, after a lost response         only settle
+//	wantRead  WriteDone in both cases; a failed read   Ready, which asks for the read
+//	reading   that Ready                               ReadDone
 type isrWrite struct {
 	lastID   uint64     // of the newest write
 	inFlight bool       // the outcome of write has not been reported yet
@@ -67,8 +70,9 @@ func (r *Replica) proposeState(s zklayout.PartitionState, reason Reason, joins .
 	}
 }
 
-// shrinkISR proposes an ISR without the members that have been behind for too long, lack committed records, or are
-// sick. A leader that is sick itself removes nobody while a member can take over.
+// shrinkISR proposes an ISR without the followers that have been behind for too long, lack committed records, or are
+// sick (Excludes): alive, but with a failing disk or failing links. A leader that is sick itself removes nobody while a
+// follower can take over.
 func (r *Replica) shrinkISR() {
 	if !r.stateWrites.idle() || r.awaitsHealthySuccessor() {
 		return
@@ -76,8 +80,9 @@ func (r *Replica) shrinkISR() {
 
 	var out []int32
 	lagTicks := r.lagTicks()
-	for i := range r.members {
+	for i := range r.members { // all followers, in the ISR or not
 		m := &r.members[i]
+		// m.end is the follower's fetch offset, or -1 until it fetches.
 		lags := m.end < r.end && r.now-m.caughtUpAt > lagTicks
 		lost := m.end >= 0 && m.end < r.hw
 		unfit := lags || lost || r.Excludes(m.broker)
@@ -98,6 +103,7 @@ func (r *Replica) shrinkISR() {
 
 // expandISR proposes an ISR with m, if m has reached both the high watermark and the start of this leader's epoch (K5).
 func (r *Replica) expandISR(m *member) {
+	// m.incarnation says which registration of its broker has fetched, and is -1 until one has.
 	candidate := m.incarnation >= 0 && !slices.Contains(r.state.ISR, m.broker)
 	if !r.stateWrites.idle() || !candidate || r.Excludes(m.broker) {
 		return
@@ -164,7 +170,8 @@ func (r *Replica) ReadDone(ok bool) {
 		return
 	}
 	failedWrite := w.refused || w.unknown
-	if !failedWrite || r.nextVersion > r.version { // a newer state waits to be adopted, and will settle the write
+	newerStateWaits := r.nextVersion > r.version // it will settle the write when the replica adopts it
+	if !failedWrite || newerStateWaits {
 		r.resume()
 		return
 	}

@@ -9,18 +9,14 @@ import (
 // A member may be ten minutes into a job when the partition's leader fails. The lock was in that leader's memory, so
 // the next leader would give the record to a second member. To prevent that, the first member reclaims its lock:
 //
-//  1. A locked record is saved with its Claimant, which names the member. But a leader may hand out a window of
-//     further records before it saves (suspect_window.go). Their holders are unknown, so any member may reclaim them.
-//  2. The next leader reserves these records: they wait for ReclaimWait, or to the end of a durable lock.
-//  3. Reclaim locks the record again. The stored state may count the delivery as ended by a crash, so Reclaim resets
-//     the counts of deliveries and crashes. That also works after the wait, until the record is delivered again.
+//  1. The leader saves its state of a locked record, the entry, with a Claimant that names the member.
+//  2. The next leader loads the entry, and reserves it: for ReclaimWait, no other member gets the record. If the
+//     lock was saved with its end (a durable lock), the reservation lasts until then.
+//  3. The member sends that leader its Lock, and Reclaim locks the record for it again. That also works after the wait,
+//     until the record is delivered again.
 //
 // A record with a claimant is saved before its next delivery, so the store never names a former holder of a running
 // job.
-//
-// An entry is the leader's state of one unfinished record, and a Holder is the session that has its lock.
-// entry.deliveries counts the deliveries that have ended, so during a delivery it is Lock.Count-1. A suspect is a
-// record that may have been in flight during a crash; after several crashes it must run alone in its process.
 
 // ReclaimWait is how long a new leader reserves records, in milliseconds, unless locks are shorter.
 const ReclaimWait = 5000
@@ -28,7 +24,8 @@ const ReclaimWait = 5000
 // Claimant identifies a member to all brokers. It is 0 for a member that reclaims no locks.
 type Claimant uint32
 
-// anyClaimant stands for whichever member has got a record within the window.
+// anyClaimant lets any member reclaim a record. A leader may hand out a window of new records before it saves them
+// (suspect_window.go), so the next leader does not know who has those.
 const anyClaimant Claimant = 1
 
 // ClaimantOf returns the Claimant of a member id.
@@ -38,10 +35,20 @@ func ClaimantOf(member string) Claimant {
 	return max(Claimant(h.Sum32()), anyClaimant+1)
 }
 
+// claimantOf returns the claimant of the records that a fetch locks, or 0 if their locks cannot be reclaimed.
+func (p *Partition) claimantOf(f *Fetch) Claimant {
+	// All brokers must support reclaims (LongJobs), and locks must be renewable. The member must also be one that
+	// isolates records which are suspected of crashing their process.
+	if p.settings.LongJobs && p.settings.Renew && f.Mode.isolates() {
+		return f.Claimant
+	}
+	return 0
+}
+
 // Lock is what a member has to remember of a delivery to reclaim it. It is zero if that is not possible.
 type Lock struct {
 	LeaderEpoch int32
-	// Count and Crashes are those of the Delivery.
+	// Count numbers the delivery, from 1. Crashes is the record's count of crashes at that delivery.
 	Count   int16
 	Crashes Crashes
 }
@@ -73,49 +80,62 @@ func (p *Partition) reservationEnd(now int64) int64 {
 // reserveInherited reserves an entry that the last leader had locked. The end is saved, so that leaders that come and
 // go do not keep the record from everybody.
 func (p *Partition) reserveInherited(now int64, e *entry) {
-	if e.claimant != 0 && e.due == noDue && e.fate == Open { // no end is saved yet
+	if e.claimant != 0 && e.due == noDue && e.fate == Open { // the record is unfinished, and has no saved end to wait for
 		e.due = p.reservationEnd(now)
 		p.saveEntry(e)
 	}
 }
 
-// claimantOf returns the claimant of the records that a fetch locks.
-func (p *Partition) claimantOf(f *Fetch) Claimant {
-	// All brokers must support reclaims, locks must be renewable, and the member must be one that runs suspects alone.
-	if p.settings.LongJobs && p.settings.Renew && f.Mode.isolates() {
-		return f.Claimant
-	}
-	return 0
-}
-
-// ReclaimReadOffset returns the offset of the page that ReadForReclaim needs before a record can be reclaimed. It
-// returns false if none is needed.
+// ReclaimReadOffset reports whether the log must be read before the record at offset can be reclaimed, and from where.
+// The caller reads a page of records there, and passes it to ReadForReclaim. There are two reasons:
+//
+//  1. The record's entry is starved: the queue keeps order by key, and must first read the next records of that key.
+//  2. The record has no entry, because the last leader handed it out in its window, and this one has not read that far.
+//
+// Before either read, a new leader rereads older records for the message ids by which it detects duplicates
+// (rereadsIDs). idsReadTo is its position in that, and afterwards equals firstUnread.
 func (p *Partition) ReclaimReadOffset(offset int64) (int64, bool) {
 	e := p.findEntry(offset)
-	isStarved := e != nil && e.phase == starved // it becomes free only when the next records of its key are read
+	isStarved := e != nil && e.phase == starved // reason 1
 	switch {
-	case isStarved && p.rereadsIDs(): // the message ids for the detection of duplicates go before any other read
+	case isStarved && p.rereadsIDs():
 		return p.idsReadTo, true
 	case isStarved:
 		return p.backlogs.starvedAt(), true
 	}
 
-	// An unread record in the last leader's window needs an entry, so the group reads on from where it is.
+	// Reason 2. The window ends at suspectsEnd. A group that is AtLimit has no space for more entries.
 	unreadInWindow := offset >= p.firstUnread && offset < p.window.suspectsEnd
 	return p.idsReadTo, unreadInWindow && !p.AtLimit()
 }
 
 // ReadForReclaim reads the page that ReclaimReadOffset has just asked for.
 func (p *Partition) ReadForReclaim(now, offset int64, page *Page) {
-	if offset < p.firstUnread && !p.rereadsIDs() { // the page is for a starved record
+	if offset < p.firstUnread && !p.rereadsIDs() { // reason 1
 		p.refillBacklogs(page)
 		return
 	}
-	p.ReadAhead(now, page, p.window.suspectsEnd)
+	p.ReadAhead(now, page, p.window.suspectsEnd) // for the message ids, or for reason 2
 }
 
-// Reclaim gives a member's session the lock that the member had from an earlier leader or session. It returns the
-// change that has to be saved before the member is told, or false if the delivery is over. It may be repeated.
+// reclaimableBy reports whether a member's lock is that of the entry's last delivery. e.deliveries counts the
+// deliveries that have ended: during the third one it is 2, and lock.Count is 3.
+func (e *entry) reclaimableBy(claimant Claimant, lock Lock) bool {
+	undecided := e.phase == waiting || e.phase == free || e.phase == locked
+	if !undecided || claimant == 0 || !lock.Reclaimable() {
+		return false
+	}
+	if e.claimant == anyClaimant {
+		return e.deliveries == lock.Count-1
+	}
+	// A stored state may count the running delivery as ended, in case of a crash.
+	savedAsInterrupted := e.phase != locked && e.deliveries == lock.Count
+	return e.claimant == claimant && (e.deliveries == lock.Count-1 || savedAsInterrupted)
+}
+
+// Reclaim gives h, a member's session, the lock that the member had from an earlier leader or session. It returns the
+// number of the change that has to be saved before the member is told, or false if the delivery is over. It may be
+// repeated.
 func (p *Partition) Reclaim(now int64, h Holder, claimant Claimant, r Reclaim) (change int64, granted bool) {
 	e := p.findEntry(r.Offset)
 	if e == nil || !p.settings.Renew || !e.reclaimableBy(claimant, r.Lock) {
@@ -129,13 +149,15 @@ func (p *Partition) Reclaim(now int64, h Holder, claimant Claimant, r Reclaim) (
 		p.lockCount++
 		e.phase = locked
 		e.since = now
+		// The stored state may count this delivery as ended by a crash. It is still running, so undo that.
 		e.deliveries = r.Count - 1
 		e.crashes = min(e.crashes, r.Crashes)
 	}
 	e.holder = h
 	e.claimant = claimant
-	// No fetch has made this lock, so the entry gets the mode of the fetch that would have delivered it.
 	e.alone = false // until the member reports again that nothing else runs in its process
+	// A locked entry has the mode of its fetch. No fetch has made this lock, so take the one that would have: Alone for
+	// a record that must run by itself after several crashes, and otherwise the ordinary StopAtSuspect.
 	e.mode = StopAtSuspect
 	if e.runsAlone() {
 		e.mode = Alone
@@ -156,21 +178,6 @@ func (p *Partition) DetachLocks(h Holder) {
 			e.holder = 0
 		}
 	}
-}
-
-// reclaimableBy reports whether a member's lock is that of the entry's last delivery.
-func (e *entry) reclaimableBy(claimant Claimant, lock Lock) bool {
-	undecided := e.phase == waiting || e.phase == free || e.phase == locked
-	if !undecided || claimant == 0 || !lock.Reclaimable() {
-		return false
-	}
-	if e.claimant == anyClaimant {
-		return e.deliveries == lock.Count-1
-	}
-	// In its third delivery, the member has Count 3 and the entry has 2 deliveries. But the entry has 3 if it was
-	// loaded from a state that counted the running delivery as ended, in case of a crash.
-	savedAsInterrupted := e.phase != locked && e.deliveries == lock.Count
-	return e.claimant == claimant && (e.deliveries == lock.Count-1 || savedAsInterrupted)
 }
 
 // ReclaimsMax bounds the Reclaims of one request.

@@ -96,7 +96,7 @@ func (w *sweeper) run() {
 
 		select {
 		case <-w.wake:
-			_ = retry.Sleep(w.ctx, sweepPeriod)
+			_ = retry.Sleep(w.ctx, sweepPeriod) // a sweep with pending work wakes itself, and would otherwise spin
 		case <-time.After(checkPeriod):
 		case <-w.ctx.Done():
 		}
@@ -114,6 +114,7 @@ func (w *sweeper) sweepOnceLocked() {
 
 	for c := range w.conns {
 		c.timeOutIncomplete() // a message of which the client has sent only a part
+		// awaitsRetry says that a quota or a limit has held up the connection's deliveries.
 		if c.awaitsRetry && time.Until(c.user.consumeThrottledUntil) <= 0 {
 			c.awaitsRetry = false
 			c.dispatchLocked()
@@ -123,6 +124,7 @@ func (w *sweeper) sweepOnceLocked() {
 		}
 	}
 
+	// Any entry in notBefore blocks its znode's task. Remove those whose pause is over.
 	maps.DeleteFunc(w.notBefore, func(_ znodeName, until time.Time) bool { return !until.IsZero() && time.Until(until) < 0 })
 	w.sweepQueuesLocked()
 
@@ -225,7 +227,8 @@ func (q *queue) expiresWithinLocked(e *entry, d time.Duration) bool {
 	if q.options().ExpiresMillis == topology.None || e.Queue.Consumed || q.consumersLocked() > 0 {
 		return false
 	}
-	// The znode's age stands for the time since the last use, but is renewed only once in a touchPeriod.
+	// A use of the queue rewrites its znode, but only once in a touchPeriod. So the last use may be that much more
+	// recent than the znode's age suggests.
 	life := millis(q.options().ExpiresMillis) + q.touchPeriod()
 	if q.options().DeadLetterExchange != nil {
 		// Let the messages that expire with the queue become dead letters first.
@@ -259,7 +262,7 @@ func (w *sweeper) markMaybeDanglingLocked(n znodeName, before topology.Znode) {
 func (w *sweeper) sweepBindingsLocked() {
 	for n := range w.maybeDangling {
 		e := w.catalog.entries[n.dir][n.name]
-		wasBound := e != nil && e.Exchange != nil && e.Exchange.Bound
+		wasBound := e != nil && e.Exchange != nil && e.Exchange.Bound // set only for an auto-delete exchange
 		switch {
 		case e != nil && e.Binding != nil && w.catalog.deletedEndLocked(e.Binding) != "":
 			w.beginLocked(n, func(ctx context.Context) error { return w.tasks.removeDangling(ctx, e.Binding) })

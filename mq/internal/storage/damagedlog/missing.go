@@ -16,15 +16,14 @@ import (
 // must know whether they hold records that the new copy lacks. A record may be absent for a harmless reason:
 //
 //   - Retention has deleted it.
-//   - Compaction removed it: it is aborted, a later record has its key, or it is a tombstone below Partition.Erased.
+//   - Compaction removed it: it is aborted, a later record has its key, or it is a tombstone below Partition.Erased,
+//     the offset up to which compaction may have removed tombstones and transaction markers.
 //   - Thinning has removed it, because all queues of the topic have finished it.
 //
 // Invariant: a record whose absence none of these explains counts as missing. The comparison has two phases:
 //
 //  1. Compare checks each old batch against the new copy, and remembers the keys of the absent records.
 //  2. search reads the new copy for later records with those keys. The records whose keys it does not find are missing.
-//
-// Partition.Erased is the offset below which compaction may have removed tombstones and transaction markers.
 
 // absentKeysMax bounds the keys that a comparison remembers. Further absent records count as missing.
 const absentKeysMax = 1 << 20
@@ -33,7 +32,8 @@ const absentKeysMax = 1 << 20
 type Missing struct {
 	// Range spans all of them.
 	partition.Range
-	// Gaps says that some of them are missing from the middle of a history that both logs share.
+	// Gaps says that some are missing from the middle of the new copy. Otherwise all lie beyond its end, or where it
+	// has another leader epoch.
 	Gaps bool
 	// Finished has the offsets that thinning may have removed. The caller sets it before the comparison.
 	Finished intervals.Set
@@ -61,9 +61,9 @@ func (m *Missing) addGap(r partition.Range) {
 	m.Gaps = true
 }
 
-// Compare compares about bytesMax of the batches from an offset on with a log, and adds to missing. It returns the
-// offset at which to continue, or math.MaxInt64 when it is done. compacts says that compaction may have left gaps
-// in the log.
+// Compare compares about bytesMax of r's old batches, from offset on, with log, the new copy, and adds to missing. It
+// returns the offset at which to continue, or math.MaxInt64 when both phases are done. compacts says that compaction
+// may have left gaps in log.
 func (r *Reader) Compare(log *partition.Partition, missing *Missing, offset, bytesMax int64, compacts bool) (next int64, err error) {
 	if missing.absent == nil {
 		missing.absent = map[superseded.Hash]int64{}
@@ -72,7 +72,7 @@ func (r *Reader) Compare(log *partition.Partition, missing *Missing, offset, byt
 		missing.hasher = superseded.NewHasher()
 	}
 
-	if _, err := r.Skip(offset, math.MaxInt64); err != nil {
+	if _, err := r.Skip(offset, math.MaxInt64); err != nil { // moves to offset, however many bytes that takes
 		return offset, err
 	}
 	next = offset
@@ -146,6 +146,7 @@ func (m *Missing) compareBatch(log *partition.Partition, old storedBatch, compac
 // explainsMarker reports whether the new copy has an old transaction marker, or has removed it harmlessly.
 func (m *Missing) explainsMarker(log *partition.Partition, old, copied *storedBatch, compacts bool) bool {
 	marker, _ := batch.ParseMarker(old.Header, old.raw)
+	// If the old log committed a transaction that the new copy counts as aborted, consumers have lost its records.
 	commitBecameAbort := marker.Type == batch.Commit && m.lastAborted[old.ProducerID]
 	delete(m.lastAborted, old.ProducerID)
 	if commitBecameAbort {

@@ -21,13 +21,8 @@ import (
 //	yes         yes     trusted, unless an absent one was in use later, as B was
 //	no          yes     unregistered: new, or a replacement
 //
-// The broker then calls Judge for each replica that is assigned to it. A replica's home is the directory in which it
-// will be opened. Dir.foundAtOpen lists the replicas that have files in a directory, and an entry in Set.mu.openErrors
-// keeps a replica from being opened.
-//
-// A stop may also interrupt a replica's move between directories. Each directory records the stage of its copy
-// (Dir.stages): a "ready" copy is complete, and an "obsolete" one is to be deleted. If the move's source is gone, the
-// scan "adopts" the ready copy as the replica.
+// The scan also gives each replica that it finds a home: the directory in which the replica will be opened. The broker
+// then calls Judge for each replica that is assigned to it, to learn whether that may have lost records.
 
 // These texts tell an operator what a replica may have lost.
 const (
@@ -37,17 +32,15 @@ const (
 )
 
 // Scan compares what a starting broker finds in its directories with its last registration.
-//
-// A replica has no files before its first record, so one that is found nowhere is either empty or in an absent
-// directory. A directory's high watermarks tell the two apart, since they list its empty replicas too. If they are out
-// of date, the scan errs towards distrust.
 type Scan struct {
-	set             *Set
-	online          []*Dir
-	trusted         []*Dir // no absent directory can have a newer copy of what they hold
-	unregistered    []*Dir // new or replaced since the last registration
-	someAbsent      bool   // a registered directory is not online, or there was no registration
-	absentMayReturn bool   // a configured directory is offline, and may be the absent one
+	set          *Set
+	online       []*Dir
+	trusted      []*Dir // no absent directory can have a newer copy of what they hold
+	unregistered []*Dir // new or replaced since the last registration
+
+	// An absent directory may have been removed or replaced for good, or may only be offline.
+	someAbsent      bool // a directory is absent, or there is no registration to rule that out
+	absentMayReturn bool // a directory is absent, and may be a configured one that is offline
 }
 
 // lastUsed orders registered directories by when they were last online. OfflineSince is the first incarnation that ran
@@ -81,12 +74,12 @@ func (set *Set) Scan(former []zklayout.Directory, incarnation int64) *Scan {
 	}
 
 	s.resolveLostStages()
-	if s.absentMayReturn {
+	if s.absentMayReturn { // the absent directories stay registered
 		for _, a := range absent {
 			registration = append(registration, zklayout.Directory{ID: a.ID, OfflineSince: cmp.Or(a.OfflineSince, incarnation)})
 		}
 	} else {
-		s.adoptReady()
+		s.adoptReady() // no offline directory can come back with a move's source
 	}
 
 	set.mu.Lock()
@@ -94,8 +87,9 @@ func (set *Set) Scan(former []zklayout.Directory, incarnation int64) *Scan {
 	set.mu.registered = registration
 	for _, d := range s.online {
 		d.everOnline = true
-		for key := range d.foundAtOpen {
+		for key := range d.foundAtOpen { // the replicas that have files in d
 			if other := set.mu.homes[key]; other != nil && other != d {
+				// An entry in openErrors keeps the replica from being opened.
 				set.mu.openErrors[key] = fmt.Errorf("it is both in %s and in %s: remove the older one, and restart the broker", other.PartitionDir(key), d.PartitionDir(key))
 			} else {
 				set.setHomeLocked(key, d)
@@ -105,9 +99,11 @@ func (set *Set) Scan(former []zklayout.Directory, incarnation int64) *Scan {
 	return s
 }
 
-// resolveLostStages deals with the directories whose list of moves was damaged. If another trusted directory has the
-// same partition, the copy in the damaged directory is left over from a move. If a directory is absent, any copy may be
-// such a leftover, so none is trusted.
+// resolveLostStages deals with the directories whose file of stages is damaged. While a replica moves between two
+// directories, both have a copy, and those files (Dir.stages) say which copy counts.
+//
+// If a trusted directory with an intact file has the same replica, the copy beside the damaged file is left over from a
+// move, and is marked for deletion. If a directory is absent, any copy may be such a leftover, so none is trusted.
 func (s *Scan) resolveLostStages() {
 	for _, d := range s.online {
 		if !d.stages.fileDamaged {
@@ -130,13 +126,14 @@ func (s *Scan) resolveLostStages() {
 	}
 }
 
-// adoptReady takes the complete copy of an interrupted move as the replica, unless the source may still be current.
+// adoptReady finishes the moves that a stop interrupted when the new copy was already complete (ready). Such a copy is
+// not in foundAtOpen at first. If the move's source is gone, adoptReady adds the copy there, and it is then "adopted".
 func (s *Scan) adoptReady() {
 	for _, d := range s.online {
 		for _, key := range d.stages.ready {
 			mayHaveSource := func(other *Dir) bool {
 				hasSource := other.foundAtOpen[key] && !other.adopted(key)
-				return hasSource || other.listingError(key) != nil
+				return hasSource || other.listingError(key) != nil // what could not be listed may have it too
 			}
 			if !slices.ContainsFunc(s.online, mayHaveSource) {
 				d.foundAtOpen[key] = true
@@ -169,27 +166,17 @@ func (s *Scan) Judge(key Key) (found *Dir, loss string) {
 	return home, ""
 }
 
-// refuseLocked keeps a replica from being opened, because it may be in a part of d that could not be listed. If that
-// part is the damaged journal of small partitions, d becomes the home of the copy that a repair will make.
-func (s *Scan) refuseLocked(key Key, d *Dir, listingErr error) {
-	s.set.mu.openErrors[key] = listingErr
-	if !d.JournalDamaged() {
-		return
-	}
-	if _, listed := d.watermarks[key]; s.absentMayReturn && !listed {
-		// The replica may be in the offline directory instead, and a new copy here would make two.
-		s.set.mu.openErrors[key] = ErrOffline
-		return
-	}
-	s.set.setHomeLocked(key, d)
-}
-
-// judgeUnfoundLocked handles a replica that has no files in any online directory. It chooses a home, or refuses the
-// replica while its files may be in a place that cannot be read.
+// judgeUnfoundLocked handles a replica that has no files in any online directory. That need not be a loss, since a
+// replica has no files before its first record. A directory's saved high watermarks list such empty replicas too.
+//
+//  1. Part of a directory could not be listed, and may have the files: the replica stays closed.
+//  2. A trusted directory lists the replica as empty: that is its home, and nothing is lost.
+//  3. The files may be in an offline directory: the replica stays closed.
+//  4. Otherwise the replica begins anew. That is a loss if a directory is absent, or a high watermark shows records.
 func (s *Scan) judgeUnfoundLocked(key Key) (loss string) {
 	set := s.set
 	for _, d := range s.online {
-		if err := d.listingError(key); err != nil {
+		if err := d.listingError(key); err != nil { // case 1
 			s.refuseLocked(key, d, err)
 			return ""
 		}
@@ -205,16 +192,16 @@ func (s *Scan) judgeUnfoundLocked(key Key) (loss string) {
 		}
 	}
 
-	if len(empty) > 0 && !hadRecords {
+	if len(empty) > 0 && !hadRecords { // case 2
 		s.placeOnceLocked(key, empty)
 		return ""
 	}
-	if s.absentMayReturn {
+	if s.absentMayReturn { // case 3
 		set.mu.openErrors[key] = ErrOffline
 		return ""
 	}
 
-	s.placeOnceLocked(key, s.unregistered) // a replacement disk takes the replicas of the old one
+	s.placeOnceLocked(key, s.unregistered) // case 4: a replacement disk takes the replicas of the old one
 	switch {
 	case s.someAbsent:
 		return lostWithDirectory
@@ -222,6 +209,22 @@ func (s *Scan) judgeUnfoundLocked(key Key) (loss string) {
 		return lostWithFiles
 	}
 	return "" // nothing shows that the replica ever had records
+}
+
+// refuseLocked keeps a replica from being opened, because it may be in a part of d that could not be listed. That part
+// may be the journal, the log that d's small partitions share. If the journal is damaged, a repair will copy the
+// replica anew, and d becomes the home of that copy.
+func (s *Scan) refuseLocked(key Key, d *Dir, listingErr error) {
+	s.set.mu.openErrors[key] = listingErr
+	if !d.JournalDamaged() {
+		return
+	}
+	if _, listed := d.watermarks[key]; s.absentMayReturn && !listed {
+		// The replica may be in the offline directory instead, and a new copy here would make two.
+		s.set.mu.openErrors[key] = ErrOffline
+		return
+	}
+	s.set.setHomeLocked(key, d)
 }
 
 // placeOnceLocked chooses a replica's home among the candidates, if any, unless an earlier attempt to start has.

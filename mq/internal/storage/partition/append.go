@@ -126,7 +126,7 @@ func (p *Partition) assignOffsets(in *Inspected, epoch int32, now int64, res *Ap
 func (p *Partition) checkProducer(h *batch.Header, guard uint64) (verdict, sequenceRange, error) {
 	known := p.staged.find(p.live.state.producers, h.ProducerID)
 	v, earlier, sequenceErr := known.check(h)
-	if v == fresh {
+	if v == fresh { // any batch but a duplicate, even one with a sequenceErr
 		if err := p.Txns.check(known, h, guard); err != nil {
 			return v, earlier, err
 		}
@@ -146,7 +146,12 @@ const (
 )
 
 // chooseSync decides how the append that was just applied reaches the disk. survivesKill says that the next process
-// would find the newest segment. Even a topic that relaxes flush must wait for that before it acknowledges records.
+// would find the newest segment, because the wal's manifest lists it. No record is acknowledged before that.
+//
+//	the topic                          survivesKill      otherwise
+//	syncs each append (durable)        preferred         syncInBackground
+//	relaxes flush, and a sync is due   syncInBackground  syncInBackground
+//	relaxes flush, between two syncs   syncNothing       syncNewSegment
 func (p *Partition) chooseSync(s *Settings, preferred syncMode, survivesKill bool) syncMode {
 	switch {
 	case s.durable() && survivesKill:

@@ -16,15 +16,15 @@ import (
 
 // A client may connect to any gateway, even while its previous connection is still open at another.
 //
-// Invariant: only the holder of a client id's lock changes that client's stored session.
-//  1. login reads the CONNECT, and authenticates the client (login.go).
-//  2. takeSession takes the lock from its holder, loads the session, and sends a will that is due.
-//  3. resume finds the unacknowledged messages, and the offsets from which delivery continues.
-//  4. open saves the session if it is to be stored. accept joins the feed, and open sends the CONNACK.
-//
-// Locks and stored sessions are znodes. The backend (c.b) is all that the gateway has during one ZooKeeper session. Its
-// feed reads the topics of publications, and offers each record to the matching clients. The budgets bound the clients'
-// memory; Account.Regrant, for a returning client, may fill them a little further than Account.Grant.
+// Invariant: only the holder of a client id's lock changes that client's stored session. Both are znodes.
+//  1. login reads the CONNECT, and authenticates the client (login.go). It sets c.b, the backend: the gateway's state
+//     for one ZooKeeper session. open then runs the other steps.
+//  2. grantConnection charges the connection to the gateway's memory budgets.
+//  3. takeSession takes the lock from its holder, loads the session, and sends a will that is due.
+//  4. resume finds the unacknowledged messages, and the offsets from which delivery continues.
+//  5. open saves the session if it is to be stored.
+//  6. accept adds the client to the feed, which reads the publications from Kafka and offers them to matching clients.
+//  7. open sends the CONNACK, and starts the deliveries of shared subscriptions, which do not use the feed.
 
 const (
 	// connectBytesMax bounds the first packet, which comes from a client that has not logged in.
@@ -37,7 +37,7 @@ const (
 // if it has closed the connection.
 func (g *Gateway) connect(pending *gateway.PendingConn) (run func()) {
 	c := &conn{socket: pending.Socket, wakeReader: make(chan struct{}, 1)}
-	c.nowait, _ = nowait.New(c.socket)
+	c.nowait, _ = nowait.New(c.socket) // nil if the socket has no non-blocking writes
 	c.reader = packet.Reader{Source: c.socket, SizeMax: min(connectBytesMax, g.cfg.PacketBytesMax)}
 	c.limits.PacketBytesMax = packet.SizeMax
 
@@ -116,7 +116,7 @@ func (c *conn) open(p *packet.Connect) error {
 			return err
 		}
 	}
-	s.Reply(c.connack(p, present, state.Expiry))
+	s.Reply(c.connack(p, present, state.Expiry)) // only queues it, for the flush below
 	if err := c.accept(s, state, from); err != nil {
 		return err
 	}
@@ -132,44 +132,8 @@ func (c *conn) open(p *packet.Connect) error {
 	return nil
 }
 
-// rejoinShares makes sure that a resumed session is a member of its shared subscriptions, and returns their ids.
-func (c *conn) rejoinShares(ctx context.Context, s *session.Session) (map[*session.Subscription]string, error) {
-	var ids map[*session.Subscription]string
-	for _, sub := range s.Subscriptions() {
-		if !isShared(sub.Filter) {
-			continue
-		}
-		id, err := c.b.joinShare(ctx, c.lock, sub.Filter)
-		if err != nil {
-			return nil, err
-		}
-		if ids == nil {
-			ids = map[*session.Subscription]string{}
-		}
-		ids[sub] = id
-	}
-	return ids, nil
-}
-
-// grantConnection charges the budgets for a connection. A client that resumes a stored session may use a reserve that
-// new clients cannot.
-func (c *conn) grantConnection(ctx context.Context, clean bool, will *session.Will) error {
-	grant := (*gateway.Account).Grant
-	mayNeedReserve := !clean && (c.account.Exhausted() || c.connectionAccount.Tight())
-	if mayNeedReserve {
-		if state, _ := c.b.store.session(ctx, c.lock.name); state != nil { // an error comes again in takeSession
-			grant = (*gateway.Account).Regrant
-		}
-	}
-
-	if err := grant(c.connectionAccount, connectionBytes+c.transportBytes); err != nil {
-		return overBudget(err)
-	}
-	return overBudget(grant(c.account, len(c.info.ID)+len(c.info.User)+will.Size()))
-}
-
-// openingContext bounds open by stepTimeout, or by busyTimeout if the gateway is healthy by then. When a whole fleet
-// returns at once, a refusal would only waste the work that has been done for the client.
+// openingContext bounds open. It ends after stepTimeout if the gateway is unhealthy then, and otherwise after the
+// longer busyTimeout. When a whole fleet returns at once, a refusal would only waste the work done for the client.
 func (c *conn) openingContext() (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithTimeout(c.ctx, busyTimeout)
 	timer := time.AfterFunc(stepTimeout, func() {
@@ -183,46 +147,22 @@ func (c *conn) openingContext() (context.Context, context.CancelFunc) {
 	}
 }
 
-// resume builds the session from a stored or a new state. It also returns the offsets from which delivery continues, or
-// nil if the session needs only new records.
-func (c *conn) resume(ctx context.Context, state *session.State) (_ *session.Session, from session.Offsets, _ error) {
-	f := c.b.feed
-	bytes := 0
-	usesFeed := false // the feed serves all subscriptions but the shared ones
-	for _, sub := range state.Subscriptions {
-		bytes += subscriptionBytes(&sub)
-		usesFeed = usesFeed || !isShared(sub.Filter)
-	}
-	if err := c.account.Regrant(bytes); err != nil {
-		return nil, nil, overBudget(err)
-	}
-
-	if usesFeed {
-		f.hideDeleted(c.lock.name) // the feed's cache may have messages that the logs have deleted
-	}
-	messages, err := c.findSent(ctx, state.Sent)
-	if err != nil {
-		return nil, nil, err
-	}
-	if state.Cluster != "" && state.Cluster != c.b.clusterID { // a restored backup: these packet ids may have been reused
-		state.Received = nil
-	}
-	s := session.Resume(state, messages, c.limits)
-	if !usesFeed {
-		return s, nil, nil
-	}
-
-	ends := f.ends.find()                    // the logs' end offsets
-	c.position.absentUntil = f.startAt(ends) // QoS 0 messages below these offsets are skipped
-	if s.AwaitsRetained() {                  // retained messages must wait for the backlog, which the client has missed
-		f.mu.Lock()
-		c.position.backlogEnd = f.backlogEndLocked(ends)
-		f.mu.Unlock()
-		for _, sub := range s.Subscriptions() {
-			sub.Backlog = c.position.backlogEnd
+// grantConnection charges the connection's fixed cost to connectionAccount, and its names and will to account. A client
+// that resumes a stored session is charged by Regrant, which may use a reserve that Grant leaves free. The lookup of
+// that session is spared unless a budget is nearly full.
+func (c *conn) grantConnection(ctx context.Context, clean bool, will *session.Will) error {
+	grant := (*gateway.Account).Grant
+	mayNeedReserve := !clean && (c.account.Exhausted() || c.connectionAccount.Tight())
+	if mayNeedReserve {
+		if state, _ := c.b.store.session(ctx, c.lock.name); state != nil { // an error comes again in takeSession
+			grant = (*gateway.Account).Regrant
 		}
 	}
-	return s, f.resumeOffsets(ctx, state.Next, ends), nil
+
+	if err := grant(c.connectionAccount, connectionBytes+c.transportBytes); err != nil {
+		return overBudget(err)
+	}
+	return overBudget(grant(c.account, len(c.info.ID)+len(c.info.User)+will.Size()))
 }
 
 // takeSession takes the lock, and returns the session to resume, or a new session. present is the CONNACK's flag for a
@@ -257,11 +197,12 @@ func (c *conn) takeSession(ctx context.Context, clean, mustStore bool) (_ *sessi
 		}
 	}
 
-	if mustStore && !hadZnode {
+	if mustStore && !hadZnode { // replacing a stored session does not add to their number
 		if err := c.checkSessionLimits(ctx); err != nil {
 			return nil, false, err
 		}
 	}
+	// The date is the later of this machine's and the ensemble's.
 	return &session.State{ClientID: c.info.ID, Saved: c.b.dates.later()}, false, nil
 }
 
@@ -271,9 +212,10 @@ func (c *conn) keepOrEndSession(ctx context.Context, state *session.State, clean
 		return false, err
 	}
 	if !clean {
+		// This sends the will if it is due, and ends the session only if it has expired.
 		return c.b.applyDeadlines(ctx, c.lock, state)
 	}
-	c.b.noteDisconnection(ctx, state)
+	c.b.noteDisconnection(ctx, state) // sets state.Left, if the last gateway died before it could
 	return false, c.b.endSession(ctx, c.lock, state)
 }
 
@@ -288,6 +230,69 @@ func (c *conn) checkSessionLimits(ctx context.Context) error {
 		return refusal(packet.QuotaExceeded, "%d sessions are stored, which is SessionsMax", count)
 	}
 	return c.checkStoredBytes()
+}
+
+// resume builds the session from a stored or a new state. It also returns the offsets from which delivery continues, or
+// nil if the session needs only new records.
+func (c *conn) resume(ctx context.Context, state *session.State) (_ *session.Session, from session.Offsets, _ error) {
+	f := c.b.feed
+	bytes := 0
+	usesFeed := false // the feed serves all subscriptions but the shared ones
+	for _, sub := range state.Subscriptions {
+		bytes += subscriptionBytes(&sub)
+		usesFeed = usesFeed || !isShared(sub.Filter)
+	}
+	if err := c.account.Regrant(bytes); err != nil {
+		return nil, nil, overBudget(err)
+	}
+
+	if usesFeed {
+		f.hideDeleted(c.lock.name) // the feed's cache may have messages that the logs have deleted
+	}
+	messages, err := c.findSent(ctx, state.Sent)
+	if err != nil {
+		return nil, nil, err
+	}
+	if state.Cluster != "" && state.Cluster != c.b.clusterID { // the session comes from a restored backup
+		state.Received = nil // the client may have reused these ids of its QoS 2 publications since
+	}
+	s := session.Resume(state, messages, c.limits)
+	if !usesFeed {
+		return s, nil, nil
+	}
+
+	// The records from state.Next to the logs' ends are the backlog, which came while the client was away. The client
+	// gets none of its QoS 0 messages (absentUntil), and gets the others before any retained message that is still due.
+	ends := f.ends.find()
+	c.position.absentUntil = f.startAt(ends)
+	if s.AwaitsRetained() {
+		f.mu.Lock()
+		c.position.backlogEnd = f.backlogEndLocked(ends)
+		f.mu.Unlock()
+		for _, sub := range s.Subscriptions() {
+			sub.Backlog = c.position.backlogEnd
+		}
+	}
+	return s, f.resumeOffsets(ctx, state.Next, ends), nil
+}
+
+// rejoinShares makes sure that a resumed session is a member of its shared subscriptions, and returns their ids.
+func (c *conn) rejoinShares(ctx context.Context, s *session.Session) (map[*session.Subscription]string, error) {
+	var ids map[*session.Subscription]string
+	for _, sub := range s.Subscriptions() {
+		if !isShared(sub.Filter) {
+			continue
+		}
+		id, err := c.b.joinShare(ctx, c.lock, sub.Filter)
+		if err != nil {
+			return nil, err
+		}
+		if ids == nil {
+			ids = map[*session.Subscription]string{}
+		}
+		ids[sub] = id
+	}
+	return ids, nil
 }
 
 func (c *conn) connack(p *packet.Connect, present bool, expiry uint32) *packet.Connack {
@@ -310,7 +315,7 @@ func (c *conn) connack(p *packet.Connect, present bool, expiry uint32) *packet.C
 func (c *conn) accept(s *session.Session, state *session.State, from session.Offsets) error {
 	f := c.b.feed
 	subs := s.Subscriptions()
-	f.mu.Lock() // no snapshot may see the session without its position
+	f.mu.Lock() // a concurrent save must not see the session before the feed has its offsets
 	defer f.mu.Unlock()
 
 	c.mu.Lock()
@@ -325,7 +330,7 @@ func (c *conn) accept(s *session.Session, state *session.State, from session.Off
 	c.mu.expiry = state.Expiry
 	c.mu.will = state.Will
 	c.mu.saved = time.Now()
-	s.RetainedPaused = !c.b.retained.loaded.Load()
+	s.RetainedPaused = !c.b.retained.loaded.Load() // until the gateway has read the retained messages
 	c.mu.Unlock()
 
 	f.joinLocked(c, subs, from)

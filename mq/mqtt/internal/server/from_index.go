@@ -24,6 +24,7 @@ import (
 //  2. The tail and the replays add each matching record to the index.
 //  3. offerIndexedLocked queues the cached messages from the client's floor on. If that brings the floor up to the
 //     tail, the client joins the tail.
+//  4. reportOfferedLocked tells the session how far it has got, since its retained messages wait for the older ones.
 
 // indexSession makes the index keep the messages of a stored session. state is nil if the session has ended.
 func (f *feed) indexSession(name string, state *session.State) {
@@ -85,8 +86,8 @@ func (f *feed) findIndexed(sent []session.Sent, found map[session.Position]*sess
 	return missing
 }
 
-// offerIndexedLocked queues the indexed messages for a client that has no reader. The client needs a replay afterwards,
-// unless it has joined the tail or its queue is full.
+// offerIndexedLocked queues the indexed messages for a client that neither the tail nor a replay serves. The client
+// needs a replay afterwards, unless it has joined the tail or its queue is full.
 func (f *feed) offerIndexedLocked(c *conn) (needsReplay bool) {
 	defer f.reportOfferedLocked(c)
 	c.position.floor = f.offeredLocked(c) // extends the floor to every partition

@@ -124,7 +124,7 @@ func (t *retained) loadLate() {
 	}
 }
 
-// retainedSize estimates the memory for a message and the levels of its topic.
+// retainedSize estimates the memory for a message: its size, and 256 bytes for each of up to 16 levels of its topic.
 func retainedSize(m *session.Message) int {
 	if m == nil {
 		return 0
@@ -155,12 +155,18 @@ func (t *retained) take(r *mq.Record) bool {
 	return true
 }
 
-// applyLocked replaces or deletes the retained message of the MQTT topic name. key is the record's key.
+// applyLocked applies a record with the given key to the retained message of the MQTT topic name:
+//
+//  1. A tombstone for the unique key of an earlier message is only sweep's cleanup, and the current message stays. So
+//     it does after a record with an invalid name.
+//  2. Any other record ends the current message. If that had another unique key, compaction will not remove it, so the
+//     key is noted for sweep.
+//  3. A record with a value becomes the new message.
 func (t *retained) applyLocked(name, key string, r *mq.Record) {
 	hasUniqueKey := key != name
 	isTombstone := len(r.Value) == 0
 	oldUniqueKey := t.mu.expiring[name]
-	deletesReplaced := isTombstone && hasUniqueKey && key != oldUniqueKey // the current message stays
+	deletesReplaced := isTombstone && hasUniqueKey && key != oldUniqueKey
 	validName := packet.ValidString(name) && filter.CheckName(name) == nil
 	if deletesReplaced || !validName {
 		delete(t.mu.replaced, key)
@@ -229,7 +235,7 @@ func (t *retained) await(ctx context.Context, end int64, timeout time.Duration) 
 
 // sync waits until the copy has every message that was retained before the call, and returns the offset that the copy
 // has reached. It gives up after endsTimeout, since an outdated copy is better than none. Before the copy is loaded it
-// returns math.MaxInt64.
+// returns math.MaxInt64, so that the offset puts no bound on a subscription's retained messages.
 func (t *retained) sync(ctx context.Context) int64 {
 	if !t.loaded.Load() {
 		return math.MaxInt64
@@ -298,9 +304,9 @@ func (t *retained) endReservationLocked(name string) {
 	delete(t.mu.reserved, name)
 }
 
-// probe waits until the topic's leader responds, unless the leader has responded within leaseTime. It leaves other
-// errors for the write to report. It precedes the write of a retained message: from a gateway that is cut off, the
-// record could arrive late and replace a newer one.
+// probe precedes the write of a retained message: from a gateway that is cut off, the record could arrive late and
+// replace a newer one. It waits until the topic's leader responds, unless that has responded within leaseTime. It fails
+// only when ctx ends, and leaves all other errors for the write to report.
 func (t *retained) probe(ctx context.Context) error {
 	if last := t.probed.Load(); last != nil && time.Since(*last) < leaseTime {
 		return nil

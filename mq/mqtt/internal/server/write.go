@@ -10,8 +10,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
-// A write can block on a slow client, so the feed and the producer's callbacks only queue output. An idle client should
-// cost no second goroutine, so the writing goroutine runs only while there is output.
+// A write can block on a slow client, so the producer's callbacks and the feed, which reads the messages from Kafka,
+// only queue output. An idle client should cost no second goroutine, so the writer runs only while there is output.
 //
 // Invariant: output that depends on a change of a stored session is written only after that session is saved.
 //  1. flushLocked starts the writing goroutine, unless it is running.
@@ -19,9 +19,12 @@ import (
 //  3. write saves the session if the output needs that, writes the buffer, and repeats until nothing is left.
 //  4. If the connection has been stopped, write sends the DISCONNECT and closes the socket.
 //
-// The feed reads the Kafka topics, and offers each message to the subscribed clients. It passes over a client whose
-// queue is full (behind), until that client asks to catch up. A connection is "broken" after a failed write or save,
-// and then discards its output. A message is "pinned" so that the memory accounting counts it while it is written.
+// Four flags in c.mu steer the writer:
+//
+//	writing  the goroutine runs, so no second one starts
+//	behind   the client's queue was full, so the feed passes it over; write asks to catch up when the queue is empty
+//	broken   a write or a save has failed, so further output is discarded
+//	stopped  the connection is ending, so no more messages are collected
 
 var buffers = sync.Pool{New: func() any { return new([]byte) }}
 
@@ -85,7 +88,7 @@ func (c *conn) write() {
 
 		c.mu.Lock()
 		c.mu.broken = broken
-		c.b.queues.pin(&c.mu.queue.pinnedWrite, nil)
+		c.b.queues.pin(&c.mu.queue.pinnedWrite, nil) // unpins large
 	}
 
 	stopped := c.mu.stopped
@@ -103,7 +106,7 @@ func (c *conn) write() {
 // the connection.
 func (c *conn) saveAndWrite(mustSave bool, out []byte, large *session.Message) error {
 	if mustSave {
-		if err := c.save(c.ctx); err != nil {
+		if err := c.save(c.ctx); err != nil { // save itself stops the connection
 			return err
 		}
 	}
@@ -142,18 +145,6 @@ func (c *conn) writeOut(out []byte, large *session.Message) error {
 	return nil
 }
 
-// supplyLocked gives the session the retained messages of a subscription. It releases the mutex meanwhile.
-func (c *conn) supplyLocked(sub *session.Subscription) {
-	overtaken := c.mu.session.TakeOvertaken()
-	c.mu.Unlock()
-	if overtaken { // the client has had a retained publication that the gateway's retained messages may still lack
-		c.b.retained.sync(c.ctx)
-	}
-	matches := c.b.retained.matching(sub.Filter)
-	c.mu.Lock()
-	c.mu.session.Supply(sub, matches)
-}
-
 // close sends the DISCONNECT, if there is one, and closes the socket. With inputLeft it lingers first, because closing
 // a socket with unread input resets the connection, and the client could lose the DISCONNECT.
 func (c *conn) close(disconnectPacket []byte, inputLeft bool) {
@@ -167,8 +158,8 @@ func (c *conn) close(disconnectPacket []byte, inputLeft bool) {
 }
 
 // collectLocked appends the replies to out, and as many messages as the client may get. It does not copy a large
-// payload: it pins that message in queue.pinnedWrite and returns. It releases the mutex while it calls Authorize or
-// looks up retained messages.
+// payload: it pins that message in queue.pinnedWrite, where the memory accounting still counts it, and returns. It
+// releases the mutex while it calls Authorize or looks up retained messages.
 func (c *conn) collectLocked(out []byte) []byte {
 	s := c.mu.session
 	now := c.b.dates.now()
@@ -206,8 +197,8 @@ func (c *conn) collectLocked(out []byte) []byte {
 		}
 
 		var ok bool
-		out, ok = s.Send(out, d, now)
-		if !ok { // the message has expired, or is too large for the client
+		out, ok = s.Send(out, d, now) // appends the PUBLISH without its payload
+		if !ok {                      // the message has expired, or is too large for the client
 			skipped++
 			continue
 		}
@@ -221,6 +212,18 @@ func (c *conn) collectLocked(out []byte) []byte {
 
 	c.countCollectedLocked(out, sent, skipped)
 	return out
+}
+
+// supplyLocked gives the session the retained messages of a subscription. It releases the mutex meanwhile.
+func (c *conn) supplyLocked(sub *session.Subscription) {
+	overtaken := c.mu.session.TakeOvertaken()
+	c.mu.Unlock()
+	if overtaken { // the client has had a retained publication that the gateway's retained messages may still lack
+		c.b.retained.sync(c.ctx)
+	}
+	matches := c.b.retained.matching(sub.Filter)
+	c.mu.Lock()
+	c.mu.session.Supply(sub, matches)
 }
 
 // countCollectedLocked updates the memory accounting and the metrics for the output that collectLocked has taken.
