@@ -18,9 +18,6 @@ import (
 //     sequence has a gap, it starts a new epoch.
 //
 // Steps 3 and 4 are in producer_recovery.go. A sink is the producer's sender for one broker.
-//
-// A sealed batch takes no more records. A batch is encoding while a sink reads its bytes outside the mutex. Only a
-// transactional producer has a transactor.
 
 // producerPartition is a producer's queue for one partition.
 //
@@ -41,7 +38,7 @@ type producerPartition struct {
 	// Sending.
 	sink        *producerSink // of the leader; nil: none is known
 	leaderEpoch int32
-	queue       []*producerBatch // to be sent, in order; only the last one may be unsealed
+	queue       []*producerBatch // to be sent, in order; all but the last are sealed: they take no more records
 	sent        []*producerBatch // sent, in order; batchInFlight or batchFailed
 	inFlight    int              // how many of sent are batchInFlight
 	scheduled   bool             // the partition is in the sink's ready list
@@ -117,7 +114,7 @@ func (pp *producerPartition) add(r *Record, headers []Header, entry producerEntr
 		if pp.sink == nil {
 			pp.p.c.cluster.RefreshSoon(pp.topic.name)
 		}
-		if pp.p.transactor != nil {
+		if pp.p.transactor != nil { // the producer is transactional
 			pp.p.transactor.notePartition(pp)
 		}
 	}
@@ -228,7 +225,7 @@ func (pp *producerPartition) take(s *producerSink, request, pid int64, epoch int
 	pp.queue[0] = nil
 	pp.queue = pp.queue[1:]
 	b.sealed = true
-	b.encoding = true
+	b.encoding = true // until endEncoding, the sink reads the batch's bytes outside the mutex
 	b.pid = -1
 	if !pp.p.cfg.DisableIdempotence {
 		pp.sequenceLocked(b, pid, epoch)
@@ -247,7 +244,8 @@ func (pp *producerPartition) take(s *producerSink, request, pid int64, epoch int
 	return b
 }
 
-// sequenceLocked assigns the batch's sequence number, unless it has one.
+// sequenceLocked assigns the batch's sequence number, unless it has one. The partition takes pid and epoch if it has no
+// id yet. In a transactional producer it always takes them, since the transaction coordinator chooses both.
 func (pp *producerPartition) sequenceLocked(b *producerBatch, pid int64, epoch int16) {
 	changedByCoordinator := pp.p.transactor != nil && (pp.pid != pid || pp.epoch != epoch)
 	if changedByCoordinator && pp.pid != pid {
@@ -278,7 +276,7 @@ func (pp *producerPartition) findLocked(b *producerBatch, attempt int) int {
 	return -1
 }
 
-// endEncoding records that the sink no longer reads the batch.
+// endEncoding records that the sink no longer reads the batch. A recovery may have been waiting for that.
 func (pp *producerPartition) endEncoding(b *producerBatch, attempt int) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()

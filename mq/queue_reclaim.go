@@ -24,21 +24,24 @@ import (
 //  3. If the leader grants a lock, that session adopts the orphan, and sends its verdict if it has one. If the leader
 //     refuses, the orphan is lost, and the message may be delivered again.
 //
-// If the lock expires before step 3, the handler's context ends. The orphan then gets the verdict "release, untouched",
-// which tells the leader not to count the delivery. Otherwise a long outage of the brokers would look like a crash of
-// the job.
+// Meanwhile tendOrphans has step 2 repeated at each tick, and handles the orphans whose time runs out. At a Shutdown,
+// awaitConfirmations gives the last verdicts time to take these steps.
 
 // reclaimRenewPeriod is how often a lock is renewed that can be reclaimed. A receiver whose handlers are all busy
 // learns of a new leader that way, well within share.ReclaimWait.
 const reclaimRenewPeriod = 2 * time.Second
 
-// orphan is a delivery whose lock is to be reclaimed.
+// orphan is a delivery whose lock is to be reclaimed. Its lock is asked for in each of three states:
+//
+//	state       lease   waitUntil
+//	running     set     set         the handler has given no verdict yet
+//	awaited     nil     set         Settle and Shutdown wait until a broker confirms the verdict
+//	unawaited   nil     zero        the time has run out; the verdict is still sent if the lock is granted
 type orphan struct {
-	lock    share.Lock
-	lease   *lease  // nil once the delivery has its verdict
-	verdict verdict // on this one offset
-	// waitUntil is when Settle and Shutdown stop waiting for the verdict. It is zero afterwards.
-	waitUntil time.Time
+	lock      share.Lock
+	lease     *lease
+	verdict   verdict   // on this one offset; set once lease is nil
+	waitUntil time.Time // when an awaited orphan becomes unawaited
 }
 
 // verdictAwaited reports whether the orphan has its verdict, and Settle and Shutdown still wait for that.
@@ -120,14 +123,15 @@ func (s *shareSession) orphanVerdictsLocked(verdicts []verdict, selected lockFil
 	})
 }
 
-// orphanVerdictLocked makes an orphan of each offset of a verdict.
+// orphanVerdictLocked splits a verdict on a range of offsets into one orphan for each offset. A renewal is no outcome
+// of a delivery, and gets no orphan.
 func (s *shareSession) orphanVerdictLocked(v verdict, cause error) {
 	if !v.lock.Reclaimable() || v.kind == share.Renew {
 		s.r.loseVerdict(&v, cause)
 		return
 	}
 	for last := v.lastOffset; v.offset <= last; v.offset++ {
-		v.lastOffset = v.offset
+		v.lastOffset = v.offset // v is a copy, and now covers this offset alone
 		if !s.addOrphanLocked(v.leaseKey, &orphan{lock: v.lock, verdict: v}) {
 			s.r.loseVerdict(&v, cause)
 		}
@@ -148,7 +152,7 @@ func (s *shareSession) addOrphanLocked(key leaseKey, o *orphan) bool {
 		}
 	}
 
-	if m.orphans == nil {
+	if m.orphans == nil { // the map exists exactly while tendOrphans runs
 		m.orphans = map[leaseKey]*orphan{}
 		s.r.wg.Go(m.tendOrphans) // cannot race with wg.Wait, since wg still counts the session's goroutine
 	}
@@ -197,7 +201,7 @@ func (m *shareMember) tickOrphans() bool {
 	}
 
 	for _, s := range m.sessions {
-		s.reclaimedInTick = false
+		s.reclaimedInTick = false // a session sends at most one reclaim in each tick
 		wake.Up(s.wake)
 	}
 	return true
@@ -210,15 +214,19 @@ func (m *shareMember) topicGone(part share.Part) bool {
 	return replaced || m.r.q.c.missing(m.topic)
 }
 
-// expireOrphanLocked ends the handler's context, or the wait for the verdict, when the lock's time is over.
+// expireOrphanLocked makes an orphan unawaited if its time has run out.
 func (m *shareMember) expireOrphanLocked(o *orphan, now time.Time) {
+	// A running orphan's lock expires: the handler's context ends, and the message is released. Untouched tells the
+	// leader not to count the delivery, or a long outage of the brokers would look like a crash of the job.
 	if l := o.lease; l != nil && l.aboutToExpire(now) {
 		l.loseLocked()
-		lockTimeLeft := max(l.session.lockDuration-now.Sub(l.lockedAt), 0) // for the handler to return
+		lockTimeLeft := max(l.session.lockDuration-now.Sub(l.lockedAt), 0) // delays redelivery, so the handler can return
 		o.lease = nil
 		o.verdict = l.address(verdict{kind: share.Release, Remark: share.Remark{Untouched: true, Wait: millisUp(lockTimeLeft)}})
 		o.waitUntil = time.Time{}
 	}
+
+	// An awaited orphan's wait ends: loseVerdict tells Settle and Shutdown that the lock is lost, but the orphan stays.
 	if o.verdictAwaited() && now.After(o.waitUntil) {
 		m.r.loseVerdict(&o.verdict, nil)
 		o.verdict.result = nil
@@ -296,11 +304,12 @@ func (s *shareSession) adoptLocked(o *orphan, lockedAt time.Time) {
 	}
 
 	l.orphaned = false
-	l.savedCompany = share.Accompanied // the new leader has not been told that the message runs alone
+	// If the message is suspected of crashes and runs alone (queue_isolation.go), the new leader has yet to be told.
+	l.savedCompany = share.Accompanied
 	l.lock = o.lock
 	l.session = s
 	s.leases[l.leaseKey] = l
-	if l.keptAlive() {
+	if l.keptAlive() { // the session renews this lock, so the grant counts as a renewal
 		l.lockedAt = lockedAt
 	}
 }

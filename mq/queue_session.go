@@ -56,7 +56,7 @@ type shareSession struct {
 
 	// What the broker has reported:
 	sendsNotices bool // its responses describe the queue's state; those of Kafka and earlier releases do not
-	hasSuspects  bool // it has messages that may have caused a crash, and must run alone (queue_isolation.go)
+	hasSuspects  bool // it has suspects: messages that may have caused a crash, and run alone (queue_isolation.go)
 	lockDuration time.Duration
 	clock        brokerClock // its time, by which messages expire
 	supply       supply      // whether it has new messages and retries (queue_fairness.go)
@@ -138,8 +138,10 @@ func (s *shareSession) resetLocked(cause error) {
 	s.partitionsAtBroker = nil
 	s.backlogExpectedAt = time.Time{}
 	s.hasSuspects = false
-	s.mode = share.Plain            // the mode of ordinary fetches, which do not single out suspects
-	if s.r.isolation.fetcher == s { // the receiver must not wait for the response to the lost fetch
+	s.mode = share.Plain // the mode of ordinary fetches, which do not single out suspects
+
+	// An isolation, in which the receiver runs suspects one at a time, must not wait for this session's lost fetch.
+	if s.r.isolation.fetcher == s {
 		s.r.isolation.fetcher = nil
 	}
 	s.r.advanceIsolationLocked()
@@ -184,7 +186,7 @@ func (s *shareSession) serve(addr string) (err error) {
 func (s *shareSession) awaitEventLocked() {
 	conn := s.conn
 	closing := s.closing
-	stopSignal := s.r.verdictsEnded
+	stopSignal := s.r.verdictsEnded // closed when the stopping receiver has no more verdicts to give
 	if closing {
 		stopSignal = nil // the closed channel would end every wait at once
 	}
@@ -198,7 +200,7 @@ func (s *shareSession) awaitEventLocked() {
 		err = conn.Err()
 	case <-stopSignal:
 		closing = true
-	case <-s.r.netCtx.Done():
+	case <-s.r.netCtx.Done(): // the receiver no longer waits for an orderly close
 		err = ErrClosed
 	}
 	s.r.mu.Lock()
@@ -218,10 +220,10 @@ func (s *shareSession) disconnectLocked(err error) {
 	}
 }
 
-// idleLocked reports whether the session only waits for its long poll, so that a tick would find nothing to do. An
-// isolation, in which the receiver runs suspects one at a time, needs ticks to advance.
+// idleLocked reports whether the session only waits for its long poll, so that a tick would find nothing to do.
 func (s *shareSession) idleLocked() bool {
 	longPolling := s.pendingFetch != nil && s.pendingFetch.wait == idleLongPollWait && !s.pendingFetch.interrupted
+	// Messages of other sessions count too: those that are ready for a handler, and those handed out to one.
 	hasWork := s.pendingAck != nil || len(s.leases)+len(s.member.ready)+s.r.handedOut != 0
 	needsTick := s.fetchingPausedLocked() || s.hasSuspects || s.r.isolation.active
 	return longPolling && !hasWork && !needsTick
@@ -258,6 +260,7 @@ func (s *shareSession) tick() {
 		s.r.wakeIdleSessionsLocked()
 	}
 
+	// Orphan the locks of replaced leaders, renew or expire the others, and warn of slow handlers.
 	s.followLeadersLocked()
 	now := s.r.q.c.running().Now()
 	for _, l := range s.leases {
@@ -265,12 +268,14 @@ func (s *shareSession) tick() {
 	}
 	s.r.watchHandlersLocked(now)
 
+	// Release the fetched messages that the handlers, at their present pace, will not take soon.
 	s.r.updatePaceLocked()
 	s.releaseSurplusLocked()
 	if s.hasSuspects || s.r.isolation.active {
 		s.r.advanceIsolationLocked()
 	}
 
+	// Forget the leases that no longer wait for a handler, and end the pauses of fetching.
 	s.member.ready = slices.DeleteFunc(s.member.ready, func(l *lease) bool { return l.state != leaseFetched })
 	s.pausedUntilTick = false
 	s.pausedForBusyHandlers = false

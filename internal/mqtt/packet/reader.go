@@ -106,11 +106,11 @@ func violation(code ReasonCode, t Type, text string) error {
 	return &Error{Code: code, Text: t.String() + ": " + text}
 }
 
-// fill reads once from Source, for a packet of size bytes, or of unknown size if that is 0. Beyond chunkBytes, the
-// buffer grows to at most twice the bytes that have arrived, and never past the packet's end.
+// fill reads once from Source, for a packet of size bytes, or of unknown size if that is 0. It first makes space. The
+// buffer grows only as bytes arrive: for a packet of 20,000 bytes it has 512, 4,096, 8,192, 16,384 and then 20,000.
 func (r *Reader) fill(size int) error {
 	data := r.buf[r.start:r.end]
-	outgrowsChunk := len(r.buf) == chunkBytes && len(data) == chunkBytes
+	outgrowsChunk := len(r.buf) == chunkBytes && len(data) == chunkBytes // the buffer is about to grow beyond 4 KiB
 	if outgrowsChunk && r.Reserve != nil {
 		if err := r.Reserve(size); err != nil {
 			return err
@@ -127,7 +127,7 @@ func (r *Reader) fill(size int) error {
 		r.buf = make([]byte, max(chunkBytes, min(size, 2*len(data))))
 		r.start = 0
 		r.end = copy(r.buf, data)
-	case r.start > 0:
+	case r.start > 0: // reuse the space of the packets that are decoded
 		r.start = 0
 		r.end = copy(r.buf, data)
 	}

@@ -13,7 +13,11 @@ import (
 
 // A digest is a hash of the whole tree at a zxid. A server polls the voters for their digests in two cases: when
 // another server's digest differs from its own (a dispute), and before it sends a learner a snapshot. The messages of a
-// poll carry the digest in Work.Seq.
+// poll carry the digest in Work.Seq. A poll ends in one of three ways:
+//
+//   - A quorum shares this server's digest. The tree is right, and the waiting learners get their snapshots.
+//   - A quorum shares another digest. The tree is wrong, and the server stops.
+//   - A dispute finds no quorum within Host.Timeout. The tree may be wrong, and the server stops too.
 
 // Kept is the number of recent digests that a server remembers. It is a power of two.
 const Kept = 4096
@@ -212,7 +216,7 @@ func (c *Checker) AnswerPolls() {
 			continue
 		}
 		c.host.Send(from, &peer.Work{Kind: peer.WorkDigest, Zxid: own.zxid, Seq: own.digest})
-		c.onPeerDigest(from, theirs)
+		c.onPeerDigest(from, theirs) // a poll also tells its sender's digest
 	}
 }
 

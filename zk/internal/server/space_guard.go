@@ -59,7 +59,7 @@ func (g *spaceGuard) hasMemoryFor(txn *tree.Txn, size int) bool {
 	limit := g.cfg.TreeBytesMax
 	used := g.tree.Load().Stats().HeapBytes()
 	g.inheritedBytes = cmp.Or(g.inheritedBytes, used)
-	if limit < 0 || used+growthMax*int64(size) <= limit {
+	if limit < 0 || used+growthMax*int64(size) <= limit { // it fits for certain, which saves computing the growth
 		return true
 	}
 	growth := g.tree.Load().Growth(txn)
@@ -68,6 +68,8 @@ func (g *spaceGuard) hasMemoryFor(txn *tree.Txn, size int) bool {
 	}
 
 	need := g.needOf(txn)
+	// With a limit of 800 MB, essential writes may fill 900. If this leader began with a tree of 1,000, they may fill
+	// 1,100.
 	withinExtra := used+growth-limit/8 <= max(limit, g.inheritedBytes)
 	// The priorities above Essential are for sessions, deletions, writes without effect and the server's own entries.
 	if need > space.Essential || (need == space.Essential && withinExtra) {

@@ -7,9 +7,7 @@ import (
 )
 
 // The caller feeds a Peer with ticks and messages, and collects its work from Ready: messages to send, committed
-// entries, and one disk write at a time. A session is a learner's attachment to its leader, not a client's session. The
-// voter mark, stored with the epochs, says that the server holds all that it ever acknowledged; a wiped server lacks
-// it. A barrier is a leader's request that a quorum confirm its leadership.
+// entries, and one disk write at a time. A session is a learner's attachment to its leader, not a client's session.
 
 // afterWriteAction says what to do once no write is outstanding. Votes and handshakes wait for that, because they must
 // describe the durable log.
@@ -48,7 +46,7 @@ type Peer struct {
 	acceptedFrom ServerID
 
 	window window // the part of the history that is in memory
-	// These positions count the entries of the history. checkInvariants gives their order.
+	// These positions count the entries of the history. Invariant: deliveredPos <= durablePos <= issuedPos.
 	issuedPos    uint64 // up to here, entries were handed to a write
 	durablePos   uint64
 	committedPos uint64 // in state Leading and Following: known to be committed
@@ -59,7 +57,7 @@ type Peer struct {
 	writeHandedOut   bool      // Ready has returned it
 	afterSync        []Message // to be sent once the write is durable
 	lastWrite        WriteID
-	disk             diskClock
+	disk             diskClock // times the writes, to notice a stalled disk
 	afterWrite       afterWriteAction
 
 	state        State
@@ -77,7 +75,7 @@ type Peer struct {
 
 	// These outboxes collect the work for the next Ready.
 	msgs            outbox[Message]
-	barriers        outbox[Barrier]
+	barriers        outbox[Barrier] // a barrier is a leader's request that a quorum confirm its leadership
 	snapshotsWanted outbox[SnapshotWanted]
 	historyWanted   outbox[HistoryWanted]
 }
@@ -97,6 +95,9 @@ func New(cfg Config, rec Recovered) (*Peer, error) {
 		rec.Newcomer = false
 	}
 
+	// The voter mark says that the server holds all that it ever acknowledged, so a wiped server lacks it. Two kinds of
+	// new server vote without a stored mark: one that founds an ensemble (Bootstrap), and one that joins a single
+	// server (Newcomer).
 	p := &Peer{
 		cfg:             cfg,
 		epochs:          Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch, VoterMark: rec.HasVoterMark || rec.Bootstrap},
@@ -108,7 +109,7 @@ func New(cfg Config, rec Recovered) (*Peer, error) {
 		p.window.bytes += len(e.Data)
 	}
 
-	p.startup.active = rec.HasVoterMark && cfg.StartWaitTicks > 0
+	p.startup.active = rec.HasVoterMark && cfg.StartWaitTicks > 0 // a restarted voter first waits for all voters
 	if last := p.window.lastZxid(); last < rec.EpochStart {
 		// The log has lost part of the current epoch's history, so that epoch must not win the peer an election.
 		p.epochs.Current = min(p.epochs.Current, last.Epoch())
@@ -149,7 +150,7 @@ func (p *Peer) Step(m Message) {
 		return
 	}
 	i := p.ensureContact(m.From)
-	if i < 0 {
+	if i < 0 { // the sender's id is invalid, or there are too many contacts
 		return
 	}
 	c := &p.others[i]

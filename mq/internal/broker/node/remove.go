@@ -24,19 +24,16 @@ import (
 //  4. Once its broker's registration has ended, the cluster forgets the broker. The znode zklayout.RemovedPath replaces
 //     LeavingPath, and keeps the node from joining again with its old directory.
 //
-// Both znodes are children of nodesPath, and are read as the "departures". The data of nodesPath is the "settled size":
-// the number of nodes to which the cluster has finished growing. Node.superClient is a session that may reconfigure the
-// ensemble.
+// Both znodes are children of nodesPath, and are read as the "departures".
 
 // ErrRemoved is mq.ErrNodeRemoved.
 var ErrRemoved = errors.New("the node was removed from its cluster")
 
-// refuseIfRemoved refuses the start of a node that was removed. member says that the node's server is in the ensemble.
-// A node that is a member again, or is fresh (its broker has never run on this directory), may take a removed node's
-// id, and deletes the record of the removal.
+// refuseIfRemoved refuses the start of a node that was removed, unless the node has been added again. That is so if its
+// server is a member of the ensemble, or if it is fresh: its broker has never run on this directory.
 func (n *Node) refuseIfRemoved(ctx context.Context, member bool) error {
 	switch departures := n.departures.Load(); {
-	case slices.Contains(departures.removed, n.cfg.ID) && (n.fresh || member):
+	case slices.Contains(departures.removed, n.cfg.ID) && (n.fresh || member): // added again: forget the removal
 		return n.superClient.Delete(ctx, zklayout.RemovedPath(n.cfg.ID), zk.AnyVersion)
 	case departures.has(n.cfg.ID) && !member:
 		return fmt.Errorf("%w: to add it again, start it with an empty directory", ErrRemoved)
@@ -83,7 +80,7 @@ func (n *Node) beginRemoval(ctx context.Context, id int32) (out backend.Outcome,
 	if err := c.Sync(ctx, nodesPath); err != nil {
 		return out, err
 	}
-	settledSize, st, err := c.Get(ctx, nodesPath)
+	settledSize, st, err := c.Get(ctx, nodesPath) // the number of nodes to which the cluster has finished growing
 	if err != nil {
 		return out, err
 	}
@@ -115,7 +112,7 @@ func (n *Node) beginRemoval(ctx context.Context, id int32) (out backend.Outcome,
 		zk.SetOp(nodesPath, settledSize, st.Version),
 		zk.CreateOp(zklayout.LeavingPath(id), nil, zk.Persistent, n.cfg.Broker.Znodes.ACL(nodesPath)...),
 	}
-	if wasRemoved { // the node has joined again with an earlier release, which leaves this znode
+	if wasRemoved { // the node has joined again with an earlier release, which does not delete RemovedPath
 		ops = append(ops, zk.DeleteOp(zklayout.RemovedPath(id), zk.AnyVersion))
 	}
 	if _, err := c.Multi(ctx, ops...); err != nil {

@@ -19,7 +19,7 @@ import (
 // which it checks its log against the others' before it leads. An incarnation is one registration of a broker, and an
 // election holds only for the incarnation that it names.
 
-// change is the operation in progress on the log.
+// change is the operation in progress on the log. leader.go and follower.go begin a change, and endChange ends it.
 type change uint8
 
 const (
@@ -56,7 +56,7 @@ type Replica struct {
 	stateWrites isrWrite // this replica's writes and rereads of the state znode
 	trust       trust    // what is known about the completeness of this log
 
-	suspension suspension // decides whether the replica serves clients
+	suspension suspension // keeps a leader that may have been replaced from serving clients
 	fetches    int64      // of followers, so far
 
 	acksAllWaiters waiters // acks=all, by high watermark
@@ -139,7 +139,7 @@ func (r *Replica) setConfig(cfg Config) {
 		r.checkMinInsync()
 		r.advanceHighWatermark()
 	}
-	r.reviewTrust()
+	r.reviewTrust() // may end a comparison of logs, or take a replica that has lost records out of the ISR
 }
 
 // SetState applies the partition's state znode; older versions are ignored.
@@ -165,7 +165,7 @@ func (r *Replica) adopt(s zklayout.PartitionState, version int32) {
 	r.state = s
 	r.version = version
 	r.nextVersion = -1
-	r.stateWrites.settle()
+	r.stateWrites.settle() // forgets this replica's writes at older versions, which can no longer succeed
 	if r.role.Kind == Failed {
 		r.leaveISR()
 		return
@@ -177,13 +177,13 @@ func (r *Replica) adopt(s zklayout.PartitionState, version int32) {
 	case me && thisIncarnation && slices.Contains(s.ISR, r.cfg.Broker):
 		alreadyElected := (r.role.Kind == Leader || r.role.Kind == Comparing) && r.role.Epoch == s.LeaderEpoch
 		if !alreadyElected {
-			r.handleElection()
+			r.handleElection() // calls lead, or takes the role Comparing
 		}
 		r.checkMinInsync()
 		r.advanceHighWatermark()
 	case !me && s.Leader >= 0:
 		r.setRole(Role{Kind: Follower, Leader: s.Leader, Epoch: s.LeaderEpoch})
-	default:
+	default: // there is no leader, or this replica's election does not hold
 		r.setRole(Role{Kind: Waiting, Leader: zklayout.NoLeader, Epoch: s.LeaderEpoch})
 	}
 
@@ -355,8 +355,8 @@ func (r *Replica) SetLogStart(start int64) {
 	r.raiseHighWatermark(r.start)
 }
 
-// Fail records that the log accepts no more appends (K15), and ends any change in progress. The replica leaves the ISR
-// unless it is the only member, and never leads again.
+// Fail records that the log accepts no more appends, as after a failed write (K15 in .github/IDS.md), and ends any
+// change in progress. The replica leaves the ISR unless it is the only member, and never leads again.
 func (r *Replica) Fail() {
 	if r.role.Kind == Failed {
 		return

@@ -11,35 +11,24 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// This file has the binary formats of a group's State: the records of __share_group_state, the calls between brokers,
-// and the tagged fields that clients send.
+// This file has the binary formats of share groups. Most of them carry a State, a group's progress in a partition: all
+// records below the offset Next are finished, except for the ranges in Runs. state.go says what each field means.
 //
-// A State says that all records below the offset Next are finished, except for its Runs: ranges of records that share a
-// fate, a delivery count and a due time. Recall is the first offset whose message id still counts for duplicates. The
-// Store writes a snapshot and then changes, and the slot in the key keeps these records apart. The owner is the random
-// id with which a leader has claimed the state.
+// Numbers are unsigned varints, and a text has its length before it. A State is written in two parts:
+//
+//   - The state proper has the fields that every release knows.
+//   - The trailer has the fields that were added later. It comes last, so that an earlier release can ignore as much of
+//     it as it does not know.
+//
+// The file first writes these two parts, then reads them, and then builds the formats:
+//
+//	key and value    a record of __share_group_state
+//	Call, Response   a request to the broker that writes those records, and its response
+//	Remark           what a client adds to its acknowledgements; it has no State
+//	State            the progress that an admin client reads or sets; it has no trailer
 
-// Everything here begins with two bytes of format, where Kafka has the type of a record or the key of a request: its
-// tools pass over what they do not know. Numbers are unsigned varints, and a text has its length before it.
-//
-//	key     format, group, topic id, partition, slot
-//	value   format, leader epoch, owner, number, state, trailer
-//	state   Next, Next minus Recall, the number of runs, the runs
-//	run     distance from the previous run, length minus 1, fate, count, due, key
-//
-// The trailer has the fields that were added later. It ends a value, a call or a response, where earlier releases
-// ignore as much of it as they do not know. So a new field goes at its end. In order, it has:
-//
-//  1. State.Window, SuspectsEnd and Backlogged
-//  2. a byte of flags for each run
-//  3. State.Dropped; release 9cc9fad reads no further
-//  4. Run.AsOf and Run.Claimant, for each run whose flags announce them
-//  5. State.Reclaimable and ReservedUntil
-//  6. a column (see appendColumn) each for Run.Cancelled, Crashes.Alone and Run.Renewal
-//  7. the number of error texts, the texts, and a column that gives runs the number of their text
-//  8. Provisional.From and Under
-//
-// From item 3 on, zeros at the end are left out. A trailer of only zeros is left out altogether.
+// format begins each of the formats. In these two bytes Kafka has the type of a record or the key of a request, and its
+// tools skip what they do not know.
 const format = "v1"
 
 var errFormat = errors.New("share: damaged, or of a later release")
@@ -58,10 +47,15 @@ func appendNumbers(b []byte, numbers ...int64) []byte {
 
 func appendText(b []byte, s string) []byte { return append(appendNumbers(b, int64(len(s))), s...) }
 
+// appendPart appends a partition's topic id and index.
 func appendPart(b []byte, p Part) []byte {
 	return appendNumbers(append(b, p.Topic[:]...), int64(p.Index))
 }
 
+// appendState appends a state without its trailer:
+//
+//	state   Next, Next minus Recall, the number of runs, the runs
+//	run     distance from the previous run, length minus 1, Fate, Count, Due, Key
 func appendState(b []byte, s *State) []byte {
 	b = appendNumbers(b, s.Next, s.Next-s.Recall, int64(len(s.Runs)))
 	from := int64(0)
@@ -72,20 +66,17 @@ func appendState(b []byte, s *State) []byte {
 	return b
 }
 
-// The flags of a run. The four bits from crashesShift on hold its Crashes.InCompany: the number of
-// crashes during which its records ran beside others.
+// The trailer has a byte of flags for each run.
 const (
-	// flagSuspect marks records that may have crashed their receiver.
-	flagSuspect  = 1
-	flagBacklog  = 2
-	flagClaimant = 64
-	flagAsOf     = 128
-
-	crashesShift = 2
+	flagSuspect  = 1 << 0 // the records may have crashed their receiver
+	flagBacklog  = 1 << 1 // Run.HasBacklog
+	crashesShift = 2      // bits 2 to 5 hold Crashes.InCompany: the crashes during which other records ran too
+	flagClaimant = 1 << 6 // Run.Claimant follows in the trailer
+	flagAsOf     = 1 << 7 // Run.AsOf follows in the trailer
 )
 
 // crashesOf returns the crash count in a run's flags. Earlier releases write no count and run every suspect alone, so
-// a count of 0 stands for CrashesToIsolate.
+// a count of 0 stands for CrashesToIsolate, the count from which a record runs alone.
 func crashesOf(flags byte) Crashes {
 	if flags&flagSuspect == 0 {
 		return 0
@@ -109,6 +100,8 @@ func (r Run) flags() (m byte) {
 	return m
 }
 
+// appendTrailer appends the fields that appendState omits. A new field goes at the end. Two rules keep a trailer short:
+// from State.Dropped on, zeros at the end are left out, and a trailer of only zeros is left out altogether.
 func appendTrailer(b []byte, s *State) []byte {
 	trailerFrom := len(b)
 	b = appendNumbers(b, s.Window, s.SuspectsEnd, s.Backlogged)
@@ -117,7 +110,7 @@ func appendTrailer(b []byte, s *State) []byte {
 	}
 
 	optionalFrom := len(b)
-	b = appendNumbers(b, s.Dropped)
+	b = appendNumbers(b, s.Dropped) // the last field that release 9cc9fad reads
 	for _, r := range s.Runs {
 		if r.AsOf > 0 {
 			b = appendNumbers(b, r.AsOf)
@@ -130,7 +123,7 @@ func appendTrailer(b []byte, s *State) []byte {
 	b = appendColumn(b, s.Runs, func(r *Run) int64 { return numberOf(r.Cancelled) })
 	b = appendColumn(b, s.Runs, func(r *Run) int64 { return int64(r.Crashes.Alone()) })
 	b = appendColumn(b, s.Runs, func(r *Run) int64 { return r.Renewal })
-	b = appendErrors(b, s.Runs)
+	b = appendErrors(b, s.Runs) // the number of error texts, the texts, and a column with the number of each run's text
 	b = appendNumbers(b, s.Provisional.From, s.Provisional.Under)
 
 	for len(b) > optionalFrom && b[len(b)-1] == 0 { // only the varint 0 ends with a zero byte
@@ -142,8 +135,8 @@ func appendTrailer(b []byte, s *State) []byte {
 	return b
 }
 
-// appendColumn appends a value that most runs lack: the number of runs for which it is not 0, and for each of those its
-// distance from the last one and the value.
+// appendColumn appends a field that is 0 in most runs. It writes how many runs have a value, and for each of those a
+// pair: how many runs to skip, and the value. So the values 0, 0, 7, 0, 9 become 2, (2, 7), (1, 9).
 func appendColumn(b []byte, runs []Run, valueOf func(*Run) int64) []byte {
 	var pairs []int64
 	from := 0
@@ -164,7 +157,8 @@ func numberOf(flag bool) int64 {
 	return 0
 }
 
-// reader decodes the formats above.
+// reader decodes the formats. UpTo(most) reads a number, and fails the reader if that exceeds most. An enumeration is
+// thus read up to its last constant: Expired for a Fate, Read for an Op, Unaccompanied for a Company.
 type reader struct{ binread.Reader }
 
 func newReader(b []byte) *reader {
@@ -247,7 +241,8 @@ func (r *reader) optional(most int64) int64 {
 // column reads what appendColumn has written.
 func (r *reader) column(runs []Run, most int64, set func(*Run, int64)) {
 	for range r.optional(int64(len(runs))) {
-		runs = runs[r.UpTo(int64(len(runs))):]
+		skipped := r.UpTo(int64(len(runs)))
+		runs = runs[skipped:]
 		value := r.UpTo(most)
 		r.Require(len(runs) > 0 && value > 0)
 		if r.Err() != nil {
@@ -258,6 +253,7 @@ func (r *reader) column(runs []Run, most int64, set func(*Run, int64)) {
 	}
 }
 
+// encodeKey returns the key of a record. Slot 0 holds a snapshot of the state, and each higher slot one change.
 func encodeKey(group string, p Part, slot int) []byte {
 	return appendNumbers(appendPart(appendText(newBuffer(), group), p), int64(slot))
 }
@@ -270,6 +266,8 @@ func parseKey(b []byte) (group string, p Part, slot int, err error) {
 	return group, p, slot, r.Err()
 }
 
+// encodeValue returns the value of a record. The owner is the random id with which a partition's leader has claimed the
+// state, and the number counts that owner's changes.
 func encodeValue(v *recordValue) []byte {
 	b := appendNumbers(newBuffer(), int64(v.leaderEpoch), int64(v.owner), v.number)
 	b = appendState(b, &v.state)
@@ -349,8 +347,11 @@ func ParseRemark(b []byte) (Remark, error) {
 // than EarlierPendingMax records.
 const WantsLargeStates = 2
 
-// Encode returns what ParseState reads. That format has no trailer, so it ends where the first backlog begins: the
-// records from there on count as unread. Cancelled records before that count as finished.
+// Encode returns what ParseState reads. That format has no trailer, so it must do without two fields of a run:
+//
+//   - HasBacklog says that later records of the run's key are unfinished, although no run lists them. The state is cut
+//     after the first such run, so that all later records count as unread.
+//   - A Cancelled run is left out, so that its records count as finished.
 func (s *State) Encode() []byte {
 	if i := slices.IndexFunc(s.Runs, func(r Run) bool { return r.HasBacklog }); i >= 0 {
 		s = new(s.truncated(s.Runs[i].Last + 1))
@@ -360,8 +361,7 @@ func (s *State) Encode() []byte {
 	return appendState(newBuffer(), &out)
 }
 
-// ParseState reads the value of wire.ShareStateTag. It drops the batch ids of dead letters, which mean nothing in
-// another cluster, and with which a client could have a broker's batch pass for a duplicate.
+// ParseState reads the value of wire.ShareStateTag.
 func ParseState(b []byte) (State, error) {
 	r := newReader(b)
 	in := r.state()
@@ -373,7 +373,9 @@ func ParseState(b []byte) (State, error) {
 		if run.Fate == Done { // a whole state lists only unfinished records
 			return State{}, errFormat
 		}
-		if run.Fate != Open { // the records await their dead letters, and Due holds a batch id
+		// A run that is not Open awaits its dead letters, and Due holds the id of their batch. That id means nothing in
+		// another cluster, and a client could use it to have a broker's batch pass for a duplicate.
+		if run.Fate != Open {
 			run.Due = 0
 		}
 		out.add(run)

@@ -60,7 +60,7 @@ func (r *rightsCache) permitsKey(ctx context.Context, u *user, key rightsKey, op
 	r.mu.Lock()
 	known, found := r.entries[key]
 	r.mu.Unlock()
-	if !found && key.principal == "" && r.allowsEverything(ctx) {
+	if !found && key.principal == "" && r.allowsEverything(ctx) { // the gateway's own rights then need no entry
 		return true, nil
 	}
 
@@ -74,10 +74,11 @@ func (r *rightsCache) permitsKey(ctx context.Context, u *user, key rightsKey, op
 		timeout = time.Second
 	}
 
+	// The request names the principal only if the gateway's login asks on that principal's behalf.
 	principal := key.principal
 	ask := u.kafka.AuthorizedOperations
 	if key.group {
-		ask = r.groupOperations
+		ask = r.groupOperations // always uses the gateway's login
 	} else if u != r.own {
 		principal = "" // the user asks for its own rights
 	}
@@ -108,7 +109,7 @@ func (r *rightsCache) pruneLocked() {
 	maps.DeleteFunc(r.entries, func(_ rightsKey, cached rights) bool { return time.Since(cached.asked) > outageMax })
 }
 
-// authorizerCheck is what the brokers last said about their authorizer.
+// authorizerCheck is what the brokers last said about their authorizer. With neither flag set, that is unknown.
 type authorizerCheck struct {
 	present bool // they have one; once this is set, they are not asked again
 	absent  bool // they have none; a timeout keeps this, and any other failure clears it
@@ -158,7 +159,7 @@ var groupNeeds = []mq.ACLOperation{mq.ACLRead, mq.ACLDescribeConfigs}
 func (r *rightsCache) groupOperations(ctx context.Context, principal, name string) (allowed []mq.ACLOperation, _ error) {
 	acls, err := r.own.kafka.DescribeACLs(ctx, mq.ACLFilter{Name: name, Pattern: mq.ACLMatch})
 	if err != nil {
-		return groupNeeds, gateway.Ignore(err, mq.ErrSecurityDisabled)
+		return groupNeeds, gateway.Ignore(err, mq.ErrSecurityDisabled) // brokers without an authorizer allow everything
 	}
 
 	onTopic, err := r.own.kafka.AuthorizedOperations(ctx, principal, name)

@@ -15,28 +15,31 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// This file counts, lists and cancels a queue's delayed messages. A request reads each partition of delay.Topic through
-// a cached delayIndex. It leaves cancellations to the partition's mover, the goroutine that delivers the messages, so
-// that no message is both delivered and cancelled.
+// This file counts, lists and cancels a queue's delayed messages, which wait in the partitions of delay.Topic.
 //
-// A delayIndex has, for each queue, a list of the waiting messages that are bound for the queue's topics. An entry is
-// "wanted" if the queue's filter matches it. The mover may "move" a message, that is, append it to delay.Topic again.
-// So requests name a message by First, the offset of its first append.
+// Each partition has a cached delayIndex. For each queue, that has a list of the waiting messages that are bound for
+// the queue's topics. An entry is "wanted" if the queue's filter matches it. A request first extends the list, by
+// reading the log from the offset list.next. If the deadline ends that early, a count is marked as Estimated. Any other
+// result is marked as Unfinished, and the client asks again.
+//
+// Cancellations are left to the partition's mover, the goroutine that delivers the messages, so that no message is both
+// delivered and cancelled. The mover may also "move" a message, that is, append it to delay.Topic again. So requests
+// name a message by First, the offset of its first append.
 
-// A page of delayed messages from one partition ends at either bound.
+// These bound the messages that one response lists from one partition.
 const listedMax, listedBytesMax = 500, 1 << 20
 
 // eachDelayIndex calls use for each partition of delay.Topic that the broker leads.
 func (s *Service) eachDelayIndex(img *metadata.Image, queues []*managedQueue, use func(*ledPartition, *delayIndex)) {
-	logs, size := s.ledPartitions(img, delay.Topic, readUncommitted)
+	logs, partitionCount := s.ledPartitions(img, delay.Topic, readUncommitted)
 	for _, q := range queues {
-		q.result.Sizes[delay.Topic] = size
+		q.result.Sizes[delay.Topic] = partitionCount
 	}
 	for _, l := range logs {
 		x := s.delayIndexes.take(l.Part)
 		use(l, x)
 		for _, q := range queues {
-			if !q.cacheable { // only queues with a configuration stay cached, which bounds the cache
+			if !q.cacheable { // the queue has no configuration, and nothing bounds the number of such names
 				delete(x.queues, q.name)
 			}
 		}
@@ -44,6 +47,7 @@ func (s *Service) eachDelayIndex(img *metadata.Image, queues []*managedQueue, us
 	}
 }
 
+// countDelayed adds each partition's number of wanted messages to the queues' results.
 func (s *Service) countDelayed(img *metadata.Image, queues []*managedQueue, deadline time.Time) {
 	s.eachDelayIndex(img, queues, func(l *ledPartition, x *delayIndex) {
 		if x.update(l, queues, deadline) != kerr.None {
@@ -64,13 +68,14 @@ func (s *Service) countDelayed(img *metadata.Image, queues []*managedQueue, dead
 
 // manageDelayed lists, cancels or purges a queue's delayed messages.
 func (s *Service) manageDelayed(ctx context.Context, img *metadata.Image, op queueadmin.Op, q *managedQueue, deadline time.Time) {
-	q.cacheable = true // a long log takes several requests, and each goes on with the list of the last
+	// Even a queue without a configuration keeps its list here, because reading a long log takes several requests.
+	q.cacheable = true
 	s.eachDelayIndex(img, []*managedQueue{q}, func(l *ledPartition, x *delayIndex) {
 		part := queueadmin.Part{Place: queueadmin.Place{Topic: delay.Topic, Index: l.Index}, Epoch: l.epoch, Cursor: endOfList}
 		switch op {
 		case queueadmin.ListDelayed, queueadmin.FindDelayed:
 			if q.Cursor[l.Index] >= 0 { // a negative cursor says that this partition is fully listed
-				listed := x.listPage(l, q, &part, deadline)
+				listed := x.listMessages(l, q, &part, deadline)
 				part.Unfinished = !listed
 			}
 		case queueadmin.PurgeDelayed:
@@ -95,20 +100,21 @@ func (x *delayIndex) catchUp(l *ledPartition, q *managedQueue, deadline time.Tim
 	return code == kerr.None && x.queues[q.name].next >= l.end
 }
 
-// listPage adds a page of messages to part: of those with the request's id, if it has one. It returns false if the
-// client has to ask again.
-func (x *delayIndex) listPage(l *ledPartition, q *managedQueue, part *queueadmin.Part, deadline time.Time) bool {
+// listMessages adds the wanted messages from the request's cursor on to part; with q.ID, only those with that id. If it
+// stops at a bound, it sets part.Cursor to the next message. It returns false if the client must repeat the request.
+func (x *delayIndex) listMessages(l *ledPartition, q *managedQueue, part *queueadmin.Part, deadline time.Time) bool {
 	if !x.catchUp(l, q, deadline) {
 		return false
 	}
 	entries := x.queues[q.name].entries
-	var pg *page
+	var pg *page // the stretch of the log that was read last; nil includes no offset
 	size := 0
 	first := sort.Search(len(entries), func(i int) bool { return entries[i].Offset >= q.Cursor[l.Index] })
 	for _, e := range entries[first:] {
 		if !e.wanted {
 			continue
 		}
+		// The deadline prevents only further reads of the log, so that each request makes progress.
 		outOfTime := pg != nil && !pg.includes(e.Offset) && time.Now().After(deadline)
 		if len(part.Messages) == listedMax || size >= listedBytesMax || outOfTime {
 			part.Cursor = e.Offset
@@ -127,9 +133,10 @@ func (x *delayIndex) listPage(l *ledPartition, q *managedQueue, part *queueadmin
 		if q.ID != "" && !r.HasID(string(q.ID)) {
 			continue
 		}
-		_, a, _ := delay.EntryOf(&r.Record)
+		_, destination, _ := delay.EntryOf(&r.Record)
 		m := queueadmin.Message{
-			Place: queueadmin.Place{Topic: string(a.Topic), Index: a.Partition}, First: e.First, Due: e.Due, Key: slices.Clone(r.Key), Value: slices.Clone(r.Value),
+			Place: queueadmin.Place{Topic: string(destination.Topic), Index: destination.Partition},
+			First: e.First, Due: e.Due, Key: slices.Clone(r.Key), Value: slices.Clone(r.Value),
 		}
 
 		for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
@@ -149,6 +156,7 @@ func selectSentBefore(end int64, q *managedQueue) func(delayEntry) bool {
 	return func(e delayEntry) bool { return e.First < end && (e.wanted || q.Deleting) }
 }
 
+// selectNamed selects the wanted messages that a request names by their first offsets.
 func selectNamed(firstOffsets []int64) func(delayEntry) bool {
 	sorted := slices.Sorted(slices.Values(firstOffsets))
 	return func(e delayEntry) bool {
@@ -157,9 +165,13 @@ func selectNamed(firstOffsets []int64) func(delayEntry) bool {
 	}
 }
 
-// cancelScope returns for whom an operation cancels a message: for allReaders, or for the queue alone.
+// allReaders as the scope of a cancellation drops the messages. A queue's name only hides them from that queue.
+const allReaders = ""
+
+// cancelScope returns for whom an operation cancels a message. CancelDelayed is for all readers. A purge is for the
+// queue alone, unless the message's topic is in q.Unused, which means that no other group reads it.
 func (q *managedQueue) cancelScope(op queueadmin.Op, e delayEntry) string {
-	if op == queueadmin.CancelDelayed || slices.Contains(q.Unused, q.Topics[e.topic]) { // Unused: by any other group
+	if op == queueadmin.CancelDelayed || slices.Contains(q.Unused, q.Topics[e.topic]) {
 		return allReaders
 	}
 	return q.name
@@ -184,7 +196,7 @@ func (s *Service) cancelSelected(ctx context.Context, op queueadmin.Op, l *ledPa
 		for scope, messages := range byScope {
 			cancelled += s.askMover(ctx, l, &cancelCall{scope, messages, make(chan int, 1)})
 		}
-		if cancelled > before {
+		if cancelled > before { // only a pass without progress is followed by a pause
 			continue
 		}
 		if !time.Now().Before(deadline) || retry.Sleep(ctx, retryPause) != nil {
@@ -194,9 +206,6 @@ func (s *Service) cancelSelected(ctx context.Context, op queueadmin.Op, l *ledPa
 	return cancelled, true
 }
 
-// allReaders as the scope of a cancelCall drops the messages, instead of hiding them from one queue.
-const allReaders = ""
-
 // cancelCall asks a mover to cancel messages. The mover replies how many it has cancelled.
 type cancelCall struct {
 	scope    string // a queue's name, or allReaders
@@ -204,6 +213,8 @@ type cancelCall struct {
 	reply    chan int
 }
 
+// askMover passes a call to the partition's mover, and waits for the reply. It returns 0 after a timeout, or if no
+// mover runs in the partition's leader epoch.
 func (s *Service) askMover(ctx context.Context, l *ledPartition, call *cancelCall) (cancelled int64) {
 	s.mu.Lock()
 	status := s.mu.moverStatuses[l.log]
@@ -228,7 +239,8 @@ func (s *Service) askMover(ctx context.Context, l *ledPartition, call *cancelCal
 	}
 }
 
-// serveCancel serves the next cancelCall, if there is one. The mover must not be in the middle of deliverDue.
+// serveCancel is the mover's side of askMover. If a call waits, it appends a record of the cancellation to the log, and
+// then applies that. The mover must not be in the middle of deliverDue.
 func (m *mover) serveCancel() error {
 	var call *cancelCall
 	select {

@@ -16,28 +16,22 @@ import (
 // record with the same key, or if the value's transaction was aborted.
 //
 //  1. plan chooses the segments. Those that no earlier run has covered are called dirty.
-//  2. findSuperseded reads the keys, and finds the last record of each.
-//  3. copyTo writes the records that stay to new segments (compaction_copy.go).
+//  2. The first pass, findSuperseded, reads the keys, and finds the last record of each.
+//  3. The second pass, copyTo, writes the records that stay to new segments (compaction_copy.go).
 //
-// The first pass also feeds two helpers. lastBatches finds each producer's last batches, whose headers must stay so
-// that its retries are still recognized. txns decides which aborted batches and markers go. The wal's keys are base
-// offsets, so a segment's First and Last are those of its first and last batch.
+// The first pass tries up to three methods. What exceeds the limit of the last one is left to the next run.
 //
-// The first pass chooses its method by the number of dirty keys. What exceeds a limit is left to the next run.
-//
-//	dirty keys                 method                            limit
-//	up to compactFewKeys       scanKeys: a map in memory
-//	more                       sortKeys: a sorted file on disk   compactRecordsMax
-//	more, and sorting cannot   scanKeys: a larger map            compactKeysMax
-//	get space or a descriptor
+//	method                      limit               used
+//	scanKeys, a map in memory   compactFewKeys      first
+//	sortKeys, a file on disk    compactRecordsMax   if the map has reached its limit
+//	scanKeys again              compactKeysMax      if sorting gets no disk space or no descriptor
 
 const (
-	// compactFewKeys is how many new keys a compaction keeps in a table. For more, sorting is quicker.
+	// compactFewKeys is how many dirty keys a compaction keeps in a map. For more, sorting is quicker.
 	compactFewKeys = 1 << 17
-	// compactRecordsMax bounds the new records of a compaction that sorts, and so its memory, to about 64 MiB. The next
-	// compaction takes the rest.
+	// compactRecordsMax bounds the dirty records of a compaction that sorts, and so its memory, to about 64 MiB.
 	compactRecordsMax = 1 << 28
-	// compactKeysMax bounds the table of a compaction that has no space to sort, at about 50 bytes a key.
+	// compactKeysMax bounds the map of a compaction that has no space to sort, at about 50 bytes a key.
 	compactKeysMax = 1 << 20
 )
 
@@ -67,8 +61,11 @@ type compaction struct {
 	supersededNumbers superseded.Set
 	nextRecordNumber  uint64 // of the next record that is copied
 
-	lastBatches    lastBatches
-	txns           txnCleaner
+	// The first pass also shows each batch to these two.
+	lastBatches lastBatches // finds each producer's last batches, whose headers stay so that retries are recognized
+	txns        txnCleaner  // decides which aborted batches and markers go
+
+	// The second pass keeps these.
 	epoch          int32  // the leader epoch of the previous batch
 	erased         int64  // offset after the last removed tombstone
 	keptTombstones bool   // some tombstones stayed that may be removed later
@@ -79,7 +76,8 @@ type compaction struct {
 }
 
 // chooseSegments sets [c.from, c.to) to the sealed and synced segments below upTo that are old enough. It returns their
-// sizes, and the time of the first append to a dirty one.
+// sizes, and the time of the first append to a dirty one. A segment's First and Last are the base offsets of its first
+// and last batch.
 func (c *compaction) chooseSegments(segments []wal.SegmentInfo, times *segmentTimes, upTo int64) (cleanBytes, dirtyBytes, dirtySince int64) {
 	rules := &c.settings.Compaction
 	synced, _ := c.log.Synced()
@@ -132,20 +130,23 @@ func (c *compaction) plan(segments []wal.SegmentInfo, times *segmentTimes, upTo 
 	return c.to > c.from && hasWork
 }
 
-// each calls fn with the batches from an offset on that begin below c.to, until it
-// returns false.
+// each calls fn with the batches from an offset on that begin below c.to, until it returns false.
 func (c *compaction) each(from int64, fn func(h *batch.Header, b []byte) (bool, error)) error {
 	return eachBatch(c.log, Range{from, c.to}, c.closed, c.pace, fn)
 }
 
-// findSupersededInMemory is the fallback after errCannotSort. It covers only as many keys as fit into a table.
+// findSupersededInMemory is the fallback after errCannotSort. It covers only as many keys as fit into a map.
 func (c *compaction) findSupersededInMemory() error { return c.scanKeys(compactKeysMax) }
 
-// findSuperseded reads the keys: into a table if they are few, and otherwise by sorting them.
+// findSuperseded reads the keys: into a map if they are few, and otherwise by sorting them.
 func (c *compaction) findSuperseded() error {
-	if err := c.scanKeys(compactFewKeys); err != nil || c.keysScannedTo == c.to {
+	if err := c.scanKeys(compactFewKeys); err != nil {
 		return err
 	}
+	if c.keysScannedTo == c.to { // all dirty keys have fitted into the map
+		return nil
+	}
+
 	err := c.sortKeys()
 	if vfs.Exhausted(err) {
 		return errCannotSort
@@ -153,7 +154,7 @@ func (c *compaction) findSuperseded() error {
 	return err
 }
 
-// scanKeys finds each key's last record in the uncompacted part, until it has keysMax. In the compacted part every key
+// scanKeys finds each key's last record in the dirty part, until it has keysMax. In the compacted part every key
 // is unique.
 func (c *compaction) scanKeys(keysMax int) error {
 	c.lastOffsetOfKey = map[superseded.Hash]int64{}
@@ -199,7 +200,7 @@ func (c *compaction) findLastBatchesBelow(dirty int64) error {
 	return err
 }
 
-// sortKeys replaces what scanKeys has found, for a log with many new keys. It reads the compacted part too.
+// sortKeys replaces what scanKeys has found, for a log with many dirty keys. It reads the compacted part too.
 func (c *compaction) sortKeys() error {
 	finder := superseded.NewFinder(c.dir.cfg.FS, c.dir.path(keysFile))
 	defer finder.Close()
@@ -260,7 +261,7 @@ func (c *compaction) unpack(h *batch.Header, b []byte) ([]byte, bool) {
 // limitToSegments narrows [c.from, c.to) to segments, which are those that the wal has agreed to replace. They may be
 // fewer than plan chose. c.to then becomes the start of the first segment after them.
 func (c *compaction) limitToSegments(segments []wal.SegmentInfo) {
-	if last := int64(segments[len(segments)-1].Last); last < c.to-1 {
+	if last := int64(segments[len(segments)-1].Last); last < c.to-1 { // another segment may begin between last and c.to
 		all := c.log.Segments()
 		if i := sort.Search(len(all), func(i int) bool { return int64(all[i].First) > last }); i < len(all) {
 			c.to = min(c.to, int64(all[i].First))

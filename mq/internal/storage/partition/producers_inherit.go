@@ -14,16 +14,17 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// A log must recognize a producer's retry even after that producer's batches were deleted, but a replay no longer finds
-// them. Invariant: the file "producers" describes only batches below an offset that the log has reached.
+// A log rebuilds its producers' state by replaying its batches. But it must recognize a producer's retry even after
+// that producer's batches were deleted, so it "inherits" such producers from the file "producers".
+// Invariant: that file describes only batches below an offset that the log has reached.
 //
 //  1. producersBelow extracts the producers as of the log start. A leader sends them to a follower that starts over.
 //  2. saveInherited stores them before the log is truncated or emptied.
 //  3. A replay calls inherit when it reaches that offset.
 //
-// A replay rebuilds the log's state by reading its batches. Of each producer the state keeps the latest batches, oldest
-// first, in window[:batchCount], each with its first sequence number (First) and its offsets [Base, End). It also keeps
-// the offsets of the last transaction marker and of the open transaction's start, or -1.
+// Of each producer the state keeps the latest batches, oldest first, in window[:batchCount], each with its first
+// sequence number (First) and its offsets [Base, End). It also keeps the offsets of the last transaction marker and of
+// the open transaction's start, or -1.
 
 const (
 	inheritedFile  = "producers"
@@ -64,8 +65,9 @@ func (s *state) producersBelow(offset int64) inherited {
 	out := inherited{offset, map[int64]*producer{}}
 	for id, p := range s.producers {
 		past := p.asOf(offset)
-		// The log expects sequence 0 from a known producer without batches. If the producer's batches below offset have
-		// merely dropped out of the window, it is left out instead, so that any sequence is accepted.
+		// If the window has only batches from offset on, and does not begin at sequence 0, then earlier batches have
+		// dropped out of it. Such a producer is left out: the log accepts any sequence from an unknown producer, but
+		// would expect 0 from a known one without batches.
 		droppedOut := past.batchCount == 0 && p.batchCount > 0 && p.window[0].First != 0
 		hasHistory := past.batchCount > 0 || past.markerOffset >= 0 || past.txnStart >= 0
 		if hasHistory && !droppedOut {

@@ -14,15 +14,15 @@ import (
 // markerBytes is the size of every transaction marker that a broker writes.
 var markerBytes = len(batch.AppendMarker(nil, batch.NewSpec(), batch.Marker{}))
 
-// salvageScan plans the repair of a damaged log. wal.Salvage reads the log in order, and passes each intact record to
-// addIntact and each damaged stretch to addLost. Adjacent losses form a gap, which the next intact batch closes. At the
-// end, finish writes the result into the plan.
+// salvageScan plans the repair of a damaged log. Each record of the wal is one batch, keyed by its base offset.
+//
+//  1. wal.Salvage reads the log in order. It passes each intact record to addIntact, and each damaged stretch to
+//     addLost. Adjacent losses form a gap, which the next intact batch closes.
+//  2. finish closes the gap at the log's tail, replaces the transaction markers that the gaps may have held, and writes
+//     the result into the plan.
 //
 // A gap within the log stays empty, as those of compaction do. One at either end gets a batch without records, so that
 // the log starts and ends where it did.
-//
-// Each record of the wal is one batch, and its key is the batch's base offset. A gap may have held the marker of a
-// transaction that was open there. That transaction's lastGapEnd notes this, so that the marker can be replaced.
 type salvageScan struct {
 	logStart   int64
 	checkpoint *state // nil if there is none
@@ -46,7 +46,7 @@ type gap struct {
 	Range
 	found         bool  // false: nothing is lost here
 	mayHaveMarker bool  // a marker may be among the batches
-	unbounded     bool  // the end of its last batch is not known
+	unbounded     bool  // End is only a lower bound; for the last gap, salvage.go may then set Salvage.Unbounded
 	epoch         int32 // the leader epoch and the time for batches that are put there
 	timestamp     int64
 }
@@ -101,12 +101,16 @@ func (s *salvageScan) addBatch(h *batch.Header, m batch.Marker) {
 	s.intactCount++
 }
 
-// addLost adds damaged records to the open gap. If one wrong byte explains the damage, l.Likely is the record with that
-// byte corrected. This guess tells which offsets are lost, but is not kept as a producer's data.
+// addLost takes a damaged stretch. If the stretch is one record, l.Payload has its damaged bytes. If one wrong byte
+// explains the damage, l.Likely has them with that byte corrected. There are three cases:
+//
+//  1. A corrected marker counts as intact: it is so short and regular that the correction can be trusted.
+//  2. Any other corrected batch joins the open gap. The correction only tells where the batch ends.
+//  3. A stretch without a correction joins the open gap too. Its end is estimated, and it may have held a marker.
 func (s *salvageScan) addLost(l wal.Loss) error {
 	h, m, err := s.parse(wal.Record{Key: l.First, Payload: l.Likely})
 	corrected := err == nil
-	if corrected && h.IsControl() { // a marker is so short and regular that its correction can be trusted
+	if corrected && h.IsControl() { // case 1
 		s.newBatches[h.BaseOffset] = slices.Clone(l.Likely)
 		s.addBatch(&h, m)
 		return nil
@@ -120,13 +124,14 @@ func (s *salvageScan) addLost(l wal.Loss) error {
 			g.From = max(g.From, s.last.NextOffset())
 		}
 	}
-	if corrected {
+	if corrected { // case 2
 		g.End = h.NextOffset()
 		g.unbounded = false
 		return nil
 	}
 
-	if l.Payload == nil || len(l.Payload) == markerBytes { // nil: the stretch may have held any number of batches
+	// Case 3. Without a payload, the stretch may have held any number of batches.
+	if l.Payload == nil || len(l.Payload) == markerBytes {
 		g.mayHaveMarker = true
 	}
 	end, known := endOfLoss(l)
@@ -156,12 +161,12 @@ func (s *salvageScan) closeGap(end int64) {
 	g.epoch = s.last.LeaderEpoch
 	g.timestamp = s.last.MaxTimestamp
 	s.closedGaps = append(s.closedGaps, g)
-	if start := max(g.From, s.logStart); s.intactCount == 0 && start < end {
+	if start := max(g.From, s.logStart); s.intactCount == 0 && start < end { // the log begins with this gap
 		s.newBatches[start] = emptyBatch(start, g.epoch, g.timestamp)
 	}
 	for _, t := range s.openTxns {
 		if g.mayHaveMarker {
-			t.lastGapEnd = end
+			t.lastGapEnd = end // tells replaceLostMarker that the transaction's marker may be lost, below this offset
 		}
 	}
 }
@@ -198,18 +203,25 @@ func (s *salvageScan) closeTailGap(plan *Salvage, intactEnd, knownEnd int64) (ta
 	return tailEnd
 }
 
-// finish closes the last gap, replaces the lost markers, and fills in the plan. The log is known to have had records up
-// to knownEnd. If plan.Unbounded is set, later records may be lost too.
+// finish closes the last gap, replaces the lost markers, and fills in the plan. It deals with four ends, for example:
+//
+//	intactEnd   90   the intact batches end here
+//	knownEnd    95   the log is known to have reached this offset, as from its checkpoint
+//	tailEnd    100   the highest of those two and the end of the damaged batches; the last gap is [90, 100)
+//	plan.End   101   the repaired log ends here: at tailEnd, plus one for each new marker that fits into no gap
+//
+// plan.Unbounded says that records beyond tailEnd may be lost too.
 func (s *salvageScan) finish(plan *Salvage, intactEnd, knownEnd int64) {
 	tailEnd := s.closeTailGap(plan, intactEnd, knownEnd)
 	for _, id := range slices.Sorted(maps.Keys(s.openTxns)) {
-		if plan.Unbounded { // the marker may have been beyond the known end
+		if plan.Unbounded { // the marker may have been beyond tailEnd, so pretend that a gap reaches there
 			s.openTxns[id].lastGapEnd = tailEnd + 1
 		}
 		s.replaceLostMarker(s.openTxns[id], nil, batch.Marker{}) // nil: its producer has no next batch
 	}
-	plan.End = s.placeMarkers(plan, tailEnd) // above tailEnd only if the log now ends in a new marker
+	plan.End = s.placeMarkers(plan, tailEnd)
 
+	// A log that has grown beyond tailEnd ends in a new marker. So endsInGap implies that plan.End is tailEnd.
 	endsInGap := plan.End > intactEnd && s.newBatches[plan.End-1] == nil
 	if endsInGap { // the offsets of a lost tail must not be used again
 		s.newBatches[tailEnd-1] = emptyBatch(tailEnd-1, s.last.LeaderEpoch, s.last.MaxTimestamp)

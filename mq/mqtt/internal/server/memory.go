@@ -13,17 +13,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
-// This file bounds the memory that clients can make the gateway hold. A gateway.Budget only counts estimated bytes,
-// which each connection takes through its account. Long-lived things, such as connections and subscriptions, may fill
-// 7/8 of a budget. The rest stays free for packets.
+// This file bounds the memory that clients can make the gateway hold:
 //
-// There are three budgets. With 1 GiB beside the retained messages, they allow:
-//
-//	connectionBudget  256 MiB  224 for the fixed cost of connections
-//	loginBudget        16 MiB  for large CONNECT packets, out of the 32 that connections leave free
-//	budget            256 MiB  192 for subscriptions and other long-lived things, and at least 64 for packets
-//
-// The output queues (256 MiB), the index and the prefetched messages (128 MiB each) do their own counting.
+//  1. memoryParts divides MemoryBytesMax among the uses of memory.
+//  2. openBudgets creates the budgets for two of those parts. The other parts do their own counting.
+//  3. A connection calls reservePacket before it reads a packet of over 4 KiB, completePacket when the packet has
+//     arrived, and releasePacket when it has been handled.
+//  4. reclaimMemory takes memory back from stalled clients.
 
 // memoryParts is how the gateway divides MemoryBytesMax, in bytes. Each use of memory has its own part, so that it
 // cannot starve another. The part for retained messages is RetainedBytesMax.
@@ -50,8 +46,9 @@ func (c *Config) memoryParts() memoryParts {
 	}
 
 	if c.MemoryBytesMax == 0 { // the default grows, so that ConnectionsMax clients with TLS and WebSockets fit
-		const bytesEach = (connectionBytes + gateway.UsualTransportBytes) * 8 / 7 // Grant fills only 7/8 of a budget
-		needed := min(c.ConnectionsMax, math.MaxInt/4/bytesEach) * bytesEach      // min prevents an overflow
+		// Connections may fill only 7/8 of their part; see openBudgets.
+		const bytesEach = (connectionBytes + gateway.UsualTransportBytes) * 8 / 7
+		needed := min(c.ConnectionsMax, math.MaxInt/4/bytesEach) * bytesEach // min prevents an overflow
 		more := max(needed-parts.connections, 0)
 		parts.connections += more
 		parts.total += more
@@ -59,27 +56,30 @@ func (c *Config) memoryParts() memoryParts {
 	return parts
 }
 
-// openBudgets creates the budgets in which each connection has an account.
+// openBudgets creates the budgets. A gateway.Budget only counts estimated bytes, which each connection takes through
+// its account. Long-lived things, such as connections and subscriptions, may fill 7/8 of a budget, and only packets may
+// fill all of it. The examples below are for parts of 256 MiB.
 func (g *Gateway) openBudgets() {
 	parts := g.cfg.memoryParts()
 	perUser := g.cfg.UserMemoryBytesMax
 	g.memory = parts
 	g.connectionBudget = gateway.NewBudget(parts.connections, perUser, g.limits).AsPart("connections", parts.total)
 
-	// Connections never fill the last sixteenth of their budget, so logins can use that much.
+	// Logins need no part of their own: they get 16 MiB of the 32 that connections leave free.
 	loginBytes := max(parts.connections/16, packetCopies*connectBytesMax)
 	g.loginBudget = gateway.NewBudget(loginBytes, 0, g.limits).AsPart("large CONNECT packets", parts.total)
 
-	// Packets should have a quarter of parts.accounts to themselves, but a Budget reserves only an eighth of its size.
-	// So this budget is declared twice as large (parts.queues equals parts.accounts), and the added half is charged at
-	// once and for good. An eighth of the whole is then a quarter of the usable half.
+	// A budget of 256 MiB would keep only 32 free for packets. To keep 64 free, this budget also spans the part of the
+	// queues, which is charged at once and never released:
+	//
+	//	512 MiB = 256 charged for the queues + 192 for long-lived things + 64, the last eighth, for packets
 	g.budget = gateway.NewBudget(parts.accounts+parts.queues, perUser, g.limits).AsPart("subscriptions and packets", parts.total)
 	g.budget.CommonAccount().Charge(parts.queues)
 }
 
 const (
-	// connectionBytes estimates the memory that a plain connection takes without being charged for it: its structures,
-	// the stacks of its goroutines, a small packet in each direction, and short aliases.
+	// connectionBytes estimates the fixed cost of a connection without TLS or WebSocket: its structures, the stacks of
+	// its goroutines, a small packet in each direction, and short aliases.
 	connectionBytes = 16 << 10
 	// packetCopies is how many times its size a packet takes while it is read and decoded.
 	packetCopies = 2
@@ -93,6 +93,7 @@ const (
 	// reclaimPeriod is how often the gateway looks for memory that stalled clients hold.
 	reclaimPeriod = time.Second
 
+	// sessionsCure is the advice in the log when stored sessions or shared subscriptions reach a limit.
 	sessionsCure = "vivarium mqtt-sessions and the console list and delete stored sessions, and a lower SessionExpiryMax ends old ones"
 )
 
@@ -100,7 +101,7 @@ const (
 func subscriptionBytes(sub *session.Subscription) int {
 	const fixedBytes, mapBytes = 640, 400
 	bytes := fixedBytes + filter.MemoryBytes(sub.Filter)
-	if sub.From != nil {
+	if sub.From != nil { // the offsets at which the subscription begins
 		bytes += mapBytes + sub.From.StoredSize()
 	}
 	return bytes
@@ -120,7 +121,7 @@ func (g *Gateway) reachedMemory(user, part string, details ...any) *packet.Error
 	return refusal(packet.QuotaExceeded, "the part of MemoryBytesMax for %s is used up", part)
 }
 
-// reservePacket waits until the budget has space for a large packet. It reserves the whole packet at once, because
+// reservePacket waits until the budget has space for a packet. It reserves the whole packet at once, because
 // connections with partial reservations could deadlock.
 func (c *conn) reservePacket(size int) error {
 	await := c.account.Await
@@ -131,8 +132,8 @@ func (c *conn) reservePacket(size int) error {
 		return overBudget(err)
 	}
 	c.packetBytes = packetCopies * size
-	c.b.largePackets.Add(1)
-	c.renewKeepAlive() // the wait was not the client's fault
+	c.b.largePackets.Add(1) // counts every reservation, so that reclaimMemory looks for incomplete packets
+	c.renewKeepAlive()      // the wait was not the client's fault
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -149,6 +150,7 @@ func (c *conn) completePacket() {
 	}
 }
 
+// releasePacket returns the current packet's reservation, if it has one.
 func (c *conn) releasePacket() {
 	if c.packetBytes > 0 {
 		c.account.Release(c.packetBytes)
@@ -170,8 +172,8 @@ func (c *conn) timeOutPacket() {
 // reclaimMemory periodically takes memory back from clients that leave packets incomplete or messages unread.
 func (b *backend) reclaimMemory() {
 	for retry.Sleep(b.ctx, reclaimPeriod) == nil {
-		crowded := b.queues.bytes.Load() > b.queues.bytesMax/4
-		starving := b.queues.starving.Swap(false) // some client's next message may not have fitted
+		crowded := b.queues.bytes.Load() > b.queues.bytesMax/4 // much output waits for its clients
+		starving := b.queues.starving.Swap(false)              // some client's next message may not have fitted
 		if !crowded && !starving && b.largePackets.Load() == 0 {
 			continue
 		}
@@ -184,7 +186,7 @@ func (b *backend) reclaimMemory() {
 			c.checkQueue() // resumes a starved client, or disconnects a stalled one that holds too much
 		}
 		if b.queues.pressure() != pressureNone {
-			b.g.reachedMemory("", queuesPart)
+			b.g.reachedMemory("", queuesPart) // only for the report: no user is refused here
 		}
 	}
 }
