@@ -14,19 +14,15 @@ import (
 )
 
 // A broker locks each message that it delivers, and redelivers the message when the lock expires. A lease tracks one
-// such lock in the client, so that a handler's context ends before the lock expires. A lease is in its session's leases
-// map exactly while it is in one of the first three states below, and is no orphan (queue_reclaim.go). The states only
-// advance.
+// such lock in the client, so that a handler's context ends before the lock expires. Its state only advances:
 //
 //  1. leaseFetched: the message waits for a handler.
 //  2. leaseHandedOut: the application has the message. The session renews the lock before a third of it is over.
 //  3. leaseBackoff: the client waits out a retry's delay, for a broker that cannot do so itself.
-//  4. leaseSettled or leaseLost: a verdict is queued for the broker, or the lock is gone.
+//  4. leaseSettled: a verdict (accept, release or reject) is queued for the broker. Or leaseLost: the lock is gone.
 //
-// A verdict is the acknowledgement of a message: accept, release, reject, or renew the lock (queue_verdict.go).
-//
-// An orphan is a lease that waits for a new session to reclaim its lock. A suspect is a message that may have crashed a
-// process, and so must run alone. Methods whose names end in Locked need the mutex of the receiver, lease.member.r.
+// A lease belongs to a session with one broker, and that to a member of the share group. From there, l.member.r is the
+// receiver, r.q its Queue, and q.c the Client. Methods whose names end in Locked need the receiver's mutex.
 
 type leaseState uint8
 
@@ -47,27 +43,37 @@ type leaseKey struct {
 type lease struct {
 	message Message // belongs to the application once handed out
 	leaseKey
-	member       *shareMember
-	session      *shareSession // changes when the lock is reclaimed
-	lock         share.Lock    // identifies the delivery to a new leader
-	id           string        // Message.ID, for the log
-	deliveries   int
-	crashes      share.Crashes // during which the message may have been in flight
+	member     *shareMember
+	session    *shareSession // changes when the lock is reclaimed
+	lock       share.Lock    // identifies the delivery to a new leader
+	id         string        // Message.ID, for the log
+	deliveries int
+
+	// A message that was in flight during crashes is a suspect, and may have to run alone (queue_isolation.go).
+	crashes      share.Crashes
 	savedCompany share.Company // whether the broker has saved that the message runs alone; 0: not known
-	state        leaseState
-	orphaned     bool  // the lease has left its session, and waits for a new leader to grant the lock again
-	size         int32 // its bytes in a gateway's prefetch limit, Client.unforwardedBytes, while in leaseFetched
-	// lockedAt is roughly when the broker granted or renewed the lock; retryAt is when leaseBackoff ends.
-	lockedAt, retryAt time.Time
-	handedOutAt       time.Time
-	renewalPending    bool // a renewal is queued or in flight
-	retry             bool // the message comes after a wait
-	bodyReturned      bool // the loop body of Messages has returned
-	cancelled         bool // the broker finishes the message, whatever its verdict
-	releaseUncounted  bool // the release after leaseBackoff uses up no delivery
-	acceptMayWait     bool // the broker allows the accept to be held back, and sent with later verdicts
-	waitedAtLastTick  bool // it was waiting for a handler at the last tick
-	ctx               leaseContext
+
+	// In its first three states the lease is in session.leases, unless it is orphaned.
+	state    leaseState
+	orphaned bool  // it waits for a new leader to grant the lock again, which is to reclaim it (queue_reclaim.go)
+	size     int32 // its bytes in a gateway's prefetch limit, Client.unforwardedBytes, while in leaseFetched
+
+	lockedAt    time.Time // roughly when the broker granted or renewed the lock
+	retryAt     time.Time // when leaseBackoff ends
+	handedOutAt time.Time
+
+	// What the broker has said:
+	retry         bool // the message was released before, and comes again after a wait
+	cancelled     bool // somebody has cancelled the message, so the broker finishes it whatever its verdict
+	acceptMayWait bool // the accept may be held back, and sent with later verdicts
+
+	// What has happened in the client:
+	renewalPending   bool // a renewal is queued or in flight
+	waitedAtLastTick bool // leaseFetched: the message has waited since the session's last tick
+	bodyReturned     bool // leaseHandedOut: the body of the program's loop over Queue.Messages has returned
+	releaseUncounted bool // leaseBackoff: the release at retryAt uses up no delivery
+
+	ctx leaseContext // the handler's
 }
 
 // handOutLocked prepares a fetched message for its handler, or reports false if it must no longer be handed
@@ -99,7 +105,7 @@ func (l *lease) endIfExpiredLocked(now time.Time) {
 		l.loseLocked()
 		return
 	}
-	if !l.session.clockLocked().expired(&l.message) {
+	if !l.session.clockLocked().expired(&l.message) { // the time to live counts by the broker's clock
 		return
 	}
 	v := verdict{kind: share.Reject, Remark: share.Remark{Reason: share.Expired.Message()}}
@@ -128,10 +134,10 @@ func (l *lease) limitTime() {
 	l.ctx.Context = ctx
 	overrun := r.q.c.running().AfterFunc(r.q.abandonAfter(), func() {
 		r.q.c.cfg.Logger.Error("a handler ignores its context beyond QueueConfig.HandlerTimeout", l.attrs("cure", cureIgnoredContext)...)
-		l.settleAsync(errHandlerTimeout)
+		l.settleAsync(errHandlerTimeout) // fails the delivery in the handler's place
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if l.state == leaseSettled { // a late Settle then gets ErrLockLost
+		if l.state == leaseSettled { // so that the handler's own, late Settle gets ErrLockLost
 			l.state = leaseLost
 		}
 	})
@@ -150,6 +156,16 @@ func (l *lease) aboutToExpire(now time.Time) bool {
 func (l *lease) String() string {
 	return fmt.Sprintf("%s at offset %d", TopicPartition{l.member.topic, l.Index}, l.offset)
 }
+
+// keptAlive reports whether the session renews the lock. It does until the loop body of Messages has returned. With
+// QueueConfig.Credit it goes on, because the program may settle the message later. A cancelled message is the
+// exception: its context has ended, so the program need never settle it.
+func (l *lease) keptAlive() bool {
+	return !l.bodyReturned || (l.member.r.q.cfg.Credit > 0 && !l.cancelled)
+}
+
+// leftUnsettled reports whether the loop of Messages has moved on without a Settle, so that the lock is running out.
+func (l *lease) leftUnsettled() bool { return l.state == leaseHandedOut && !l.keptAlive() }
 
 // loseLocked records that the lock is gone, and ends the handler's context with ErrLockLost.
 func (l *lease) loseLocked() {
@@ -196,7 +212,7 @@ func (l *lease) addToCountsLocked(n int) {
 		s.member.awaitingHandler += n
 		s.supply.fetchedRetries += n * btoi(l.retry)
 	case leaseHandedOut:
-		s.member.balance.Running(l.retry, n)
+		s.member.balance.Running(l.retry, n) // counts running retries and new messages apart
 		s.r.handedOut += n
 		if !s.r.q.cfg.onlyForwards() { // a gateway's receiver runs no jobs
 			s.r.q.c.handedOut.Add(int64(n))
@@ -214,8 +230,9 @@ func (l *lease) tickLocked(now time.Time) {
 	case l.state == leaseBackoff && !now.Before(l.retryAt):
 		l.queueVerdictLocked(verdict{kind: share.Release, Remark: share.Remark{Untouched: l.releaseUncounted}})
 	case l.awaitsHandlerLocked() && l.member.r.onVivarium && now.Sub(l.lockedAt) >= min(l.session.lockDuration/3, fetchedWaitMax):
-		// Stuck handlers must not keep the message from other receivers forever. Kafka would count a delivery.
-		l.member.r.handlersStalled = true
+		// Stuck handlers must not keep the message from other receivers forever. It is not given back to Apache Kafka,
+		// which would count that as a delivery.
+		l.member.r.handlersStalled = true // stops fetching until a handler is free
 		l.giveBackLocked()
 	case !l.renewalPending && l.keptAlive() && now.Sub(l.lockedAt) >= l.renewPeriod():
 		l.renewLocked(share.Remark{})
@@ -228,34 +245,27 @@ func (l *lease) expireLocked(now time.Time) {
 	neverSettled := l.leftUnsettled()
 	lockTimeLeft := l.session.lockDuration - now.Sub(l.lockedAt)
 	l.loseLocked()
-	if neverSettled && l.session.sendsNotices && lockTimeLeft > 0 { // Kafka and earlier releases send no notices
+	currentBroker := l.session.sendsNotices // neither Apache Kafka nor an earlier release
+	if neverSettled && currentBroker && lockTimeLeft > 0 {
+		// With this Wait, the message comes again when its lock would have expired.
 		remark := share.Remark{Wait: millisUp(lockTimeLeft), Reason: errUnsettled.Error()}
 		release := verdict{kind: share.Release, Remark: remark, failedLease: l, failure: errUnsettled}
 		l.session.verdicts = append(l.session.verdicts, l.address(release))
 	}
 }
 
-// awaitsHandlerLocked reports whether the message would start if a handler were idle.
+// awaitsHandlerLocked reports whether the message would start if a handler were idle. A suspect that is to run
+// alone would not, until the receiver allows it.
 func (l *lease) awaitsHandlerLocked() bool {
 	iso := &l.member.r.isolation
 	return l.state == leaseFetched && (l != iso.suspect || iso.run.mayStart)
 }
 
-// renewLocked queues a renewal. No other may be under way.
+// renewLocked queues a renewal, which travels as a kind of verdict. No other renewal may be under way.
 func (l *lease) renewLocked(remark share.Remark) {
 	l.renewalPending = true
 	l.session.verdicts = append(l.session.verdicts, l.address(verdict{kind: share.Renew, Remark: remark, renewedLease: l}))
 }
-
-// keptAlive reports whether the session renews the lock. Once the loop body of Messages has returned, it does so only
-// with QueueConfig.Credit. A cancellation ends that too, since a program need not settle a message whose context has
-// ended.
-func (l *lease) keptAlive() bool {
-	return !l.bodyReturned || (l.member.r.q.cfg.Credit > 0 && !l.cancelled)
-}
-
-// leftUnsettled reports whether the loop of Messages has moved on without a Settle, so that the lock is running out.
-func (l *lease) leftUnsettled() bool { return l.state == leaseHandedOut && !l.keptAlive() }
 
 // renewPeriod returns after how long the lock is renewed. A running job renews often, to learn of a new leader in time
 // to reclaim its lock. A durable lock needs no such haste, since the new leader reserves it until it expires.
@@ -278,6 +288,7 @@ type leaseContext struct {
 	cancel context.CancelCauseFunc
 }
 
+// end ends the context, and stops the timers of limitTime.
 func (c *leaseContext) end(cause error) {
 	c.interrupt(cause)
 	if c.stopTimers != nil {
@@ -296,6 +307,7 @@ func (c *leaseContext) interrupt(cause error) {
 	}
 }
 
+// materialize returns the real context, which it makes at the first call.
 func (c *leaseContext) materialize() context.Context {
 	c.mu.Lock()
 	defer c.mu.Unlock()

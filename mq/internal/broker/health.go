@@ -14,8 +14,6 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// A topic is "forgotten" if the broker has found its files at the start, but ZooKeeper does not know the topic.
-
 // ErrNotServing is mq.ErrNotServing.
 var ErrNotServing = errors.New("mq: not serving in full")
 
@@ -36,6 +34,7 @@ func (b *Broker) HealthDetails() (details []string) {
 	if ahead := b.ClockOffset(); ahead != 0 {
 		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, describeClock(ahead)))
 	}
+	// A topic is "forgotten" if the broker has found its files at the start, but ZooKeeper does not know the topic.
 	if forgotten := b.replicas.DescribeForgotten(b.replicas.Forgotten()); forgotten != "" {
 		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, forgotten))
 	}

@@ -112,7 +112,8 @@ func (s *loop) makeProtocol(store *txnlog.Store, rec zab.Recovered) (err error) 
 	if err := s.checkRecovered(store, &rec); err != nil {
 		return err
 	}
-	unmarked := !rec.HasVoterMark && !rec.Bootstrap && !rec.Repairing // no record of a vote, a founding or a repair
+	// A server with an empty directory must either found a new ensemble (Bootstrap), or copy the data of other voters.
+	unmarked := !rec.HasVoterMark && !rec.Bootstrap && !rec.Repairing // not marked as a voter, a founder or under repair
 	noHistory := rec.Snapshot == 0 && len(rec.Entries) == 0
 	empty := unmarked && noHistory
 	if empty && s.cfg.Bootstrap {

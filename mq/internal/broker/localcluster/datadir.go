@@ -29,7 +29,8 @@ import (
 // saveMembers records which directories belong to the cluster, so that a later repair can tell which are missing. It
 // does so only if the ensemble is in the cluster's DataDir too.
 func (c *Cluster) saveMembers() {
-	if root := c.owner().Root; root == "" || root != c.brokerRoot {
+	root := c.owner().Root // DataDir if the cluster has its own ensemble and is on a real disk, and otherwise empty
+	if root == "" || root != c.brokerRoot {
 		return
 	}
 	var names []string
@@ -47,7 +48,8 @@ func (c *Cluster) checkOpenDir() error {
 	if err := opendir.Check(c.cfg.FS, c.cfg.DataDir, clusterdir.IsOwnName); err != nil {
 		return fmt.Errorf("mq: %w", err)
 	}
-	if c.cfg.Ensemble != nil || len(c.cfg.Zookeeper.Servers) > 0 { // the cluster's own ensemble warns otherwise
+	externalEnsemble := c.cfg.Ensemble != nil || len(c.cfg.Zookeeper.Servers) > 0
+	if externalEnsemble { // an ensemble that the cluster starts logs this warning itself
 		opendir.Warn(c.cfg.FS, c.cfg.DataDir, cmp.Or(c.cfg.Logger, slog.Default()))
 	}
 	return nil
@@ -62,7 +64,8 @@ func (c *Cluster) warnOfOtherBrokers() {
 	names, _ := cmp.Or(c.cfg.FS, vfs.OS).ReadDir(c.brokerRoot) // the start reports a directory that cannot be read
 	names = slices.DeleteFunc(names, func(name string) bool {
 		id, _ := strconv.Atoi(strings.TrimPrefix(name, "mq-"))
-		return id <= c.cfg.Brokers || name != datadir.BrokerName(int32(id))
+		ofOtherBroker := id > c.cfg.Brokers && name == datadir.BrokerName(int32(id))
+		return !ofOtherBroker
 	})
 	if len(names) > 0 {
 		cmp.Or(c.cfg.Logger, slog.Default()).Warn("the data is of more brokers than are started, and their replicas stay offline",
@@ -79,7 +82,7 @@ func (c *Cluster) resumeEnsemble(ctx context.Context) {
 	if c.ensemble == nil || c.cfg.DataDir == "" {
 		return
 	}
-	if used, _ := logdir.Used(cmp.Or(c.cfg.FS, vfs.OS), datadir.BrokerDir(c.brokerRoot, 1)); !used {
+	if used, _ := logdir.Used(cmp.Or(c.cfg.FS, vfs.OS), datadir.BrokerDir(c.brokerRoot, 1)); !used { // broker 1 has never run
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
@@ -92,7 +95,8 @@ func (c *Cluster) resumeEnsemble(ctx context.Context) {
 	if c.chroot == "" {
 		c.chroot, _ = zksession.RestoredChroot(ctx, z)
 	}
-	// z is one connection. Any other may be that of a live broker whose data this cluster has copied.
+	// A shared ensemble is left alone if it has a client besides z. That client may be a live broker of the original
+	// cluster, whose registration must stay.
 	if !c.ownsEnsemble && c.ensembleConnections() > 1 {
 		return
 	}
@@ -114,6 +118,7 @@ func (c *Cluster) ensembleConnections() (n int) {
 // leftBehind reports whether a former process of this cluster has left a registration in a shared ensemble. Such a
 // registration predates the ensemble's last start or election, and names an idle directory of this cluster.
 func (c *Cluster) leftBehind(ctx context.Context, z *zk.Client, id int32, registration zk.Stat) bool {
+	// The incarnation znode lists the data directories of the broker's last run.
 	data, _, err := z.Get(ctx, c.chroot+zklayout.IncarnationPath(id))
 	if err != nil || registration.Czxid>>32 == z.LastZxid()>>32 { // the upper half of a zxid is the leader's epoch
 		return false

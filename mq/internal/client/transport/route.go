@@ -174,7 +174,7 @@ func (c *Cluster) crossCheck() {
 		return
 	}
 	refresh := func() {
-		c.rotateNext.Store(true)
+		c.rotateNext.Store(true) // the next refresh uses rotatedCandidates
 		c.checkAllTopicsSoon()
 	}
 	known := c.digest.Load()
@@ -251,8 +251,9 @@ func (c *Cluster) candidates() []string {
 	return addrs
 }
 
-// expectedBroker returns the broker that the metadata lists at a connection's address. For QuickClass, which carries
-// the refreshes, a seed may be any broker: that is how the client recovers when all its addresses are out of date.
+// expectedBroker returns the broker that the metadata lists at a connection's address, for the handshake to check. The
+// zero value accepts any broker. That is the result for a seed in QuickClass, which carries the refreshes, so that the
+// client recovers when all its addresses are out of date.
 func (c *Cluster) expectedBroker(key connKey) brokerIdentity {
 	if key.class == QuickClass && slices.Contains(c.pool.cfg.Seeds, key.addr) {
 		return brokerIdentity{}

@@ -118,6 +118,7 @@ func (g *Groups) forgetTopics() {
 			g.writeTombstones(fsm.NoToken, e.name, old, offsetsOnly)
 		}
 	}
+	// Only the postponed topics are left for the next call, at forgetTopicsAt.
 	maps.DeleteFunc(g.deletedTopics, func(topic string, _ int64) bool { return !postponed[topic] })
 }
 
@@ -179,8 +180,9 @@ func (g *Groups) expireAfterLoad() {
 // has the partitions whose offsets are being written.
 func (g *Groups) expireGroup(e *entry, changing map[groupPartition]bool) {
 	busy := func(tp TopicPartition) bool { return changing[groupPartition{e.name, tp}] || len(e.txnOffsets[tp]) > 0 }
-	g.grantGrace(e, busy)
+	g.grantGrace(e, busy) // marks the offsets that the grace period protects (grace.go)
 
+	// g.expired is ExpiredOffsets for a group of any protocol.
 	old := slices.DeleteFunc(g.expired(e, g.SafeDate(g.now)), func(tp TopicPartition) bool { return busy(tp) || g.inGrace(e, tp) })
 	deletesGroup := len(old) == e.offsets.Len() && len(e.txnOffsets) == 0 && e.hasNoMembers()
 	if deletesGroup {

@@ -62,11 +62,12 @@ func AppendOffsetKey(dst []byte, group string, tp TopicPartition) []byte {
 	return k.AppendTo(dst)
 }
 
-// AppendOffsetValue appends the value of a committed offset.
+// AppendOffsetValue appends the value of a committed offset, in the first of these forms that applies:
 //
-// A trailer, which other readers ignore, holds what version 3 lacks: the topic's id, the expiry time, GraceStart (the
-// coordinator's start that has postponed the expiry), and ByName (the client gave only the topic's name, and the
-// coordinator looked up the id). Version 4 has a field for the id, but Burrow and Kafka 2's tools cannot read it.
+//  1. With a TopicID or a GraceStart: version 3 and a trailer of our own, which other readers ignore. Version 4 has a
+//     field for the id, but Burrow and Kafka 2's tools cannot read it.
+//  2. With an ExpireTime: version 1.
+//  3. Version 3 alone.
 func AppendOffsetValue(dst []byte, o Offset) []byte {
 	v := kmsg.NewOffsetCommitValue()
 	v.Version = offsetValueVersion
@@ -87,7 +88,12 @@ func AppendOffsetValue(dst []byte, o Offset) []byte {
 const (
 	// offsetValueFixedBytes is the length of a value of version 3, without its metadata.
 	offsetValueFixedBytes = 24
-	// offsetTrailerBytes is the length of TopicID, ExpireTime, GraceStart and ByName, which are stored in this order.
+	// offsetTrailerBytes is the length of the trailer, which has these fields:
+	//
+	//	TopicID     16 bytes
+	//	ExpireTime   8
+	//	GraceStart   8  the start of the coordinator that has postponed the expiry (grace.go)
+	//	ByName       1  the client gave only the topic's name, and the coordinator looked up the id
 	offsetTrailerBytes = 16 + 8 + 8 + 1
 )
 

@@ -148,7 +148,7 @@ func (s *Schedule) CheckDates(date share.Date) {
 	// AheadMax tolerates small differences between clocks. Lag is the largest correction of any date in the range.
 	if t.newest > date.Now+share.AheadMax || date.History.Lag(t.oldest, t.newest, date.Now) > 0 {
 		s.Redate()
-		s.timestamps = timestampRange{}
+		s.timestamps = timestampRange{} // the moved copies will add their own
 	}
 }
 
@@ -166,6 +166,7 @@ func (t *timestampRange) add(timestamp int64) {
 	t.newest = max(t.newest, timestamp)
 }
 
-// MinWait returns the least wait for the messages of a batch that goes back into the log: until the batch's NotBefore,
-// but no longer than the wait after a refused delivery.
+// MinWait returns the least wait for the messages of a batch that goes back into the log, as after its target has
+// refused it. They wait until NotBefore. After a step back that date may be far off, so the wait is capped at the
+// longest that a refusal causes.
 func (p *PendingBatch) MinWait(now int64) int64 { return min(p.NotBefore-now, firstRefusedWait) }

@@ -2,47 +2,43 @@ package share
 
 import "slices"
 
-// A Partition does no I/O, so a fetch alternates between it and the caller. A record is locked by at most one member,
-// and in an ordered group only the first unfinished record of a key can be locked.
+// This file locks records for a member that fetches. A Partition does no I/O, so it alternates with its caller:
 //
 //  1. NextReadOffset names the offset that the Partition needs next.
-//  2. The caller reads a Page that includes the offset.
-//  3. Acquire uses the page to restore ids, to refill a backlog, or to lock records: free entries before new ones.
+//  2. The caller reads a Page, a range of decoded records, that includes the offset.
+//  3. Acquire uses the page.
 //  4. The caller repeats these steps until NextReadOffset returns false.
 //
-// A page is a range of decoded records. An entry is the in-memory state of a record that the group has read and not
-// finished; the records from p.firstUnread on have none yet. NextReadOffset picks the first of these needs that
-// applies, and Acquire serves the same one:
+// An entry is the state of a record that the group has read and not finished. The records from p.firstUnread on have
+// none yet. NextReadOffset picks the first of these needs that applies, and Acquire serves the same one:
 //
 //	need             when                                        Acquire
 //	ids              a new leader lacks the recent message ids   rereads them, to detect duplicates
 //	a backlog        a busy key is running out of entries        gives its next records entries
-//	retries          released records have ended their wait      locks them, in rounds by offset
-//	free entries     records are read, but nobody holds them     locks them, and goes on to unread ones
-//	unread records   otherwise                                   gives them entries, and locks them
+//	retries          released records have ended their wait      locks them (acquireListed)
+//	free entries     records are read, but nobody holds them     locks them (acquireListed), and goes on to unread ones
+//	unread records   otherwise                                   gives them entries, and locks them (acquireNew)
 //
-// A backlog is the records that wait behind others of their key, and that stay in the log without entries.
-//
-// A "suspect" is a record that was perhaps being handled when a process crashed, and so may have caused the crash. Our
-// client runs such a record alone, to find out. Fetch.Mode says what a fetch does with a suspect:
-//
-//	Plain           takes it like any record, as Kafka's clients expect
-//	Relaying        likewise, but the member, a gateway, is told which records are suspects
-//	StopAtSuspect   ends before it, and sets Fetch.Suspects
-//	SkipSuspects    passes over it
-//	Alone           takes one suspect, and nothing else
-//
-// A "change" is a numbered write of the Partition's state to the Store. Most deliveries need none, so after a leader's
-// crash the next leader knows only a range of records that may have been handed out (p.window). It treats them as
-// suspects, and reserves them for a few seconds, in which a member that still runs one can reclaim its lock.
+// Only a group that is ordered by key has backlogs. There only the first unfinished record of a key can be locked. If
+// many wait behind it, the later ones get no entries, and stay in the log as the key's backlog.
 
 // Fetch is one pass of a member over a partition, by ascending offsets.
 type Fetch struct {
+	// What the member asks for:
+
 	Holder   Holder   // the member's session with this broker
 	Claimant Claimant // identifies the member to later leaders, so that it can reclaim its locks; may be 0
 	// Filter is the member's own. If it is nil, that of the Settings applies.
 	Filter *Filter
-	Mode   Mode // how the fetch treats suspects
+	// Mode says what the fetch does with a suspect: a record that was in flight when processes crashed, and that our
+	// client runs alone to find out whether it is the cause (suspects.go).
+	//
+	//	Plain           takes it like any record, as Kafka's clients expect
+	//	Relaying        likewise, but the member, a gateway, is told which records are suspects
+	//	StopAtSuspect   ends before it, and sets Suspects
+	//	SkipSuspects    passes over it
+	//	Alone           takes one suspect, and nothing else
+	Mode Mode
 	// CrashesMax is after how many crashes, while a record ran alone, the fetch gives the record up; or NoCrashLimit.
 	// It is 0 for a member of an earlier release, which has no limit and never reports whether a record runs alone.
 	CrashesMax uint8
@@ -52,13 +48,17 @@ type Fetch struct {
 	// (KIP-1206).
 	Records, Bytes int
 	Strict         bool
+
+	// The results:
+
 	// Got is what the last call of Acquire has locked.
 	Got []Delivery
-	// Change has to be saved before the member gets the records, unless it is 0.
+	// Change is the number of a write of the Partition's state. Unless it is 0, that write has to be saved before the
+	// member gets the records.
 	Change int64
 	// Suspects reports that a StopAtSuspect fetch has stopped at a suspect.
 	Suspects bool
-	// Reclaimable reports that the member can reclaim the locks that it has got.
+	// Reclaimable reports that the member can ask a later leader for the locks that it has got.
 	Reclaimable bool
 	// Reserved reports that the last leader has crashed, and that records may still be kept for their holders.
 	Reserved bool
@@ -72,8 +72,10 @@ type Fetch struct {
 	// AcceptDelay is how long the member may hold back its accepts, in milliseconds. The caller sets it.
 	AcceptDelay uint8
 
+	// The progress of the pass:
+
 	freeScannedTo    int64 // the pass has looked at the free entries below this offset
-	retriesScannedTo int64 // likewise for the retries of the current round
+	retriesScannedTo int64 // likewise for p.retries.round, the retries that are being handed out
 	takesRetries     bool  // the last page was asked for because of a retry
 	taken            int   // how many records it has locked
 	limit            int   // bounds taken, see throttle; 0: no limit
@@ -114,7 +116,9 @@ func (p *Partition) NextReadOffset(f *Fetch) (int64, bool) {
 	if offset, ok := p.firstFree(f); ok {
 		return offset, true
 	}
-	wantsUnread := f.Mode != Alone || p.firstUnread < p.window.suspectsEnd // unread records below suspectsEnd are suspects
+	// The mode Alone wants only suspects. After a leader's crash, those include the unread records that it may have
+	// handed out, which end at suspectsEnd (suspect_window.go).
+	wantsUnread := f.Mode != Alone || p.firstUnread < p.window.suspectsEnd
 	return p.firstUnread, wantsUnread && !p.AtLimit()
 }
 
@@ -155,10 +159,11 @@ func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 	unread := p.firstUnread
 	readsOn := !f.complete && unread < page.To
 	if readsOn && unread < p.window.suspectsEnd {
-		// The unread records are suspects. They first get entries, which the fetch finds among the free ones.
+		// The unread records are suspects, which only acquireListed deals with. So they become free entries, and a
+		// later call takes them.
 		p.ReadAhead(now, page, p.window.suspectsEnd)
 		f.freeScannedTo = unread
-		f.complete = len(f.Got) > 0 // a response must not contain a batch twice
+		f.complete = len(f.Got) > 0 // reading this page again could put a batch into the response twice
 		return
 	}
 	if readsOn && f.Mode != Alone {
@@ -171,13 +176,14 @@ func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 // lists those that are left.
 func (p *Partition) acquireListed(now int64, f *Fetch, page *Page, offsets []int64, from int64) []int64 {
 	first, _ := slices.BinarySearch(offsets, max(from, page.From)) // entries before the page are for other members
+	// The list is filtered in place: offsets[:kept] stay, offsets[kept:i] are to be cut out, and the rest is unseen.
 	i, kept := first, first
-	keep := func() { // the list is filtered in place
+	keep := func() {
 		offsets[kept] = offsets[i]
 		kept++
 	}
 	for ; i < len(offsets) && offsets[i] < page.To; i++ {
-		if !page.Covers(offsets[i]) {
+		if !page.Covers(offsets[i]) { // the record was not decoded
 			keep()
 			continue
 		}
@@ -205,6 +211,8 @@ func (p *Partition) acquireListed(now int64, f *Fetch, page *Page, offsets []int
 			continue
 		}
 
+		// The member may have this record. But the fetch ends before it if it is a suspect to stop at, does not fit,
+		// or must be the only record of its fetch.
 		f.Suspects = e.runsAlone() && f.Mode == StopAtSuspect
 		f.complete = f.Suspects || !p.fits(f, r)
 		if f.complete {
@@ -257,7 +265,7 @@ func (p *Partition) acquireNew(now int64, f *Fetch, page *Page) {
 		}
 		// onlyForGroup is set in a record that is addressed to one group, such as a resent dead letter.
 		if matchesMember || (headers.onlyForGroup != nil && p.memberWants(f, r, headers)) {
-			const leftFree = 0 // it matters only for a record that was read earlier
+			const leftFree = 0 // deliver needs the number only for a record that was read earlier
 			p.deliver(now, f, e, r, headers, leftFree)
 			continue
 		}
@@ -270,9 +278,9 @@ func (p *Partition) acquireNew(now int64, f *Fetch, page *Page) {
 
 	added := p.entries[known:]
 	for i := range added {
-		added[i].firstFetchSize = int32(len(added))
+		added[i].firstFetchSize = int32(len(added)) // for throttle
 	}
-	if len(added) == 0 && next > p.firstUnread { // no verdict will save this progress
+	if len(added) == 0 && next > p.firstUnread { // no acknowledgement will follow and save this progress
 		p.needsSave = true
 	}
 	p.firstUnread = next
@@ -311,20 +319,22 @@ func (p *Partition) needsOwnFetch(e *entry) bool {
 }
 
 // deliver locks a record and adds it to f.Got, or gives the record up if it has expired. leftFree is the number of
-// lower entries that the fetch has left free. prepareForCrash needs that number to tell whether the next leader would
-// suspect this record. If not, the member must wait until a change is saved (f.Change).
+// lower entries that the fetch has left free.
 func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers queueHeaders, leftFree int) {
-	e.expiresQuietly = headers.quiet
+	e.expiresQuietly = headers.quiet // the sender has asked that an expiry is not logged as a failure
 	if p.expired(now, r, headers) {
 		p.setFate(e, Expired, noDue)
 		return
 	}
+
+	// If this leader crashes, the next one must suspect the record. prepareForCrash tells from leftFree and
+	// entriesTaken whether the saved state ensures that, and otherwise asks for a write.
 	f.Change = max(f.Change, p.prepareForCrash(f, e, leftFree))
 	if e.phase == free {
 		p.window.entriesTaken++
 	}
 	e.retry = e.phase == retryable
-	p.retries.hadTurn = e.retry
+	p.retries.hadTurn = e.retry // with InTurn, the other kind of record comes next
 
 	e.phase = locked
 	e.holder = f.Holder
@@ -332,14 +342,16 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers qu
 	f.Reclaimable = e.claimant != 0
 	e.since = now
 	e.mode = f.Mode
-	e.alone = f.Mode == Alone && f.CrashesMax == 0 // an earlier release does not report that the record runs alone
-	p.provisional = Provisional{}                  // it describes only what was read ahead since the last delivery
+	neverReportsAlone := f.CrashesMax == 0 // a member of an earlier release; for others, their report sets e.alone
+	e.alone = f.Mode == Alone && neverReportsAlone
+	p.provisional = Provisional{} // the note of what was read without a fetch starts anew at each delivery
 	f.Change = max(f.Change, p.extendLock(now, e))
 	p.lockCount++
 	if headers.ttl > 0 || f.Mode == Relaying {
 		f.Expiring = true
 		f.ClockLag = max(f.ClockLag, p.ttlLag(r, headers))
 	}
+
 	f.taken++
 	f.Records--
 	f.Bytes -= len(r.Raw)

@@ -26,8 +26,8 @@ type ReceiverConfig struct {
 	Limits
 	// Declares makes a heartbeat an explicit declaration of the queue. It is never stored.
 	Declares bool `json:"declares,omitempty"`
-	// Placeholder sets the queue up for receivers to come (placeholder.go). Earlier releases ignore the field, and take
-	// the heartbeat for a declaration.
+	// Placeholder sets up a queue that has had no receiver yet, without a filter or guarantees (placeholder.go).
+	// Earlier releases ignore the field, and take the heartbeat for a declaration.
 	Placeholder bool `json:"placeholder,omitempty"`
 }
 

@@ -9,14 +9,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// A transaction must end alike in all its partitions, even if the coordinator fails. So its end has two phases:
+// A transaction must end alike in all its partitions, even if the coordinator fails. So it ends in three steps:
 //
 //  1. transition writes PrepareCommit or PrepareAbort. Once that record is replicated, the outcome is decided.
 //  2. requestMarkers asks the broker to write a marker to each partition. A new coordinator repeats this step.
 //  3. Marked reports that they are written, and complete records the end.
 //
-// A request that must wait for its transaction's record or markers is parked, and unpark resumes it. Bumps says that a
-// producer gets a new epoch with each transaction (KIP-890).
+// A request that must wait for its transaction's record or markers is parked, and unpark resumes it.
 //
 // now is monotonic, whereas records store wall-clock dates. Date converts the one to the other. SafeDate lags while the
 // wall clock is suspect, and Corrected moves a stored date forward if a slow clock wrote it; both prevent early expiry.
@@ -46,7 +45,7 @@ type Markers struct {
 	Producer   int64
 	Epoch      int16
 	Commit     bool
-	Bumps      bool
+	Bumps      bool // the producer gets a new epoch with each transaction (KIP-890)
 	Partitions []Partition
 }
 
@@ -70,7 +69,7 @@ type entry struct {
 	Transaction
 	// stateInFlight is the state in the record in flight, or nil if there is none.
 	stateInFlight  *Transaction
-	began          int64 // when the open transaction began, in the machine's time
+	began          int64 // when the open transaction began, in monotonic time
 	inOtherProcess bool  // the producer is known to run elsewhere; not stored
 	index          int   // index in all
 	parked         []*parked
@@ -108,7 +107,7 @@ func (m *Transactions) Load(_ int64, key, value []byte) error {
 	return nil
 }
 
-// Paused implements fsm.Pausable. The machine's time stood still while this process was paused. Producers in other
+// Paused implements fsm.Pausable. The monotonic time stood still while this process was paused. Producers in other
 // processes ran on, so the pause counts towards their timeouts.
 func (m *Transactions) Paused(millis int64) {
 	for _, e := range m.all {
@@ -121,7 +120,7 @@ func (m *Transactions) Paused(millis int64) {
 // Tick implements fsm.Machine.
 func (m *Transactions) Tick(now int64) {
 	m.now = now
-	m.Expire(now)
+	m.Expire(now) // fails the requests whose records were not replicated in time
 	m.expireParked()
 	if !m.loaded {
 		m.finishLoading()
@@ -251,7 +250,7 @@ func (t *Transaction) fenced(now int64) Transaction {
 	next.State = PrepareAbort
 	next.Updated = now
 	next.PreviousEpoch = None
-	next.Epoch++ // one epoch above LastEpoch is reserved for this
+	next.Epoch++ // cannot overflow: one epoch above LastEpoch is reserved for this
 	if t.Bumps && t.Epoch < LastEpoch {
 		next.Epoch++ // after a single bump, the producer's EndTxn would pass for a retry
 	}
@@ -333,7 +332,7 @@ func (m *Transactions) List() []Transaction {
 	return out
 }
 
-// Due implements fsm.Timed.
+// Due implements fsm.Timed. Only open transactions and records in flight ask for a Tick; idle ids can wait for any.
 func (m *Transactions) Due() int64 {
 	if len(m.all) == 0 || m.noneOpen {
 		return math.MaxInt64

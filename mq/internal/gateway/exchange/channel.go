@@ -11,11 +11,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
-// This file keeps an AMQP channel's unacknowledged deliveries, and applies the client's verdicts to them. An item is a
-// message in the gateway's memory, and its source (item.s) hands out the messages of one queue. item.stored is the
-// record that the brokers have locked; it is nil in an exclusive queue, which lives only in the gateway. Credit is how
-// many more deliveries a prefetch count allows. Global credit is that of the count which all the channel's consumers
-// share: the consumer with the lowest lastServed has waited longest, and goes first.
+// This file keeps an AMQP channel's unacknowledged deliveries, and applies the client's verdicts to them.
+//
+// A delivery holds an item, which is a message in the gateway's memory. item.stored is the record that the brokers have
+// locked; it is nil in an exclusive queue, which lives only in the gateway. A source (item.s, consumer.s) hands out the
+// items of one queue.
 
 // Channel is a channel of a Connection. After an error the caller closes it.
 type Channel struct {
@@ -36,10 +36,11 @@ type Channel struct {
 	replies         *queue // of the consumer of direct replies
 	lastDeliveryTag uint64
 	unacked         []*delivery // by tag
-	// globalPrefetch bounds consumerUnacked, which counts the unacknowledged deliveries to consumers.
+
+	// globalPrefetch is the prefetch count that all the channel's consumers share, or 0. It bounds consumerUnacked,
+	// their unacknowledged deliveries. The difference is the "global credit".
 	globalPrefetch, consumerUnacked int
-	// starved is a consumer whose message went back to the brokers for lack of global credit. The channel reserves one
-	// credit for that consumer until reservedUntil. reservedUntil is zero until a credit is free.
+	// One global credit may be reserved for the consumer starved; see reserveCreditLocked.
 	starved       *consumer
 	reservedUntil time.Time
 
@@ -110,6 +111,7 @@ func (c *Connection) closeChannels(ctx context.Context, channels []*Channel) {
 	}
 	b.mu.Unlock()
 
+	// Wait until the requeueing is saved and every publication has its outcome, and then unregister the consumers.
 	c.cleanUp(ctx, func(ctx context.Context) error {
 		errs := []error{c.await(ctx, func() bool {
 			return c.unsavedVerdicts == 0 && !slices.ContainsFunc(channels, func(ch *Channel) bool { return len(ch.pending) > 0 })
@@ -138,6 +140,7 @@ func (ch *Channel) stopLocked() {
 	ch.recoverLocked()
 }
 
+// recoverLocked requeues all unacknowledged deliveries, as basic.recover does.
 func (ch *Channel) recoverLocked() {
 	all := ch.unacked
 	ch.unacked = nil
@@ -158,6 +161,20 @@ func (ch *Channel) dispatchLocked() {
 // reservationTime is how long a channel reserves a credit for its starved consumer, whose queue may have become empty.
 const reservationTime = 100 * time.Millisecond
 
+// reserveCreditLocked is called when a consumer's message goes back to the brokers. A channel with global credit
+// fetches from all its queues, and the queue on the nearest broker would always win. So a loser gets a reservation:
+//
+//  1. Of the consumers that found no credit left, the one that was served longest ago becomes ch.starved.
+//  2. When another consumer finds a credit free, globalCreditLocked sets reservedUntil.
+//  3. Until that time, the other consumers get one credit less.
+func (ch *Channel) reserveCreditLocked(k *consumer) {
+	outOfCredit := ch.globalPrefetch > 0 && ch.consumerUnacked >= ch.globalPrefetch
+	if outOfCredit && (ch.starved == nil || k.lastServed < ch.starved.lastServed) {
+		ch.starved = k
+		ch.reservedUntil = time.Time{}
+	}
+}
+
 // globalCreditLocked returns what a consumer may use of the channel's prefetch count.
 func (ch *Channel) globalCreditLocked(k *consumer) int {
 	free := ch.globalPrefetch - ch.consumerUnacked
@@ -171,19 +188,8 @@ func (ch *Channel) globalCreditLocked(k *consumer) int {
 		ch.starved = nil
 		return free
 	}
-	ch.c.retryDeliveriesLocked() // by then the reservation may have ended
+	ch.c.retryDeliveriesLocked() // schedules another attempt, since the reservation may run out unused
 	return free - 1
-}
-
-// reserveCreditLocked notes that a consumer's message goes back to the brokers, and may reserve the next credit for
-// that consumer. A channel with free credit fetches from all its queues, so otherwise the queue on the nearest broker
-// would always win.
-func (ch *Channel) reserveCreditLocked(k *consumer) {
-	outOfCredit := ch.globalPrefetch > 0 && ch.consumerUnacked >= ch.globalPrefetch
-	if outOfCredit && (ch.starved == nil || k.lastServed < ch.starved.lastServed) {
-		ch.starved = k
-		ch.reservedUntil = time.Time{}
-	}
 }
 
 // Qos sets the prefetch count of the consumers that start later, or with global that of the channel. 0: no limit.
@@ -210,7 +216,9 @@ func (ch *Channel) newDeliveryLocked(it *item, k *consumer, noAck bool) Delivery
 	}
 
 	if noAck {
-		waiter := noWaiter // a consumer's automatic acknowledgements must not hold up the connection's requests
+		// The waiter is the connection whose Settle waits until the verdict is saved. A consumer's automatic
+		// acknowledgements must not hold up the connection's requests.
+		waiter := noWaiter
 		if isGet := k == nil; isGet {
 			waiter = c
 		}

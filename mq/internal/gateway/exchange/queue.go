@@ -11,15 +11,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
-// A source distributes a queue's messages to consumers. In each gateway, a shared queue has one source for each user
-// that consumes it, and one for each user that polls it. Such a source fetches through a receiver: a member of the
-// queue's share group, for which the brokers lock messages. "The mutex" is the backend's, q.b.mu.
+// This file has a gateway's state for one AMQP queue, and counts the queue's messages.
+//
+// A source hands out a queue's messages. In each gateway, a shared queue has one source for each user that consumes it,
+// and one for each user that polls it, as basic.get does. Such a source fetches through a receiver: a member of the
+// queue's share group, for which the brokers lock messages.
 
 // queue is a gateway's state for one queue. A shared queue keeps its messages in topics. An exclusive queue keeps them
 // in a single source, in the memory of its owner's gateway.
 type queue struct {
 	b *backend
-	// def is the queue as the gateway first saw it, so its State, Consumed and Closing mean nothing.
+	// def is the queue's definition as the gateway first saw it. The fields that change later (State, Consumed and
+	// Closing) are not kept up to date.
 	def       *topology.Queue
 	effective atomic.Pointer[topology.Options] // see options
 	resource  string                           // the topic by which ACLs name the queue
@@ -28,29 +31,34 @@ type queue struct {
 	owner   *Connection // of an exclusive queue in this gateway
 	gone    bool        // the queue is deleted, or the backend is closed
 	broken  bool        // a topic or the share group is missing, or has other settings
+
 	// closing is set while a deletion with if-empty counts the messages. Confirms wait in withheldOutcomes meanwhile.
 	closing          bool
 	withheldOutcomes []func(error)
+
 	// cachedCount caches the number of ready messages for Get, as of countedAt. It is 0 or less if the number is
 	// unknown.
 	cachedCount int
 	countedAt   time.Time
+
 	// used is when a client last declared an exclusive queue, got from it or stopped consuming it.
-	used                time.Time
-	limiter             limiter      // applies x-max-length and x-max-length-bytes
-	letterWriter        letterWriter // writes dead letters and due delayed messages to this queue
-	nextLockCheck       time.Time    // the earliest time for the next checkLocks
-	consumerStarted     time.Time    // of the latest one in this gateway
-	expiryPolls         []time.Time  // when messages that this gateway has stored expire, in order
-	expiryTimer         *time.Timer  // set for the first of those
-	pollingExpired      bool         // pollExpired runs
-	sawRecordWithoutTTL bool         // such a record has had the topic's settings checked, which is done once
+	used            time.Time
+	limiter         limiter      // applies x-max-length and x-max-length-bytes
+	letterWriter    letterWriter // writes dead letters and due delayed messages to this queue
+	nextLockCheck   time.Time    // the earliest time for the next checkLocks
+	consumerStarted time.Time    // of the latest one in this gateway
+
+	// For messages with a time to live:
+	expiryPolls         []time.Time // when messages that this gateway has stored expire, in order
+	expiryTimer         *time.Timer // set for the first of those
+	pollingExpired      bool        // pollExpired runs
+	sawRecordWithoutTTL bool        // such a record has had the topic's settings checked, which is done once
 }
 
 // sourceKey identifies one of a queue's sources. It is zero for the only source of an exclusive queue.
 type sourceKey struct {
 	user  *user
-	polls bool // the source serves queue.take, and not consumers
+	polls bool // the source serves polls, and not consumers
 }
 
 // newQueue returns a queue under the policies of a host, which may be nil.
@@ -63,7 +71,7 @@ func (b *backend) newQueue(def *topology.Queue, host *topology.Host) *queue {
 	return q
 }
 
-// options returns what the queue's arguments and its policy mean now. They change only under the mutex.
+// options returns what the queue's arguments and its policy mean now. They change only under q.b.mu.
 func (q *queue) options() *topology.Options { return q.effective.Load() }
 
 func (q *queue) applyPolicies(host *topology.Host) {
@@ -76,13 +84,14 @@ func (q *queue) exclusive() bool { return q.def.Topic == "" }
 func (q *queue) znode() string   { return topology.Key(q.def.VirtualHost, q.def.Name) }
 func (q *queue) notFound() error { return notFound("queue", q.def.Name, q.def.VirtualHost) }
 
-// isInCatalog reports whether the queue is Ready, and no other queue has its name.
+// isInCatalog reports whether the catalog, the gateway's copy of the definitions, lists this very queue as ready.
 func (q *queue) isInCatalog() bool { return q.b.catalog.queue(q.def.VirtualHost, q.def.Name) == q }
 
 // lockDuration is how long the messages of a gateway that hangs stay locked.
 const lockDuration = 15 * time.Second
 
-// config returns the mq.Queue of a shared queue. Gateways apply x-delivery-limit themselves, to give the reason.
+// config returns the mq.Queue of a shared queue. It has no delivery limit: gateways apply x-delivery-limit themselves,
+// so that the dead letter can name that reason.
 func (q *queue) config() mq.QueueConfig {
 	return mq.QueueConfig{Name: q.def.Topic, Topic: q.def.Topic, Priorities: q.options().Levels(), DeliveriesMax: -1, LockDuration: lockDuration}
 }
@@ -163,7 +172,8 @@ func (q *queue) surplusUntilLocked(except sourceKey) (until time.Time) {
 }
 
 // awaitOtherSources waits until the gateway's other sources have given back their surplus messages, so that a source
-// does not hand out later messages first. A source that has lost its consumers waits for itself too.
+// does not hand out later messages first. If the source with this key has lost its consumers, it also waits for the
+// surplus that those have left.
 func (q *queue) awaitOtherSources(ctx context.Context, key sourceKey) error {
 	q.b.mu.Lock()
 	except := key
@@ -178,7 +188,8 @@ func (q *queue) awaitOtherSources(ctx context.Context, key sourceKey) error {
 	return q.awaitSurplus(ctx)
 }
 
-// awaitSurplus waits until this gateway's receivers have given back their surplus, which only a count shows.
+// awaitSurplus waits until this gateway's receivers have given back their surplus. No event signals that, but an
+// exact count waits for it.
 func (q *queue) awaitSurplus(ctx context.Context) error {
 	_, err := q.count(ctx, exactCount)
 	return err
@@ -192,7 +203,8 @@ const (
 	quickCount                  // estimates the surplus
 )
 
-// count returns the number of ready messages.
+// count returns the number of ready messages. The brokers report a surplus as locked, so their count is final only if
+// no lock can be surplus, or the time for giving it back is over.
 func (q *queue) count(ctx context.Context, mode countMode) (int, error) {
 	if q.exclusive() {
 		return q.countInMemory()
@@ -209,7 +221,8 @@ func (q *queue) count(ctx context.Context, mode countMode) (int, error) {
 		if maybeSurplus <= 0 || time.Until(until) <= 0 {
 			return ready, nil
 		}
-		if mode == quickCount { // a poll has fetched one message of each other level of priority
+		if mode == quickCount {
+			// A poll fetches up to one message of each priority, and takes one. The others are its surplus.
 			return ready + min(maybeSurplus, q.options().Levels()-1), nil
 		}
 		if err := retry.Sleep(ctx, 5*time.Millisecond); err != nil {
@@ -246,7 +259,8 @@ func (q *queue) countStored(ctx context.Context) (ready, maybeSurplus int, _ err
 	maybeSurplus = int(info.Locked)
 	for _, s := range q.sources {
 		ready += len(s.ready)
-		maybeSurplus -= s.heldLocks - s.unsavedReturns
+		keptLocks := s.heldLocks - s.unsavedReturns // without the messages that are on their way back to the queue
+		maybeSurplus -= keptLocks
 	}
 	return ready, maybeSurplus, nil
 }

@@ -10,20 +10,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// An exchange is one ShareFetch or ShareAcknowledge request. Its response must not confirm a verdict, or hand out a
-// record whose lock has to be stored, before the store has saved that change.
+// An exchange is one ShareFetch or ShareAcknowledge request. Its response must not confirm a verdict (accept, release
+// or reject), or hand out a record whose lock has to be stored, before the store has saved that change.
 //
 //  1. Begin finds the session, and applies the acknowledgements.
 //  2. Fetch acquires records. The caller repeats it while the request waits for some.
 //  3. Settled reports whether the outcomes of the request's changes are known.
 //  4. End withdraws the records whose locks are still unsaved, and returns the results.
 //
-// A verdict is the type of an acknowledgement, such as accept or release. The Notice holds hints that only our client
-// reads; other clients have the mode share.Plain.
-//
-// A suspect is a record that may have crashed its receiver, and must be fetched alone. A fetch stops at one, and says
-// so in Notice.Suspects. A retry is a released record whose wait is over. A reclaim asks for a lock that the member
-// held at the last leader, and the claimant identifies a member that may do so.
+// Our own client extends the protocol. Its request may name a Mode other than share.Plain, and the response then has
+// hints in a Notice. It may also "reclaim" the locks that it held at the partition's last leader (reclaim.go).
 
 // exchange implements backend.ShareExchange.
 type exchange struct {
@@ -36,10 +32,7 @@ type exchange struct {
 	namedCount int // results[:namedCount] are for the partitions that the request names, ascending
 	unsaved    []pendingChange
 	refused    bool // an acknowledgement was refused, which the member should learn soon
-	// released is set if the request reports a failed delivery. The response then repeats the delivery limit, which the
-	// member needs to tell whether that delivery was the last. The limit may so far be only in the response to a later
-	// request, which ended first.
-	released bool
+	released   bool // an acknowledgement reports a failed delivery; see End
 }
 
 // changePurpose says what a response learns from a state change.
@@ -56,11 +49,11 @@ const (
 type pendingChange struct {
 	p      *partition
 	change int64 // its number
-	result int   // an index of exchange.results, or with savesReclaim of Outcomes
+	result int   // an index of exchange.results, or with savesReclaim of ShareRequest.Outcomes
 	saves  changePurpose
 }
 
-// Begin implements backend.Queues.
+// Begin implements backend.Queues. The special epochs ShareOpen and ShareClose open and close the session.
 func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Code) {
 	sess, code := s.sessionFor(r)
 	if code != kerr.None {
@@ -69,7 +62,7 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 	if r.Epoch == backend.ShareOpen {
 		s.setReceiverConfig(sess, r.ReceiverConfig)
 		sess.sentDeliveriesMax.Store(0)
-		sess.claimant.Store(uint32(r.Claimant))
+		sess.claimant.Store(uint32(r.Claimant)) // identifies our client across leaders, for its reclaims
 	}
 
 	// A request that names no mode keeps that of its session.
@@ -78,15 +71,14 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 		sess.crashesMax.Store(int32(r.CrashesMax))
 	}
 	r.Mode = share.Mode(sess.mode.Load())
-	r.Paused = &sess.paused
+	r.Paused = &sess.paused     // where the caller notes until when a quota pauses the session
 	x, _ := r.Ended.(*exchange) // the memory of an earlier exchange is reused
 	if x == nil {
 		x = new(exchange)
 	}
 
 	*x = exchange{ShareRequest: r, s: s, session: sess, queuedIn: x.queuedIn[:0], results: x.results[:0], unsaved: x.unsaved[:0]}
-	// Adds says that the request adds its partitions to the session.
-	if r.Adds && r.Epoch != backend.ShareClose {
+	if isShareFetch := r.Adds; isShareFetch && r.Epoch != backend.ShareClose {
 		x.parts = sess.updateParts(r, s.cfg.Cluster.Image())
 		x.queuedIn = append(x.queuedIn, make([]*partition, len(x.parts))...)
 	}
@@ -135,27 +127,38 @@ func (x *exchange) acknowledge(named backend.ShareAcks) (kerr.Code, string) {
 	if code != kerr.None {
 		return code, ""
 	}
-	direct := len(x.Parts) == 1 // the changes of several partitions are better appended together
+	// A direct change goes to the store on this goroutine. Those of several partitions are better appended together.
+	direct := len(x.Parts) == 1
 	change, code, why := p.acknowledge(x.session.holder, named.Acks, direct)
 	if change > 0 {
-		x.unsaved = append(x.unsaved, pendingChange{p, change, len(x.results), savesVerdicts})
+		at := len(x.results) // where acknowledgeAll is about to put the result
+		x.unsaved = append(x.unsaved, pendingChange{p, change, at, savesVerdicts})
 	}
-	x.released = x.released || slices.ContainsFunc(named.Acks, func(a share.Ack) bool { return !a.Untouched && slices.Contains(a.Verdicts, share.Release) })
+	x.released = x.released || slices.ContainsFunc(named.Acks, reportsFailure)
 	return code, why
+}
+
+// reportsFailure reports whether a releases a record and uses up one of its deliveries, which Untouched would prevent.
+func reportsFailure(a share.Ack) bool {
+	return !a.Untouched && slices.Contains(a.Verdicts, share.Release)
 }
 
 // Fetch implements backend.ShareExchange. due reports that there is something to send. unsure reports that a partition
 // does not know yet whether it has records.
 func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
-	if x.session.mustAwaitConfig(x.Waiter) {
+	if x.session.mustAwaitConfig(x.Waiter) { // this broker's metadata still lacks the member's receiver config
 		return 0, false, true
 	}
 
 	// Each request of a session starts at another partition, so that none starves. The epoch is hashed for that,
-	// because every second request may be an acknowledgement.
-	first := int(uint32(x.Epoch) * 2654435761 >> 16)
+	// because fetches may have only every second epoch, with acknowledgements in between.
+	const hashFactor = 2654435761 // of Knuth's multiplicative hash
+	first := int(uint32(x.Epoch) * hashFactor >> 16)
 	progress := fetchProgress{recordsLeft: x.Records, bytesLeft: bytesMax}
-	// One pass over the partitions takes either retries or new records, so a fetch may need several.
+
+	// A pass over the partitions takes either new records or retries, which are released records whose wait is over.
+	// If it gets nothing, Passes tries the other kind. Notice.Suspects ends the fetch: the next record may have crashed
+	// a receiver, and the member must fetch it alone.
 	x.Prefers.Passes(func(prefers share.Preference) (got, retriesLeft bool) {
 		for n := 0; n < len(x.parts) && progress.hasBudget() && !x.Notice.Suspects; n++ {
 			x.fetchFrom((first+n)%len(x.parts), prefers, &progress)
@@ -188,9 +191,9 @@ func (x *exchange) fetchFrom(i int, prefers share.Preference, progress *fetchPro
 		return
 	}
 	x.joinWaitQueue(i, p)
-	x.Notice.NoLetterTopic = x.Notice.NoLetterTopic || p.noLetterTopic.Load()
+	x.Notice.NoLetterTopic = x.Notice.NoLetterTopic || p.noLetterTopic.Load() // "letters" are dead letters
 
-	out := packer{rangeRecords: x.Batch}
+	out := packer{rangeRecords: x.Batch} // collects the response's records and acquired ranges
 	f := share.Fetch{
 		Holder: x.session.holder, Claimant: share.Claimant(x.session.claimant.Load()),
 		Filter: x.session.filter.Load(), Mode: x.Mode, Prefers: prefers,
@@ -281,9 +284,9 @@ func (x *exchange) Settled() bool {
 	return len(x.unsaved) == 0
 }
 
-// End implements backend.ShareExchange.
+// End implements backend.ShareExchange. It returns the results, and the duration of locks in milliseconds.
 func (x *exchange) End() ([]backend.ShareResult, int32) {
-	x.Settled()
+	x.Settled() // leaves in x.unsaved only the changes whose outcome is still unknown
 	for _, u := range x.unsaved {
 		if u.saves == savesLocks {
 			r := &x.results[u.result]
@@ -295,13 +298,15 @@ func (x *exchange) End() ([]backend.ShareResult, int32) {
 	slices.SortFunc(x.results, func(a, b backend.ShareResult) int { return a.Compare(b.Part) })
 	set := x.session.settings.get(x.s.cfg.Cluster, x.Group)
 	if x.Mode != share.Plain {
+		// The delivery limit is sent when it has changed. It is repeated after a failed delivery, for the member to
+		// tell whether that was the last: the response that first had the limit may arrive after this one.
 		lastSent := x.session.sentDeliveriesMax.Swap(int32(set.DeliveriesMax))
 		if lastSent != int32(set.DeliveriesMax) || x.released {
 			x.Notice.DeliveriesMax = set.DeliveriesMax
 		}
 	}
 	if x.Mode != share.Plain || x.session.claimant.Load() != 0 { // the member is our client
-		x.Cancelled = x.session.cancelledLocks()
+		x.Cancelled = x.session.cancelledLocks() // its locked records that somebody has cancelled
 	}
 	return x.results, int32(set.LockDuration)
 }
@@ -309,6 +314,8 @@ func (x *exchange) End() ([]backend.ShareResult, int32) {
 // withdraw releases records that their member will not get, so that an unavailable store uses up no deliveries.
 func (p *partition) withdraw(h share.Holder, acquired []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord) {
 	for _, a := range acquired {
-		p.acknowledge(h, []share.Ack{{First: a.FirstOffset, Last: a.LastOffset, Verdicts: []int8{share.Release}, Remark: share.Remark{Untouched: true, Surplus: true}}}, false)
+		const direct = false
+		neverHandled := share.Remark{Untouched: true, Surplus: true}
+		p.acknowledge(h, []share.Ack{{First: a.FirstOffset, Last: a.LastOffset, Verdicts: []int8{share.Release}, Remark: neverHandled}}, direct)
 	}
 }

@@ -124,7 +124,7 @@ func (f *fetchLoop) run(ctx context.Context) {
 		} else {
 			streak = retry.Lasting{}
 		}
-		f.pace.WaitWhileIdle(ctx)
+		f.pace.WaitWhileIdle(ctx) // returns at once unless the whole cluster is idle
 	}
 }
 
@@ -174,7 +174,7 @@ func (f *fetchLoop) inspect(p *Replica, assigned bool) {
 	state, stateVersion := p.mu.core.State()
 	outsideISR := !slices.Contains(state.ISR, f.self)
 	active := assigned && !p.mu.closed && p.mu.pendingRole == nil // a pending role is not yet applied to the log
-	verified := p.mu.core.Verified() && !p.repair.Patched()       // a leader has confirmed the whole log
+	verified := p.mu.core.Verified() && !p.repair.Patched()       // a leader has confirmed the whole log, and any repair of it
 	p.mu.Unlock()
 
 	delete(f.syncing, p)
@@ -219,7 +219,7 @@ func (f *fetchLoop) queuePosition(next position, verified bool) {
 	delete(f.toForget, p.key)
 	if !verified {
 		// The replica needs a response even if the leader has nothing new. A leader sends one for a partition that
-		// is new to the session, and forgets partitions before it adds any.
+		// is new to the session. So the request both forgets and adds the partition, which a leader does in that order.
 		f.toForget[p.key] = struct{}{}
 	}
 }
@@ -334,6 +334,7 @@ func (f *fetchLoop) awaitOrInterrupt(deadline time.Time) (interrupt kmsg.Request
 		if f.pauses.retryScheduled && f.pauses.retryAt.Before(until) {
 			until = f.pauses.retryAt
 		}
+		// awaitResponse also reports a timeout as soon as a replica becomes dirty.
 		err := f.awaitResponse(f.conn, until)
 		netErr, ok := errors.AsType[net.Error](err)
 		wokenEarly := ok && netErr.Timeout() && time.Now().Before(deadline)
@@ -450,7 +451,7 @@ func (f *fetchLoop) warm(resp *kmsg.FetchResponse) (withRecords int) {
 	var cold bulkio.Group
 	for i := range resp.Topics {
 		t := &resp.Topics[i]
-		cold.Expect(max(len(resp.Topics), len(t.Partitions)))
+		cold.Expect(max(len(resp.Topics), len(t.Partitions))) // an estimate: with many calls, Go runs none on this goroutine
 		for j := range t.Partitions {
 			index := t.Partitions[j].Partition
 			size := len(t.Partitions[j].RecordBatches)

@@ -9,6 +9,8 @@ import (
 // Thinning removes records from the middle of a log by their offsets (thin.go), and rewrites a segment only if that
 // frees enough. Offsets do not tell how many bytes it would free: a few large records may lie among many small ones. So
 // a segment with removable offsets is read, and the measurement is cached until enough has changed to matter.
+//
+// The same reading finds the gaps, the offsets that are missing from the log already, for Thinner.Gaps.
 
 // frameBytes is about what the wal adds to each batch.
 const frameBytes = 24
@@ -74,9 +76,10 @@ func (p *ThinPass) measureSegment(info wal.SegmentInfo, offsets Range, how preci
 	// A leader leaves the active segment alone, unless it is oversized. That happens if it was begun before the topic
 	// had a queue.
 	mayRewrite := how == exactly || info.Sealed || info.Bytes > 2*p.th.segmentBytes()
-	unread := &measurement{bytes: info.Bytes, from: max(offsets.From, p.removable[0].From), removableCount: removable}
-	if m == nil || (mayRewrite && m.outdated(unread, how)) {
-		m = unread
+	// current begins with what is known without reading. p.removable is the sorted ranges of removable offsets.
+	current := &measurement{bytes: info.Bytes, from: max(offsets.From, p.removable[0].From), removableCount: removable}
+	if m == nil || (mayRewrite && m.outdated(current, how)) { // even a segment that stays is read once, and yields its gaps
+		m = current
 		if err := p.read(offsets, m); err != nil {
 			return nil, 0, err
 		}
@@ -96,7 +99,8 @@ func (m *measurement) outdated(current *measurement, how precision) bool {
 	if added == 0 {
 		return false
 	}
-	freedAtMost := m.freed + min(added, m.bytes)*m.perOffsetMax // a segment has fewer records than bytes
+	// More offsets have become removable. If the segment has not grown, a leader cares only once they may free half.
+	freedAtMost := m.freed + min(added, m.bytes)*m.perOffsetMax // min: a segment has fewer records than bytes
 	mayBeHalf := 2*freedAtMost >= m.bytes
 	return how == exactly || current.bytes != m.bytes || mayBeHalf
 }
@@ -120,7 +124,7 @@ func (p *ThinPass) measureBatch(h *batch.Header, b []byte, m *measurement, prese
 	}
 	overhead := int64(batch.HeaderLen + frameBytes)
 	if h.IsTransactional() {
-		overhead *= 2 // its marker may go with it
+		overhead *= 2 // the transaction's marker, a batch of its own, may go with it
 	}
 
 	removedBytes := int64(0)

@@ -32,7 +32,7 @@ func (c *conn) checkWill(w *packet.Will) (*session.Will, error) {
 		return nil, err
 	}
 
-	// recordExtraBytes is how much larger than its packet a record may be.
+	// The topics allow recordExtraBytes beyond the largest packet. A will's record may use half of that margin.
 	if recordSize(r) > c.b.packetBytesMax+recordExtraBytes/2 {
 		return nil, refusal(packet.PacketTooLarge, "the will is too large for its topic")
 	}
@@ -101,7 +101,7 @@ func (b *backend) sendWill(ctx context.Context, l *lock, state *session.State) e
 		records = append(b.retained.records(r), r)
 	}
 	switch err := b.writeWill(ctx, l, state, records); {
-	case errors.Is(err, errVoidSequenceID): // the next attempt needs a new sequence id
+	case errors.Is(err, errVoidSequenceID): // the partition has lost earlier records, and refuses this sequence id
 		state.Will.SequenceID = nil
 		return errors.Join(err, l.save(ctx, state))
 	case errors.Is(err, mq.ErrMessageTooLarge), errors.Is(err, mq.ErrInvalidRecord):

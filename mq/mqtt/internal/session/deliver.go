@@ -10,13 +10,13 @@ import (
 //
 // Invariant: an unfinished delivery of QoS 1 or 2 is in the queue or in flights, the list of unacknowledged deliveries.
 // A snapshot covers both.
-//  1. Offer appends a delivery to the queue.
+//  1. Offer appends a delivery to the queue, which is s.queue[s.head:].
 //  2. Next picks what to send: retransmissions first, then retained messages, then the head of the queue.
 //  3. Send gives the delivery a packet id, and moves it to flights. PUBACK, or PUBREC and PUBCOMP, remove it.
 //  4. Resume restores the flights of a snapshot, and marks each for retransmission.
 //
-// The waiting deliveries are queue[head:]. Only those of shared subscriptions have a Settle function. New subscriptions
-// get their retained messages in turn: awaiting lists them, and retained has the messages for awaiting[0].
+// A shared subscription gives each message to one of several clients. Its deliveries are in no snapshot. Only they have
+// a Settle function, which reports that the message is finished, or that another client should get it.
 
 // Offer queues a delivery. It refuses the delivery and returns false if the queue is not empty and would exceed
 // bytesMax.
@@ -44,7 +44,8 @@ func (s *Session) First() *Message {
 	return s.queue[s.head].Message
 }
 
-// Stuck reports whether several messages wait, and the first of them is the same as at the last call.
+// Stuck reports whether several messages wait, and the first of them is the same as at the last call. The
+// client then seems not to read, and the caller may Shed.
 func (s *Session) Stuck() bool {
 	if len(s.queue)-s.head < 2 {
 		return false
@@ -97,7 +98,7 @@ func (s *Session) ReturnShared() {
 func (s *Session) Next() *Delivery {
 	windowFull := len(s.flights)-s.resends >= s.limits.Window // flights that await retransmission do not count
 	if f := s.firstToResend(); f != nil {
-		if windowFull || f.Released { // Drain repeats the PUBREL of a released flight
+		if windowFull || f.Released { // a released flight needs its PUBREL again, which Drain sends
 			return nil
 		}
 		s.builtByNext = Delivery{Message: f.message, QoS: f.QoS, Retain: f.Retain, SubscriptionIDs: f.SubscriptionIDs}
@@ -114,14 +115,14 @@ func (s *Session) Next() *Delivery {
 	return d
 }
 
-// nextUnsent returns the first supplied retained message, or else the head of the queue, or nil.
+// nextUnsent returns the next retained message (retained.go), or else the head of the queue, or nil.
 func (s *Session) nextUnsent() *Delivery {
 	switch {
 	case s.Paused || s.RetainedDue() != nil: // due retained messages go first, once the caller supplies them
 		return nil
 	case len(s.retained) > 0:
 		s.builtByNext = Delivery{Message: s.retained[0], Retain: true}
-		s.builtByNext.Add(s.awaiting[0])
+		s.builtByNext.Add(s.awaiting[0]) // sets the QoS and identifier from that subscription
 		return &s.builtByNext
 	case s.head < len(s.queue):
 		return &s.queue[s.head]
@@ -153,7 +154,7 @@ func (s *Session) popUnsent() Delivery {
 // Skip drops what Next returned.
 func (s *Session) Skip() {
 	switch resend := s.firstToResend(); {
-	case resend == nil:
+	case resend == nil: // a message that was never sent
 		d := s.popUnsent()
 		if d.Settle != nil {
 			d.Settle(asFinished)
@@ -161,7 +162,7 @@ func (s *Session) Skip() {
 	case resend.QoS == 2: // the client may hold the id, and only PUBREL frees it
 		resend.Released = true
 		resend.message = nil
-	default:
+	default: // a retransmission of QoS 1
 		s.endFlight(s.flightIndex(resend.ID))
 	}
 }
@@ -178,7 +179,7 @@ func (s *Session) Send(dst []byte, d *Delivery, now Time) (_ []byte, sent bool) 
 
 	p.Properties.SubscriptionIDs = d.SubscriptionIDs
 	if m.Expiry != nil {
-		p.Properties.MessageExpiry = packet.Some(uint32((m.Expiry.Left(now) + 999) / 1000))
+		p.Properties.MessageExpiry = packet.Some(uint32((m.Expiry.Left(now) + 999) / 1000)) // in seconds, rounded up
 	}
 
 	// Message.Size overestimates the packet, so the exact size is needed only near the client's limit. A subscription
