@@ -26,12 +26,15 @@ import (
 // Letters stay in their topic, so the queue must remember which of them it has resent or dropped. It "marks" their
 // offsets, and a letter without a mark is "open".
 //
+// For each partition, a redriver reads a batch of open letters (scan), resends or drops them, and then saves the marks
+// (save). So a crash can repeat a letter, but not lose one.
+//
 // The marks (share.Redriven) are ranges of offsets. They are stored as the committed offset and the metadata of a
 // consumer group, and brokers limit the size of that metadata. Marking the offsets 0 to 999 takes one range, but
-// marking every second one takes 500. So a redriver checks that the marks will fit before it acts (freeBytes).
-//
-// For each partition, a redriver reads a batch of open letters, resends or drops them, and then saves the marks. So a
-// crash can repeat a letter, but not lose one.
+// marking every second one takes 500. Open letters stay between marked ones in two cases, and in both a redriver checks
+// that the marks will fit before it acts:
+//   - The caller has chosen only some letters (resendOrDrop).
+//   - The queue's topic refuses a resent message as too large or invalid (batchLettersMax).
 
 const (
 	// redriveBytes is roughly how much Redrive sends between two commits.
@@ -85,6 +88,7 @@ func (q *Queue) DropLetters(ctx context.Context, refs ...string) (int, error) {
 	return n, q.failed("drop dead letters of", err)
 }
 
+// chooseLetters resends or drops the letters that refs name.
 func (q *Queue) chooseLetters(ctx context.Context, refs []string, action letterAction) (int, error) {
 	chosen, err := parseRefsWithoutTopic(refs)
 	if err != nil {
@@ -115,6 +119,7 @@ func (q *Queue) DeadLetters(ctx context.Context) iter.Seq2[*ListedMessage, error
 	}
 }
 
+// listedLetter rebuilds a message from its dead letter, whose headers say where it was and why it was given up.
 func listedLetter(r *Record) *ListedMessage {
 	m := &ListedMessage{Ref: refOf(r.Partition, r.Offset), Cause: headerText(r, share.LetterMessage), Reason: headerText(r, share.LetterReason)}
 	partition, _ := strconv.ParseUint(headerText(r, share.LetterPartition), 10, 31)
@@ -164,6 +169,7 @@ func (q *Queue) eachLetterPartition(ctx context.Context, action letterAction, do
 	if len(ends) == 0 && errors.Is(err, ErrUnknownTopicOrPartition) { // no topic, no letters
 		return 0, nil
 	}
+	// An error in one partition, from ListOffsets too, does not stop the others. oneLine joins the errors.
 	for _, index := range slices.Sorted(maps.Keys(ends)) {
 		d := &redriver{q: q, tp: TopicPartition{q.cfg.DeadLetters, index}, end: ends[index].Offset, resends: resends, vivarium: configs.vivarium(), batchBytesMax: batchBytesMax}
 		d.marks = marks[d.tp]
@@ -171,7 +177,8 @@ func (q *Queue) eachLetterPartition(ctx context.Context, action letterAction, do
 		err = oneLine(err, failure, d.refusal)
 		n += d.handledCount
 		if err == nil && d.handledCount > 0 && d.vivarium {
-			q.deleteLetters(ctx, d.tp, d.marks.Next(0)) // all below the first open letter
+			firstOpen := d.marks.Next(0)
+			q.deleteLetters(ctx, d.tp, firstOpen) // only if the topic is configured for that
 		}
 	}
 	return n, err
@@ -192,68 +199,20 @@ func (q *Queue) storedMarks(ctx context.Context) (map[TopicPartition]share.Redri
 	return marks, nil
 }
 
-// redriver resends or drops the letters below end in one partition of dead letters.
+// redriver lists, resends or drops the letters below end in one partition of dead letters.
 type redriver struct {
 	q             *Queue
 	tp            TopicPartition
 	end           int64
-	resends       bool
+	resends       bool // false if the letters are dropped or listed
 	vivarium      bool // the brokers are ours: their letters carry the messages' headers, and they merge marks
 	batchBytesMax int  // a larger message is sent alone
 
 	marks        share.Redriven
 	handledCount int   // letters that were resent or dropped
 	refusal      error // about the first letter that its topic has refused
-	// marksBytesMax limits the encoded size of marks. It is 0 until the first save.
+	// marksBytesMax is the coordinator's limit on the encoded size of marks. It is 0 until save has learned it.
 	marksBytesMax int
-}
-
-// commitWithRetention is an OffsetCommit of the last version that carries a retention, which Apache Kafka honors too.
-type commitWithRetention struct{ kmsg.OffsetCommitRequest }
-
-func (r *commitWithRetention) SetVersion(v int16) { r.Version = min(v, 4) }
-
-// save stores which letters the queue has dealt with. It outlasts ctx by closeTimeout. Vivarium brokers merge the marks
-// with those that concurrent calls have stored.
-func (d *redriver) save(caller context.Context) error {
-	ctx, cancel := context.WithCancel(context.WithoutCancel(caller))
-	defer cancel()
-	defer context.AfterFunc(caller, func() {
-		_ = retry.Sleep(ctx, closeTimeout)
-		cancel()
-	})()
-	q, tp := d.q, d.tp
-	offset, metadata := d.marks.Encode()
-	d.marksBytesMax = defaultMarksBytesMax
-	if d.vivarium {
-		r, err := q.atCoordinator(ctx, "joining offsets", q.cfg.Name+share.RedriveSuffix, queueadmin.MarkLetters, queueadmin.Queue{
-			Name: queueadmin.Name(q.cfg.Name), DeadLetters: tp.Topic, Redriven: map[int32]queueadmin.Position{tp.Partition: {Offset: offset, Metadata: metadata}},
-		})
-		d.marksBytesMax = max(d.marksBytesMax, r.RedrivenBytesMax)
-		if !errors.Is(err, errors.ErrUnsupported) {
-			return err
-		}
-	}
-
-	// Apache Kafka and earlier releases get an ordinary commit, which replaces the stored marks.
-	req := &commitWithRetention{kmsg.OffsetCommitRequest{
-		Group: q.cfg.Name + share.RedriveSuffix, Generation: -1, RetentionTimeMillis: share.RedrivenKeptMillis,
-		Topics: []kmsg.OffsetCommitRequestTopic{{
-			Topic: tp.Topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Partition: tp.Partition, Offset: offset, Metadata: &metadata}},
-		}},
-	}}
-	k := &groupClient{c: q.c, group: req.Group, class: transport.QuickClass}
-	return k.do(ctx, req, func(resp kmsg.Response) error { return commitError(resp.(*kmsg.OffsetCommitResponse)) })
-}
-
-// freeBytes returns by how much some marks could grow and still be saved. If they come near the default bound, it first
-// saves the progress to learn the coordinator's bound.
-func (d *redriver) freeBytes(ctx context.Context, marks *share.Redriven) (_ int, err error) {
-	_, metadata := marks.Encode()
-	if d.marksBytesMax == 0 && len(metadata) > defaultMarksBytesMax-spareBytes {
-		err = d.save(ctx)
-	}
-	return cmp.Or(d.marksBytesMax, defaultMarksBytesMax) - len(metadata), err
 }
 
 // run resends all letters.
@@ -301,7 +260,8 @@ func (d *redriver) resendOrDrop(ctx context.Context, letters []*Record, newMarks
 	if err != nil {
 		return err
 	}
-	marksGrow := freeAfter < d.marksBytesMax-len(metadataBefore)
+	freeBefore := d.marksBytesMax - len(metadataBefore) // freeBytes has learned the limit if space is short
+	marksGrow := freeAfter < freeBefore                 // they may also shrink, when new marks close gaps
 	if freeAfter < spareBytes && marksGrow {
 		return fmt.Errorf("the letters of %s that are dealt with are too scattered to add those from %s on; redrive or drop older ones first: %w",
 			d.tp, refOf(d.tp.Partition, letters[0].Offset), ErrOffsetMetadataTooLarge)
@@ -364,9 +324,10 @@ func (d *redriver) batchLettersMax(ctx context.Context) (int, error) {
 	if !d.resends {
 		return math.MaxInt, nil
 	}
-	const rangeBytes = 16 // each refused letter splits a range of marks
+	const rangeBytes = 16 // allowed for one range; each refused letter splits a range, and so adds one
+	const marginRanges = 2
 	free, err := d.freeBytes(ctx, &d.marks)
-	return free/rangeBytes - 2, err
+	return free/rangeBytes - marginRanges, err
 }
 
 // read returns some of the next letters that belong to the queue and are not dealt with.
@@ -393,7 +354,7 @@ func (d *redriver) read(ctx context.Context, c *Consumer, most int) (letters []*
 }
 
 // resend sends letters, removes the failed ones from newMarks, and saves the rest. It skips letters whose message was
-// already gone when they were written.
+// already gone when they were written. A refusal by the topic is only noted in d.refusal, so that the scan goes on.
 func (d *redriver) resend(ctx context.Context, letters []*Record, newMarks *share.Redriven) (failure error) {
 	letters = slices.DeleteFunc(slices.Clone(letters), func(r *Record) bool { return headerText(r, share.LetterReason) == share.ReasonGone })
 	records := make([]*Record, len(letters))
@@ -468,4 +429,54 @@ func (q *Queue) original(ctx context.Context, topic string, letter *Record) (*Re
 		return r, nil
 	}
 	return nil, ctx.Err()
+}
+
+// commitWithRetention is an OffsetCommit of the last version that carries a retention, which Apache Kafka honors too.
+type commitWithRetention struct{ kmsg.OffsetCommitRequest }
+
+func (r *commitWithRetention) SetVersion(v int16) { r.Version = min(v, 4) }
+
+// save stores which letters the queue has dealt with. It outlasts ctx by closeTimeout. Vivarium brokers merge the marks
+// with those that concurrent calls have stored.
+func (d *redriver) save(caller context.Context) error {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(caller))
+	defer cancel()
+	defer context.AfterFunc(caller, func() {
+		_ = retry.Sleep(ctx, closeTimeout)
+		cancel()
+	})()
+
+	q, tp := d.q, d.tp
+	offset, metadata := d.marks.Encode()
+	d.marksBytesMax = defaultMarksBytesMax
+	if d.vivarium {
+		const what = "joining offsets" // names the merge in errors
+		r, err := q.atCoordinator(ctx, what, q.cfg.Name+share.RedriveSuffix, queueadmin.MarkLetters, queueadmin.Queue{
+			Name: queueadmin.Name(q.cfg.Name), DeadLetters: tp.Topic, Redriven: map[int32]queueadmin.Position{tp.Partition: {Offset: offset, Metadata: metadata}},
+		})
+		d.marksBytesMax = max(d.marksBytesMax, r.RedrivenBytesMax)
+		if !errors.Is(err, errors.ErrUnsupported) {
+			return err
+		}
+	}
+
+	// Apache Kafka and earlier releases get an ordinary commit, which replaces the stored marks.
+	req := &commitWithRetention{kmsg.OffsetCommitRequest{
+		Group: q.cfg.Name + share.RedriveSuffix, Generation: -1, RetentionTimeMillis: share.RedrivenKeptMillis,
+		Topics: []kmsg.OffsetCommitRequestTopic{{
+			Topic: tp.Topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Partition: tp.Partition, Offset: offset, Metadata: &metadata}},
+		}},
+	}}
+	k := &groupClient{c: q.c, group: req.Group, class: transport.QuickClass}
+	return k.do(ctx, req, func(resp kmsg.Response) error { return commitError(resp.(*kmsg.OffsetCommitResponse)) })
+}
+
+// freeBytes returns by how much some marks could grow and still be saved. If they come near the default bound, it first
+// saves the progress to learn the coordinator's bound.
+func (d *redriver) freeBytes(ctx context.Context, marks *share.Redriven) (_ int, err error) {
+	_, metadata := marks.Encode()
+	if d.marksBytesMax == 0 && len(metadata) > defaultMarksBytesMax-spareBytes {
+		err = d.save(ctx)
+	}
+	return cmp.Or(d.marksBytesMax, defaultMarksBytesMax) - len(metadata), err
 }

@@ -204,11 +204,11 @@ func (r *Reader) revalidateLocked() {
 	case s.dropped && s.droppedAtHead && at == s.end: // TruncateBefore took a segment that was read to its end
 		r.seg = nil
 		r.fromKey = s.lastKey + 1
-	case s.replaced:
+	case s.replaced: // a Replacement has rewritten the segment
 		r.seg = nil // seek to fromKey again
-	case s.dropped || at > s.end:
+	case s.dropped || at > s.end: // a truncation has removed the position
 		r.gone = true
-	default:
+	default: // the position holds, but the segment may have grown or shrunk
 		r.visibleEnd = s.end
 		r.generation = r.l.generation.Load()
 		r.bufEnd = int(min(int64(r.bufEnd), r.visibleEnd-r.bufOffset))
@@ -281,7 +281,7 @@ func (r *Reader) readAt(p []byte, off int64, need int) (got int, ok bool, err er
 		return 0, false, nil
 	}
 	r.visibleEnd = s.end
-	s.activeReads++
+	s.activeReads++ // keeps the file from being recycled for another segment
 	l.mu.Unlock()
 
 	got, err = r.readFile(p, off)

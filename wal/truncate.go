@@ -6,7 +6,7 @@ import "sort"
 // write is atomic. Segment files are shortened, removed or recycled only afterwards.
 //
 // TruncateAfter and Reset take exclusive access, which keeps appends and flushes out even while the mutex is released
-// for I/O. Every truncation sets needsCleanClose, so that Close writes a clean manifest.
+// for I/O. Every truncation sets needsCleanClose, so that Close flushes and records a clean shutdown in the manifest.
 
 // TruncateAfter removes the records with keys above key; durable on return. The
 // next append begins a segment, so that nothing of the removed records can come
@@ -24,7 +24,7 @@ func (l *Log) TruncateAfter(key uint64) error {
 	}
 
 	n := len(l.segs)
-	nothingAbove := l.nextKey <= key+1
+	nothingAbove := l.nextKey <= key+1 // an empty log has no records to remove, but may have to lower nextKey
 	if n > 0 {
 		nothingAbove = l.segs[n-1].lastKey <= key
 	}
@@ -79,7 +79,7 @@ func (l *Log) applyTruncationLocked(m *manifest) {
 	l.dropSegmentsLocked(l.segs[keep:])
 	l.segs = append([]*segment(nil), l.segs[:keep]...)
 	l.nextKey = m.nextKey
-	l.hasSynced = keep > 0
+	l.hasSynced = keep > 0 // all that stays was flushed
 	if keep == 0 {
 		l.syncedKey = 0
 		l.removeDroppedFilesLocked()
@@ -146,13 +146,15 @@ func (l *Log) Reset(next uint64) error {
 		return err
 	}
 
+	// A concurrent TruncateBefore may have marked segments. A reader at the end of a marked one would go on as if it
+	// had missed nothing, but after a Reset it must get ErrGone.
 	for _, s := range l.segs {
-		s.dropPending = false // so that even a reader at the segment's end gets ErrGone
+		s.dropPending = false
 	}
 	l.dropSegmentsLocked(l.segs)
 	l.segs = nil
 	l.nextKey = next
-	l.rollbackErr = nil
+	l.rollbackErr = nil              // an earlier failed append no longer restricts the next key
 	l.durableChanges = l.changeCount // nothing is left to flush
 	l.backgroundFlushDue = false
 	l.hasSynced = false

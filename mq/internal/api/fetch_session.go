@@ -24,21 +24,25 @@ import (
 // waiting request (fetch_session_request.go). A minor change, such as a new high watermark, waits for a response that
 // is sent anyway.
 //
+// The leader acts on a follower's fetches, but an idle partition gets no new ones. So in two cases the session repeats
+// an open fetch on the follower's behalf:
+//   - The broker wants proof that its followers are still there (proveFetching).
+//   - The follower has caught up outside the ISR, and only a fetch gets it in (addJoining, repeatJoining).
+//
 // A session lasts as long as its connection. A request holds lock until its response, and owns all fields but changed.
 type fetchSession struct {
 	s         *Server
 	id, epoch int32         // epoch is the next request's
 	lock      chan struct{} // a mutex: a send locks, and a receive unlocks
 	parts     map[partitionKey]*followerPart
-	// joining has the open fetches of a follower that is out of the ISR although it has caught up. The follower has no
-	// reason to fetch again, so the session repeats the read for it at joinAt. The delay lets a follower that is about
-	// to stop withdraw its fetches when it learns that it has left the ISR.
-	joining    map[*followerPart]struct{}
-	joinAt     time.Time
-	held       int64     // bytes taken from Server.parkingBudget, which bounds the memory of sessions
-	proofRound int64     // the last round in which proveFetching has repeated the open fetches
-	parking    parking   // holds the request while it waits, without a goroutine
-	reportAt   time.Time // when the next report of this broker's clock is due
+	held      int64     // bytes taken from Server.parkingBudget, which bounds the memory of sessions
+	parking   parking   // holds the request while it waits, without a goroutine
+	reportAt  time.Time // when a response must next tell the follower this broker's time
+
+	// For repeated fetches.
+	proofRound int64                      // the number of the last demand for proof that this session has met
+	joining    map[*followerPart]struct{} // the open fetches that have caught up outside the ISR
+	joinAt     time.Time                  // when to repeat those
 
 	changed struct {
 		sync.Mutex
@@ -65,7 +69,7 @@ type followerPart struct {
 	session *fetchSession
 	key     partitionKey
 	p       backend.Partition // nil if the broker has no replica
-	read    backend.Read      // Again is set once the replica knows the follower's position
+	read    backend.Read      // the fetch; read.Again marks a mere reread, which does not count as a new fetch
 	open    bool              // the follower waits for records from read.Offset on
 	// The offsets last sent to the follower; -1 before the first response.
 	highWatermark, logStart int64
@@ -73,7 +77,8 @@ type followerPart struct {
 	listed [changeKinds]bool
 }
 
-// joinPause is how long a follower that is out of the ISR has to withdraw its fetch.
+// joinPause delays the repetition of a joining fetch. A follower may have left the ISR because it is about to stop. The
+// pause lets it remove the partition from the session, before a repeated fetch would bring it back into the ISR.
 const joinPause = 50 * time.Millisecond
 
 // sessionPartBytes is about the memory that a partition takes in a session.
@@ -85,24 +90,24 @@ var sessions atomic.Int32
 // newSessionID returns a positive id, also after the counter wraps. In the protocol, 0 means no session.
 func newSessionID() int32 { return max(sessions.Add(1)&(1<<31-1), 1) }
 
-// Wake implements backend.Watcher.
+// Wake implements backend.Watcher: the partition has an urgent change.
 func (part *followerPart) Wake() {
 	part.session.markChanged(part, urgentChange)
 	part.session.parking.wake()
 }
 
-// Note implements backend.Watcher.
+// Note implements backend.Watcher: the partition has a minor change.
 func (part *followerPart) Note() { part.session.markChanged(part, minorChange) }
 
 var _ backend.InlineWatcher = (*followerPart)(nil)
 
-// Serve implements backend.InlineWatcher. It runs the waiting request on the goroutine that has appended, which must
-// not block on the follower's socket.
+// Serve implements backend.InlineWatcher. It is like Wake, but runs the waiting request at once, on the goroutine that
+// has appended. That goroutine must not block on the follower's socket.
 func (part *followerPart) Serve() {
 	part.session.markChanged(part, urgentChange)
 	if op, ok := part.session.parking.unpark().(*sessionFetch); ok {
-		op.cl.inline = false // the response must not block this goroutine,
-		op.cl.eager = true   // which only tries a non-blocking write
+		op.cl.inline = false // no blocking write of the response
+		op.cl.eager = true   // but try a non-blocking one, which saves waking the writer goroutine
 		op.run()
 	}
 }
@@ -159,13 +164,15 @@ func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) (handled bool)
 	f.epoch = f.epoch%math.MaxInt32 + 1 // wraps around to 1
 	f.applyRequest(req)
 	f.proveFetching()
+
 	wait := min(time.Duration(max(req.MaxWaitMillis, 0))*time.Millisecond, fetchWaitMax)
-	op := &sessionFetch{fetchSession: f, cl: cl, bytesMax: s.cfg.FetchBytesMax, until: time.Now().Add(beat.Within(wait))}
+	until := time.Now().Add(beat.Within(wait)) // shortened to end together with other timers
+	op := &sessionFetch{fetchSession: f, cl: cl, bytesMax: s.cfg.FetchBytesMax, until: until}
 	if req.MaxBytes > 0 {
 		op.bytesMax = min(op.bytesMax, int(req.MaxBytes))
 	}
 	cl.waiting = op // lets the next request end this one's wait
-	c.startPolls()  // the goroutine that resumes parked requests
+	c.startPolls()  // starts the goroutine that resumes parked requests
 	op.run()
 	return true
 }
@@ -222,8 +229,8 @@ func (f *fetchSession) applyRequest(req *kmsg.FetchRequest) {
 	}
 }
 
-// proveFetching repeats all open fetches once in each round. Config.FollowerFetched begins a new round when the leaders
-// need proof that their followers still fetch, which an idle partition does not give otherwise.
+// proveFetching tells the broker that the follower has sent a request. The broker returns a number, which it increments
+// whenever it wants proof that its followers still fetch. If that number is new, all open fetches are repeated.
 func (f *fetchSession) proveFetching() {
 	if f.s.cfg.FollowerFetched == nil {
 		return
@@ -263,6 +270,7 @@ func (f *fetchSession) repeatJoining() {
 	}
 }
 
+// forget removes a partition from the session, if it is there.
 func (f *fetchSession) forget(key partitionKey) {
 	part := f.parts[key]
 	if part == nil {

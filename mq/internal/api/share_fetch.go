@@ -17,14 +17,16 @@ import (
 
 // ShareFetch and ShareAcknowledge both carry acknowledgements, and a ShareFetch also acquires records. A session's
 // acknowledgements must apply in order, and the response must tell whether they were saved.
-//  1. run applies the acknowledgements on the connection's reader, by Queues.Begin.
-//  2. advance acquires records, and checks whether the acknowledgements are saved.
-//  3. If either needs more time, awaitComplete repeats advance on another goroutine.
-//  4. respond ends the exchange, and sends the results (share_response.go).
-//
-// The exchange is the backend's side of a request in progress. The reader is the goroutine that reads the connection.
+//  1. shareFetch or shareAcknowledge converts the request to a shareOp.
+//  2. run applies the acknowledgements, still on the goroutine that reads the connection, which keeps their order. It
+//     gets an exchange from Queues.Begin: the backend's side of the request.
+//  3. advance has the exchange acquire records, and asks it whether the acknowledgements are saved.
+//  4. If either needs more time, awaitComplete repeats advance on another goroutine. A fetch that is over its quota
+//     skips step 3, and first waits there in awaitQuota.
+//  5. respond ends the exchange, and sends the results (share_response.go).
 
-// shareSettleMax is how long a response waits for the share store, beyond the client's own wait time.
+// shareSettleMax is how long a response waits for the group's state to be loaded or saved, beyond the client's own
+// wait time.
 const shareSettleMax = 5 * time.Second
 
 // noticeWaitMax is how long a fetch waits for records while its response has a notice on which the client must act:
@@ -34,16 +36,23 @@ const noticeWaitMax = time.Second
 // acquireRecordLimit is the ShareAcquireMode in which MaxRecords is a strict limit.
 const acquireRecordLimit = 1
 
-// shareOp runs a ShareExchange. After its response it is reused for another request of its connection.
+// shareOp is a request in progress. After its response it is reused for another request of its connection.
 type shareOp struct {
-	backend.ShareRequest
-	backend.ShareExchange
+	backend.ShareRequest  // has all the exported fields, such as Parts and Waiter
+	backend.ShareExchange // has the methods Fetch, Settled and End
+
 	cl          *call
 	bytesMax    int
-	fetching    bool          // the request still looks for records
-	wantsNotice bool          // the client has asked for a share.Notice in the response
-	cutShort    atomic.Bool   // set by endWait
-	waited      time.Duration // how long the request waited before it locked records; our client is told
+	wantsNotice bool // the client has asked for a share.Notice in the response
+
+	// fetching says that the request still looks for records. shareFetch sets it. advance clears it when there are
+	// results or the wait is over, and recheckClient when the client must get no records.
+	fetching bool
+	cutShort atomic.Bool // endWait has ended the wait early
+	// waited is how long the request waited before it acquired records. Our client learns from it when its locks began.
+	// It is measured only after a quota's pause, and on a connection that carries many share sessions.
+	waited time.Duration
+
 	// Reused memory for responses.
 	fetched kmsg.ShareFetchResponse
 	acked   kmsg.ShareAcknowledgeResponse
@@ -192,7 +201,7 @@ func (op *shareOp) refuse(code kerr.Code, why string) {
 	}
 }
 
-// run begins the exchange on the reader, to keep a session's requests in order. Any waiting is on another goroutine.
+// run carries out steps 2 to 5. wait is how long the client wants to wait for records.
 func (op *shareOp) run(wait time.Duration) {
 	cl, s := op.cl, op.cl.conn.server
 	if why := checkShareMember(op.Group, op.Member); why != "" {
@@ -213,19 +222,21 @@ func (op *shareOp) run(wait time.Duration) {
 
 	pause := op.quotaPause()
 	if pause <= 0 {
-		if complete := op.advance(wait <= 0); complete {
+		clientWaitOver := wait <= 0
+		if complete := op.advance(clientWaitOver); complete {
 			op.respond()
 			return
 		}
 	}
-	parked := cl.decodedBytes
+
+	parked := cl.decodedBytes             // the memory that the request holds while it waits
 	if !s.parkingBudget.tryTake(parked) { // waiting requests hold too much memory already
 		op.respond()
 		return
 	}
 
-	cl.waiting = op // lets the next request call endWait
-	cl.inline = false
+	cl.waiting = op   // lets the next request call endWait
+	cl.inline = false // the call leaves the connection's reading goroutine
 	cl.conn.shares.run(s, func() {
 		defer s.parkingBudget.put(parked)
 		if pause > 0 {
@@ -237,36 +248,6 @@ func (op *shareOp) run(wait time.Duration) {
 	})
 }
 
-// shareWaits keeps up to two idle goroutines for a connection's waiting requests, a fetch and an acknowledgement, until
-// work is closed. Growing the stack of a new goroutine for each request took a tenth of a job's time.
-type shareWaits struct {
-	work chan func()
-	idle atomic.Int32
-	// spare is a finished op that can be reused. Any goroutine may set it.
-	spare atomic.Pointer[shareOp]
-}
-
-func (w *shareWaits) run(s *Server, fn func()) {
-	select {
-	case w.work <- fn:
-	default:
-		s.wg.Go(func() {
-			for ; fn != nil; fn = w.next() {
-				fn()
-			}
-		})
-	}
-}
-
-// next waits for more work, or returns nil if the goroutine is to end.
-func (w *shareWaits) next() func() {
-	defer w.idle.Add(-1)
-	if w.idle.Add(1) > 2 {
-		return nil
-	}
-	return <-w.work
-}
-
 // advance tries to acquire records, within the memory that is free for responses, and reports whether the response is
 // complete.
 func (op *shareOp) advance(clientWaitOver bool) bool {
@@ -274,12 +255,13 @@ func (op *shareOp) advance(clientWaitOver bool) bool {
 		op.fetching = false
 	}
 	if op.fetching {
+		// Take memory from the budget that all responses share, fetch, and give back what the records do not need.
 		responses := &op.cl.conn.server.responseBudget
 		free := responses.takeUpTo(int64(max(op.bytesMax, 1)))
-		bytes, hasResults, unsure := op.Fetch(max(int(free), 1))
+		bytes, hasResults, stillLoading := op.Fetch(max(int(free), 1))
 		op.cl.responseBytes = min(int64(bytes), free)
 		responses.put(free - op.cl.responseBytes)
-		mayWait := !clientWaitOver || unsure // a partition that is still loading may have records
+		mayWait := !clientWaitOver || stillLoading // a loading partition may turn out to have records
 		op.fetching = !hasResults && mayWait
 	}
 	return !op.fetching && op.Settled()
@@ -304,14 +286,14 @@ func (op *shareOp) quotaPause() time.Duration {
 // awaitQuota returns after a quota's pause, or when the next request ends the fetch's wait. The client's wait time
 // begins only then.
 func (op *shareOp) awaitQuota(pause time.Duration) {
-	defer op.Waiter.Wake() // for the first pass of awaitComplete
+	defer op.Waiter.Wake() // so that awaitComplete calls advance at once
 	timer := time.NewTimer(pause)
 	defer timer.Stop()
 	for !op.cutShort.Load() {
 		select {
 		case <-op.Waiter.Woken():
 		case <-timer.C:
-			if op.Mode != share.Plain { // only our client sets a mode, and reads wire.WaitedTag
+			if op.Mode != share.Plain { // the client is ours: Kafka's clients set no mode
 				op.waited = pause
 			}
 			return
@@ -322,7 +304,7 @@ func (op *shareOp) awaitQuota(pause time.Duration) {
 }
 
 // awaitComplete calls advance after each wake, until the response is complete. Its timer runs twice: first for the
-// client's wait time, if there is one, and then for shareSettleMax, after which the share store is given up.
+// client's wait time, if there is one, and then for shareSettleMax, after which the response goes out as it is.
 func (op *shareOp) awaitComplete(clientWait time.Duration) {
 	clientWaitOver := clientWait <= 0
 	timeout := clientWait
@@ -332,7 +314,8 @@ func (op *shareOp) awaitComplete(clientWait time.Duration) {
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	for {
-		if op.Notice.NoLetterTopic && clientWait > noticeWaitMax && !clientWaitOver {
+		deadLettersHeldUp := op.Notice.NoLetterTopic
+		if deadLettersHeldUp && clientWait > noticeWaitMax && !clientWaitOver {
 			clientWait = noticeWaitMax
 			timer.Reset(clientWait)
 		}
@@ -359,10 +342,42 @@ func (op *shareOp) awaitComplete(clientWait time.Duration) {
 // to the group. Fetch checks only the topics.
 func (op *shareOp) recheckClient() {
 	cl := op.cl
-	if cl.session != nil && op.fetching { // the connection is shared by many share sessions
+	sharedConn := cl.session != nil // it carries many share sessions, and its client pings while requests wait
+	if sharedConn && op.fetching {
 		op.waited = cl.conn.server.uptime() - cl.arrived
 		op.fetching = !cl.conn.missedPing()
 	}
 	cl.access.Renew()
 	op.fetching = op.fetching && cl.access.Can(acl.Read, acl.Group, op.Group)
+}
+
+// shareWaits keeps up to two idle goroutines for a connection's waiting requests, a fetch and an acknowledgement, until
+// work is closed. Growing the stack of a new goroutine for each request took a tenth of the time per message.
+type shareWaits struct {
+	work chan func()
+	idle atomic.Int32
+	// spare is a finished op that can be reused. Any goroutine may set it.
+	spare atomic.Pointer[shareOp]
+}
+
+// run calls fn on an idle goroutine, or else on a new one.
+func (w *shareWaits) run(s *Server, fn func()) {
+	select {
+	case w.work <- fn:
+	default:
+		s.wg.Go(func() {
+			for ; fn != nil; fn = w.next() {
+				fn()
+			}
+		})
+	}
+}
+
+// next waits for more work, or returns nil if the goroutine is to end.
+func (w *shareWaits) next() func() {
+	defer w.idle.Add(-1)
+	if w.idle.Add(1) > 2 {
+		return nil
+	}
+	return <-w.work
 }

@@ -66,7 +66,7 @@ func (s *Server) shareGroupOffsets(
 	}
 	for _, rt := range rg.Topics {
 		t := s.shareOffsetsOf(ctx, img, rt, listed.Progress)
-		// A state has the hashes of keys, so Describe on the topic is not enough.
+		// A state reveals hashes of record keys, so Describe on the topic is not enough.
 		if stateTag != nil && cl.access.Can(acl.Read, acl.Topic, t.Topic) {
 			s.addShareStates(ctx, rg.GroupID, &t, slices.Contains(stateTag, share.WantsLargeStates))
 		}
@@ -90,6 +90,7 @@ func topicsWithProgress(img *metadata.Image, progress []share.Progress) (out []k
 	return out
 }
 
+// shareOffsetsOf returns the start offset and the lag in the requested partitions of a topic. progress is sorted.
 func (s *Server) shareOffsetsOf(ctx context.Context, img *metadata.Image, rt kmsg.DescribeShareGroupOffsetsRequestGroupTopic, progress []share.Progress) (t kmsg.DescribeShareGroupOffsetsResponseGroupTopic) {
 	t.Topic = rt.Topic
 	t.TopicID, _, _ = img.Topic(rt.Topic)
@@ -173,7 +174,7 @@ func (s *Server) alterShareGroupOffsets(cl *call, req *kmsg.AlterShareGroupOffse
 // resetShare replaces a group's state in one partition.
 func (s *Server) resetShare(ctx context.Context, group string, topic zklayout.ID, rp *kmsg.AlterShareGroupOffsetsRequestTopicPartition) (p kmsg.AlterShareGroupOffsetsResponseTopicPartition) {
 	p.Partition = rp.Partition
-	// Earlier message ids no longer count as duplicates.
+	// Delivery resumes at Next. The detection of duplicates forgets the message ids below Recall.
 	state := share.State{Next: rp.StartOffset, Recall: rp.StartOffset}
 	if tag := wire.Tagged(&rp.UnknownTags, wire.ShareStateTag); tag != nil {
 		var err error
@@ -183,7 +184,9 @@ func (s *Server) resetShare(ctx context.Context, group string, topic zklayout.ID
 			p.ErrorMessage = apimsg.Optional("the state is malformed, or has another start offset")
 			return p
 		}
-		if state.Pending() > share.EarlierPendingMax && !s.backend.Metadata.Image().LongJobs(topicname.ShareState) {
+		// LongJobs reports whether all brokers can read large states.
+		large := state.Pending() > share.EarlierPendingMax
+		if large && !s.backend.Metadata.Image().LongJobs(topicname.ShareState) {
 			p.ErrorCode = int16(kerr.InvalidRequest)
 			p.ErrorMessage = apimsg.Optional("the state has more unfinished records than a broker of an earlier release reads")
 			return p

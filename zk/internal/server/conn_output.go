@@ -6,17 +6,25 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/limits"
 )
 
-// The loop and the connection's reader both produce output, and the loop must never block on a client.
+// The server's event loop and the connection's reader goroutine both produce output, and the loop must never block on a
+// client. So output takes three steps:
 //
-// So they only append to the connection's buffer, and call flush when they have no more to add. flush writes what the
-// socket takes at once, and wakes the writer goroutine for the rest. output.writing lets only one goroutine write at a
-// time, which keeps the order.
+//  1. notify and appendReply only append to output.buf.
+//  2. flush writes what the socket takes at once.
+//  3. runWriter, the writer goroutine, writes the rest, and may block.
+//
+// Each write lies between takeLocked and endWriteLocked. Four flags of c.output coordinate the goroutines:
+//
+//	flag           meaning                                   set by                     cleared by
+//	writing        a write is under way; no other may begin  takeLocked                 endWriteLocked
+//	partial        flush has left a rest for runWriter       endWriteLocked             takeLocked
+//	closeWhenSent  end the connection once buf is sent       appendReply, finishOutput  -
+//	closed         all output is discarded                   closeOutputLocked          -
+//
+// A connection whose output is closed can still read requests. HangUp ends that too: it closes the socket.
 //
 // A buffer may have a capacity of outputFreeBytes. Anything more is reserved from frontend.outputBudget, which all
 // connections share. output.allowedCap is the sum of both, so the reservation is allowedCap-outputFreeBytes.
-//
-// output.direct writes without blocking, and is nil if the connection cannot do that. output.partial says that such a
-// write was short, so that the writer goroutine must continue.
 
 // notify queues a watch event. Events are never dropped: a client that does not read them is cut off.
 func (c *conn) notify(frame []byte) {
@@ -47,6 +55,24 @@ func (c *conn) appendReply(frame []byte, last bool) {
 	c.enforceLimitsLocked()
 }
 
+// reply appends a reply with the published zxid, which is the last one that reads can see.
+func (c *conn) reply(xid int32, code jute.Code, body jute.Record) {
+	c.front.publishMu.RLock()
+	defer c.front.publishMu.RUnlock()
+	c.replyAt(c.front.tree.Load().Published(), xid, code, body)
+}
+
+// replyAt appends a reply with the given zxid. The caller holds publishMu, unless the zxid does not describe data that
+// was read.
+func (c *conn) replyAt(zxid int64, xid int32, code jute.Code, body jute.Record) {
+	header := jute.ReplyHeader{Xid: xid, Zxid: zxid, Err: code}
+	frame := header.Append(jute.BeginFrame(nil))
+	if body != nil {
+		frame = body.Append(frame)
+	}
+	c.appendOutput(jute.EndFrame(frame, 0))
+}
+
 // enforceLimitsLocked enforces the output limits after an append to buf. It sends nothing; flush does.
 func (c *conn) enforceLimitsLocked() {
 	// The largest reply to a read does not count, so that one large result does not make a client look slow.
@@ -58,14 +84,6 @@ func (c *conn) enforceLimitsLocked() {
 	}
 }
 
-// closeLocked is close for a caller that holds the output lock.
-func (c *conn) closeLocked(why error) {
-	if !c.output.closed {
-		c.closeOutputLocked()
-		c.HangUp(why)
-	}
-}
-
 // waitForDrain blocks the reader goroutine while the client has too much unread output.
 func (c *conn) waitForDrain() {
 	c.output.Lock()
@@ -73,17 +91,6 @@ func (c *conn) waitForDrain() {
 	for c.outputFullLocked() && !c.output.closed {
 		c.output.cond.Wait()
 	}
-}
-
-// finishOutput closes the connection once everything queued is sent.
-func (c *conn) finishOutput() {
-	c.output.Lock()
-	defer c.output.Unlock()
-	c.output.closeWhenSent = true
-	if c.output.closed { // the client has hung up: no writer is there to end the connection
-		c.HangUp(errSessionClosed)
-	}
-	c.output.cond.Broadcast()
 }
 
 // writesWithoutSyscall reports whether writing to the connection needs no system call; see nowait.New.
@@ -112,12 +119,15 @@ func (c *conn) flush(inline bool) {
 		return // nothing to write, or the current writer will do it
 	}
 	holdsBudget := o.allowedCap > outputFreeBytes // only the writer goroutine releases a reservation
-	needsWriter := o.direct == nil || (!inline && !o.noSyscall) || holdsBudget
+	canWriteNow := o.direct != nil                // not every kind of connection has a non-blocking write
+	callerMayWrite := inline || o.noSyscall
+	needsWriter := !canWriteNow || !callerMayWrite || holdsBudget
 	ending := o.closeWhenSent || o.closed
 	if needsWriter || o.partial || ending {
-		o.cond.Broadcast()
+		o.cond.Broadcast() // wakes the writer goroutine
 		return
 	}
+
 	out, _ := c.takeLocked()
 	o.Unlock()
 	n, err := o.direct.WriteNow(out)
@@ -133,7 +143,7 @@ func (c *conn) flush(inline bool) {
 func (c *conn) takeLocked() (out []byte, reserved int64) {
 	o := &c.output
 	out, reserved = o.buf, int64(o.allowedCap-outputFreeBytes)
-	o.buf = o.spare
+	o.buf = o.spare // the emptied buffer of an earlier write, or nil
 	o.spare = nil
 	o.allowedCap = outputFreeBytes
 	o.writing = true
@@ -184,30 +194,6 @@ func (c *conn) runWriter() {
 	}
 }
 
-// writeAll writes out, waiting for the client, and then releases the reserved bytes of the output budget.
-func (c *conn) writeAll(out []byte, reserved int64, deadline *limits.WriteDeadline) error {
-	defer c.front.outputBudget.Release(&c.account, reserved)
-	if err := deadline.Extend(c.net, clientWriteTimeout); err != nil {
-		return err
-	}
-	if reserved > 0 {
-		return c.writeLarge(out)
-	}
-	_, err := c.net.Write(out)
-	return err
-}
-
-// onClientHangUp closes the output of a client that has hung up. The reader goroutine continues with the remaining
-// requests, unless the connection was due to end after its output.
-func (c *conn) onClientHangUp(why error) {
-	c.output.Lock()
-	defer c.output.Unlock()
-	c.closeOutputLocked()
-	if c.output.closeWhenSent {
-		c.HangUp(why)
-	}
-}
-
 // takeOutput waits until there is output and no flush is writing, and then calls takeLocked. ok is false once the
 // output is closed.
 func (c *conn) takeOutput() (out []byte, reserved int64, ok bool) {
@@ -224,13 +210,37 @@ func (c *conn) takeOutput() (out []byte, reserved int64, ok bool) {
 	if o.closed {
 		return nil, 0, false
 	}
-	if len(o.buf) == 0 {
+	if len(o.buf) == 0 { // the wait has ended by closeWhenSent, and everything is sent
 		c.closeLocked(errSessionClosed)
 		return nil, 0, false
 	}
 	out, reserved = c.takeLocked()
 	o.cond.Broadcast() // the reader may be waiting for the buffer to drain
 	return out, reserved, true
+}
+
+// writeAll writes out, waiting for the client, and then releases the reserved bytes of the output budget.
+func (c *conn) writeAll(out []byte, reserved int64, deadline *limits.WriteDeadline) error {
+	defer c.front.outputBudget.Release(&c.account, reserved)
+	if err := deadline.Extend(c.net, clientWriteTimeout); err != nil {
+		return err
+	}
+	if reserved > 0 {
+		return c.writeLarge(out) // reports its progress to the budget, which disconnects stalled clients
+	}
+	_, err := c.net.Write(out)
+	return err
+}
+
+// finishOutput closes the connection once everything queued is sent.
+func (c *conn) finishOutput() {
+	c.output.Lock()
+	defer c.output.Unlock()
+	c.output.closeWhenSent = true
+	if c.output.closed { // the client has hung up: no writer is there to end the connection
+		c.HangUp(errSessionClosed)
+	}
+	c.output.cond.Broadcast()
 }
 
 // closesAfterOutput reports whether the connection ends once its output is sent.
@@ -240,29 +250,30 @@ func (c *conn) closesAfterOutput() bool {
 	return c.output.closeWhenSent
 }
 
-// reply appends a reply with the published zxid, which is the last one that reads can see.
-func (c *conn) reply(xid int32, code jute.Code, body jute.Record) {
-	c.front.publishMu.RLock()
-	defer c.front.publishMu.RUnlock()
-	c.replyAt(c.front.tree.Load().Published(), xid, code, body)
+// onClientHangUp closes the output of a client that has hung up. The reader goroutine continues with the remaining
+// requests, unless the connection was due to end after its output.
+func (c *conn) onClientHangUp(why error) {
+	c.output.Lock()
+	defer c.output.Unlock()
+	c.closeOutputLocked()
+	if c.output.closeWhenSent {
+		c.HangUp(why)
+	}
 }
 
-// replyAt appends a reply with the given zxid. The caller holds publishMu, unless the zxid does not describe data that
-// was read.
-func (c *conn) replyAt(zxid int64, xid int32, code jute.Code, body jute.Record) {
-	header := jute.ReplyHeader{Xid: xid, Zxid: zxid, Err: code}
-	frame := header.Append(jute.BeginFrame(nil))
-	if body != nil {
-		frame = body.Append(frame)
+// closeLocked closes the output and the socket, unless the output is closed already.
+func (c *conn) closeLocked(why error) {
+	if !c.output.closed {
+		c.closeOutputLocked()
+		c.HangUp(why)
 	}
-	c.appendOutput(jute.EndFrame(frame, 0))
 }
 
 // closeOutputLocked ends the output; what is not sent is lost. Idempotent.
 func (c *conn) closeOutputLocked() {
 	o := &c.output
 	o.closed = true
-	// grantedBytes were reserved ahead, for the reply to a read that was to be repeated.
+	// Release the buffer's reservation, and grantedBytes, which were reserved for a reply that is not in buf yet.
 	c.front.outputBudget.Release(&c.account, int64(o.allowedCap-outputFreeBytes)+o.grantedBytes)
 	o.buf = nil
 	o.allowedCap = outputFreeBytes

@@ -14,12 +14,17 @@ import (
 // A client's write can be in flight when the leader changes or the link to the leader breaks. The server must then
 // neither execute the write twice nor let later writes overtake it.
 //
-// The loop numbers each request and keeps it until its outcome is known (onRequest). After joining a leader, the loop
-// opens a fence (openFence), and waits until it has applied the fence's zxid (passFence). A write that is still without
-// an outcome was never proposed, so the loop sends those writes again, in order (resubmit).
+//  1. onRequest numbers each request, and keeps it in s.requests until its outcome is known.
+//  2. submit sends it to the leader as a peer.Work, which is a message between servers outside Zab.
+//  3. After joining a leader, the loop finds out which of its writes were never proposed (see fence). resubmit sends
+//     those again, in order.
 //
-// A peer.Work is a message between servers outside Zab, such as a forwarded request or its response. A touch tells the
-// leader that sessions are alive, and WorkRenewed confirms it. s.leases keeps track of both.
+// A write that the leader proposes ends when its log entry is applied, in another file. The requests without an entry
+// end here, after a response of the leader:
+//
+//	a sync                     answerSyncs responds once this server has applied the leader's zxid
+//	a write refused for space  answerRefused sends a quota error, in order with the connection's other replies
+//	any other refused write    finishWithoutEntry closes the client's connection
 
 // fence is the exchange that a server completes with its leader before it submits anything.
 //
@@ -28,7 +33,7 @@ import (
 // request that is not among the entries up to that zxid was never proposed and never will be.
 type fence struct {
 	nonce    uint64
-	index    uint64 // of the next work to send under nonce
+	index    uint64 // numbers the work sent under nonce, so that the leader accepts none after a lost one
 	zxid     zab.Zxid
 	answered bool // the leader has responded with zxid
 	passed   bool // zxid is applied: requests may go to the leader
@@ -100,11 +105,11 @@ func (s *loop) passFence() {
 	}
 	s.fence.passed = true
 	s.resubmit()
-	s.leases.touchAgain()
+	s.leases.touchAgain() // repeats the session renewals that an earlier leader has left unconfirmed
 	s.checkServing()
 }
 
-// onWork handles a peer's work: a response from the leader, or a request to this server as leader.
+// onWork dispatches a peer's work. A response counts only if it is from the leader, under the current fence.
 func (s *loop) onWork(from zab.ServerID, w *peer.Work) {
 	switch w.Kind {
 	case peer.WorkFence, peer.WorkWrite, peer.WorkSync, peer.WorkTouch, peer.WorkReconfig:
@@ -112,7 +117,7 @@ func (s *loop) onWork(from zab.ServerID, w *peer.Work) {
 			s.lead.onWork(s, from, w)
 		}
 	case peer.WorkPoll, peer.WorkDigest, peer.WorkNoDigest:
-		s.digests.OnWork(from, w)
+		s.digests.OnWork(from, w) // servers compare digests of their trees
 	case peer.WorkMembers:
 		s.onMembers(from, w)
 	default:
@@ -124,19 +129,22 @@ func (s *loop) onWork(from zab.ServerID, w *peer.Work) {
 
 // onLeaderResponse handles the leader's response to this server's work.
 func (s *loop) onLeaderResponse(w *peer.Work) {
-	if w.Kind == peer.WorkFenced {
+	if w.Kind == peer.WorkFenced { // the response to openFence
 		s.fence.answered = true
 		s.fence.zxid = w.Zxid
-		// Here the field Session is a flag, which leaders of releases without WorkRenewed leave zero.
+		// Session names no session here. It says whether the leader confirms renewals, which earlier releases do not.
 		s.leases.legacyLeader = w.Session != confirmsTouches
 		s.passFence()
 		return
 	}
-	if w.Kind == peer.WorkRenewed {
+	if w.Kind == peer.WorkRenewed { // the leader confirms that it has renewed w.Sessions; see lease.go
 		s.leases.onRenewed(w)
-		s.activeSinceTick = s.activeSinceTick || len(w.Sessions) == 0 // nothing was renewed, so the next tick must ask again
+		if len(w.Sessions) == 0 {
+			s.activeSinceTick = true // keeps an idle loop from sleeping through the next tick, which must ask again
+		}
 		return
 	}
+
 	r := s.requests[w.Seq]
 	if r == nil {
 		return
@@ -155,7 +163,8 @@ func (s *loop) onLeaderResponse(w *peer.Work) {
 	}
 }
 
-// finishWithoutEntry ends a request that got no entry. It does nothing if the request has already ended.
+// finishWithoutEntry ends a request that got no log entry, unless it has already ended. A client's write has no
+// callback, and its connection is closed instead.
 func (s *loop) finishWithoutEntry(r *submission, o outcome) {
 	if s.requests[r.seq] != r {
 		return
@@ -181,14 +190,18 @@ func (s *loop) answerRefused() {
 }
 
 // refuseForSpace replies with a quota error to a write that got no entry, and first to the unanswered writes before it
-// on its connection. r may be nil.
+// on its connection. It does nothing if r is nil, which is what s.requests has for a write that has ended.
+//
+// The loop also calls it before it applies a later write of the connection. Entries keep a connection's order, so all
+// earlier writes that are still pending then were refused, even if the leader's responses have yet to arrive.
 func (s *loop) refuseForSpace(r *submission) {
 	if r == nil {
 		return
 	}
 	s.refuseForSpace(s.requests[r.previousSeq])
-	s.releaseReconfigReplies()
+	s.releaseReconfigReplies() // replies to earlier reconfigurations that were held back go first too
 	delete(s.requests, r.seq)
+	// The reply takes the same way as those of applied writes: into s.batch, which publish delivers.
 	from := len(s.batch.frames)
 	s.batch.frames = appendWriteReply(s.batch.frames, r.op, s.applied, &tree.Result{Err: jute.CodeQuotaExceeded})
 	s.batch.completions = append(s.batch.completions, completion{conn: r.conn, op: r.op, from: from, to: len(s.batch.frames)})

@@ -15,6 +15,13 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
+// This file opens a data directory, and recovers its history: a snapshot, and the log entries after it.
+//
+// Zxids jump between epochs, so the log's first entry does not tell whether entries before it are missing. Therefore a
+// base marker, the file base.<z>, records that the log may have dropped the entries up to z. Recovery then needs a
+// snapshot at z or later, unless the log in fact reaches back further.
+
+// Names in a data directory.
 const (
 	myidFile       = "myid"
 	lockFile       = "lock"
@@ -112,7 +119,9 @@ func Open(cfg Config) (s *Store, rec zab.Recovered, err error) {
 			return s, rec, err
 		}
 	}
-	if s.repairing && rec.HasVoterMark { // the new copy was verified, but a crash kept SetEpochs from ending the repair
+	// A server under repair gets its voter mark, the right to vote, once its new copy of the history is verified. If it
+	// has the mark, only a crash has kept SetEpochs from ending the repair.
+	if s.repairing && rec.HasVoterMark {
 		if err := s.finishRepair(); err != nil {
 			return s, rec, err
 		}
@@ -212,7 +221,7 @@ func (s *Store) checkNoGap(z zab.Zxid, bases []zab.Zxid, failed []error) error {
 		base = bases[len(bases)-1]
 	}
 	first, ok := s.log().First()
-	wholeHistory := z == 0 && zab.Zxid(first) == zab.MakeZxid(1, 1)
+	wholeHistory := z == 0 && zab.Zxid(first) == zab.MakeZxid(1, 1) // no snapshot, but the log has the first zxid ever
 	logOverlaps := ok && (zab.Zxid(first) <= z || wholeHistory)
 	fromBase := hasBase && z >= base
 	noSignOfLoss := !hasBase && failed == nil // a new directory, or one from before base markers

@@ -93,36 +93,38 @@ type ShareRequest struct {
 	InProcess     bool // the member runs in the broker's process
 	// ReceiverConfig is nil unless the request opens a session and has a wire.ReceiverConfigTag.
 	ReceiverConfig *share.ReceiverConfig
-	// Parts are added to the session if Adds is set. Forgotten are removed from it.
-	Parts     []ShareAcks
-	Adds      bool
-	Forgotten []share.Part
-	Renews    bool // the acknowledgements may include renewals of locks
+
+	Parts     []ShareAcks  // the partitions that the request names
+	Adds      bool         // Parts join the session; set for a ShareFetch
+	Forgotten []share.Part // these leave the session
+	Renews    bool         // the acknowledgements may include renewals of locks
+
 	// Records is how many records to acquire, possibly 0. The response lists them in ranges of about Batch records.
 	Records, Batch int
 	Strict         bool // Records may not be exceeded to finish a batch (KIP-1206)
+
 	// Rights are checked for each partition, because a session remembers topics that the request does not name.
 	Rights Rights
-	// Waiter is woken when the exchange may be able to proceed.
+	// Waiter is woken when the exchange (see ShareExchange) may be able to proceed.
 	Waiter *Waiter
 	// Ended is nil, or an exchange whose response has been sent. Begin may reuse its memory.
 	Ended ShareExchange
-	// Mode says how a fetch treats the records that are suspected of crashing their receivers. It replaces the
-	// session's mode, unless it is share.Plain in a request that does not open the session.
-	Mode share.Mode
-	// CrashesMax is the number of crashes at which such a record is given up. It replaces the session's limit whenever
-	// Mode replaces the session's mode.
+
+	// Mode says how a fetch treats the records that are suspected of crashing their receivers, and CrashesMax after how
+	// many crashes such a record is given up. The session remembers both. A later request changes them only if its Mode
+	// is not share.Plain.
+	Mode       share.Mode
 	CrashesMax uint8
 	// Prefers chooses between retries and new records, for this request.
 	Prefers share.Preference
-	// Reclaims asks for locks that the member had from an earlier leader, and the exchange sets one of Outcomes for
-	// each. Claimant identifies the member across leaders, and is read only from a request that opens a session.
-	Claimant share.Claimant
-	Reclaims []share.Reclaim
-	Outcomes []int32
-	// The exchange sets these for the response. Cancelled lists the member's locked records that were cancelled.
-	Notice    share.Notice
-	Cancelled []share.Reclaim
+
+	Claimant share.Claimant  // identifies the member across leaders; read only from a request that opens a session
+	Reclaims []share.Reclaim // asks for the locks that the member had from an earlier leader
+
+	// The remaining fields are results, which Begin and the exchange set.
+	Outcomes  []int32         // one for each of Reclaims; a leader epoch means that the lock is granted
+	Notice    share.Notice    // facts about the queue for which Kafka's protocol has no field
+	Cancelled []share.Reclaim // the member's locked records that were cancelled
 	// Paused points to the time until which a quota withholds records from the session. Begin sets the pointer, and
 	// the caller stores the time, which lasts across the session's requests.
 	Paused *atomic.Int64

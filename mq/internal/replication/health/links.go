@@ -25,8 +25,10 @@ import (
 //  3. B sees A's report for acknowledgeTicks, and then acknowledges it in its own. That proves B to be alive, and only
 //     now does the link count as cut.
 //
-// Times are in ticks of the watchdog. sessionStatus.unconfirmed counts the ticks since the ensemble may last have heard
-// from this broker. The session has "lapsed" when other brokers may have taken over its partitions.
+// A probe is a Metadata request. So its response also shows whether the other broker still lists this one, which a
+// broker that has lost contact with ZooKeeper cannot see for itself (link.omitsSelf).
+//
+// All times are in ticks of the watchdog.
 
 const (
 	// roundTicks is the least pause between two rounds of probes, and probeTicks that between two probes of a broker.
@@ -67,7 +69,7 @@ type linkWatch struct {
 	spawn      func(func())
 	probe      func(img *metadata.Image, broker int32) probeState
 
-	// fetchedAt is the tick, plus one, of the last fetch of any follower. followersSilent resets it to 0.
+	// fetchedAt is the tick of the last fetch of any follower, plus one so that 0 means none.
 	fetchedAt atomic.Int64
 	peers     map[int32]*link
 	roundAt   int // when the last round of probes began
@@ -89,7 +91,7 @@ type link struct {
 	accusedTicks int  // for how long the other broker's report has listed this broker as unreached
 }
 
-// check advances the probes, and reports whether a new round of them has begun.
+// check takes the three steps for every registered broker, and reports whether a new round of probes has begun.
 func (w *linkWatch) check(now int, img *metadata.Image, fetchers []Fetcher, session sessionStatus) (newRound bool) {
 	peers := w.peers
 	maps.DeleteFunc(peers, func(id int32, l *link) bool {
@@ -101,9 +103,11 @@ func (w *linkWatch) check(now int, img *metadata.Image, fetchers []Fetcher, sess
 		}
 	}
 
+	// Step 1.
 	overdue := w.checkFetchers(now, fetchers)
 	if now-w.roundAt >= roundTicks {
-		newRound = overdue || w.followersSilent(now) || session.unconfirmed >= stuckTicks
+		ensembleSilent := session.unconfirmed >= stuckTicks // ticks since ZooKeeper may last have heard from this broker
+		newRound = overdue || w.followersSilent(now) || ensembleSilent
 	}
 	if newRound {
 		w.roundAt = now
@@ -120,7 +124,7 @@ func (w *linkWatch) check(now int, img *metadata.Image, fetchers []Fetcher, sess
 			l.omitsSelf = false
 		}
 		w.updateUnreached(now, img, l, session.lapsed)
-		if slices.Contains(accusers, id) {
+		if slices.Contains(accusers, id) { // step 3; findings acknowledges the report
 			l.accusedTicks++
 		} else {
 			l.accusedTicks = 0
@@ -167,14 +171,16 @@ func (w *linkWatch) advanceProbe(now int, img *metadata.Image, l *link) {
 	}
 }
 
-// updateUnreached decides whether this broker's report lists the other broker.
+// updateUnreached decides whether this broker's report lists the other broker (step 2). sessionLapsed says that this
+// broker is so far out of contact with ZooKeeper that others may have taken over its partitions.
 func (w *linkWatch) updateUnreached(now int, img *metadata.Image, l *link, sessionLapsed bool) {
 	timedOut := l.awaitingResponse && now-l.silentSince >= unreachedTicks
 	// A broker that the controller already suspects to be dead needs no report. But if this broker's session has
 	// lapsed, its metadata may be stale, so it does not rely on that suspicion.
 	needsReport := timedOut && (sessionLapsed || !img.Suspected(l.Broker))
 
-	// Only an acknowledged cut is prolonged, so a report about a broker that was merely paused is withdrawn at once.
+	// The damper keeps a flapping link in the report. It sees only cuts that the other broker has acknowledged, so a
+	// report about a broker that was merely paused is withdrawn at once.
 	acknowledged := needsReport && img.Diagnosis.Cut(w.self, l.Broker)
 	recentlyCut := l.damper.Observe(now, acknowledged)
 	l.unreached = needsReport || recentlyCut

@@ -15,17 +15,20 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
 
-// Damage must be remembered across restarts, or the replica could be elected again. Invariant: a damaged replica stays
-// out of the ISR until its repair has ended, unless it is the last member.
+// This file keeps track of which replicas are damaged. That must outlast a restart, or such a replica could be elected
+// again. Invariant: a damaged replica stays out of the ISR until its repair has ended, unless it is the last member.
 //
-//  1. Report enters the replica in the table, and writes partition.DamagedFile.
-//  2. Due returns an amendment, a conditional change of the partition's state that lists the replica as damaged. The
-//     broker writes it to ZooKeeper.
-//  3. After a restart, Resume finds the repair by that file, by the list, or by the quarantined files.
+//  1. Report enters a damage in r.table, which is in memory, and writes partition.DamagedFile beside the log.
+//  2. Due returns an amendment: a change of the partition's state, which the broker writes to ZooKeeper. It moves the
+//     replica from the ISR to the list State.Damaged.
+//  3. The repair, in other files, quarantines the damaged files (moves them out of the log's way) and copies the log
+//     anew from the leader. Meanwhile the table has a newCopy in place of the damage.
+//  4. When the table has neither, Due returns the amendment that takes the replica off the list.
 //
-// A repair quarantines the damaged files, which moves them out of the log's way, and copies the log anew from the
-// leader. The table has each affected replica either as a damage or, once copying has begun, as a newCopy. A salvaged
-// log is one that the command vivarium repair has made readable again; it lacks records.
+// After a restart, Resume restores the table's entry from what steps 1 to 3 have left behind.
+//
+// A log also counts as damaged if it is salvaged: the command "vivarium repair" has made it readable again, but it
+// lacks records.
 
 // Report begins a replica's repair if err says that its files are damaged, and returns whether err says so. Every user
 // of a log passes its errors here.
@@ -84,8 +87,12 @@ func (r *Repairer) OpenFailed(topic string, key logdir.Key, err error) bool {
 }
 
 // Resume continues the repair of a replica that is being opened, which this process or an earlier one may have begun.
-// cause is the damage that is recorded beside the log, or nil. If the log is a new copy, Resume sets log.Reopened, so
-// that the replica's core does not trust it. It reports whether the log is damaged.
+// cause is the damage in partition.DamagedFile, or nil. Resume reports whether the log is damaged:
+//
+//  1. No, if it is salvaged but the partition's only replica.
+//  2. Yes, with any other cause.
+//  3. No, without a cause. But if there is any trace of a repair, the log counts as a new copy that is yet to be
+//     verified.
 func (r *Repairer) Resume(p *Replica, log *replicastate.Log, cause error) (damaged bool) {
 	dir := p.Dir()
 	_, mp := r.assigned(r.cfg.Image(), p.Key)
@@ -98,6 +105,7 @@ func (r *Repairer) Resume(p *Replica, log *replicastate.Log, cause error) (damag
 		return true
 	}
 
+	// Case 3: look for traces of a repair.
 	knownDamage, copying := r.table.of(p.Key)
 	listed := mp != nil && slices.Contains(mp.State.Damaged, r.self) // partition.DamagedFile may not have reached the disk
 	underRepair := knownDamage != nil || listed || dir.HasQuarantined(p.Key)
@@ -107,7 +115,7 @@ func (r *Repairer) Resume(p *Replica, log *replicastate.Log, cause error) (damag
 	}
 	if copying != nil {
 		p.copy.Store(copying)
-		log.Reopened = true
+		log.Reopened = true // tells the replica's state machine that the log may have lost records
 	}
 	return false
 }
@@ -134,8 +142,8 @@ func (r *Repairer) LeaveISRs(ctx context.Context, s Session, img *metadata.Image
 // Due returns the amendment that adds this broker to a partition's list of damaged replicas, or removes it. It returns
 // nil if the list is correct.
 func (r *Repairer) Due(mp *metadata.Partition, key logdir.Key) zksession.Amendment {
-	// Nothing is listed, and nothing is to be: the replica is the only one, or needs no repair.
-	if len(mp.State.Damaged) == 0 && (len(mp.Replicas) == 1 || !r.Pending(key)) {
+	needsListing := func() bool { return len(mp.Replicas) != 1 && r.Pending(key) } // a sole replica is not listed
+	if len(mp.State.Damaged) == 0 && !needsListing() {
 		return nil
 	}
 	amend := r.amendRepair(key)
@@ -145,7 +153,13 @@ func (r *Repairer) Due(mp *metadata.Partition, key logdir.Key) zksession.Amendme
 	return amend
 }
 
-// amendRepair returns an amendment that uses the replica's condition at the time of the write.
+// amendRepair returns an amendment that uses the replica's condition at the time of the write:
+//
+//	damaged                       list it, and take it out of the ISR
+//	a new copy outside the ISR    list it
+//	a new copy in the ISR         no change: listing would take it out again
+//	not in the table, and open    take it off the list
+//	not in the table, not open    no change: Resume has yet to look at it
 func (r *Repairer) amendRepair(key logdir.Key) zksession.Amendment {
 	return func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
 		open := r.cfg.Find(key) != nil // read before the table: Resume enters a replica there before it counts as open
@@ -190,7 +204,7 @@ func (r *Repairer) clearDamage(p *Replica, d *damage) {
 	if err := p.Log.Integrity.ClearDamage(); err != nil {
 		return
 	}
-	if cause, err := p.Log.Integrity.Damage(); cause != nil || err != nil {
+	if cause, err := p.Log.Integrity.Damage(); cause != nil || err != nil { // partition.DamagedFile must be gone now
 		return
 	}
 

@@ -82,14 +82,16 @@ func (p *Replica) Patch(req replicastate.FetchRequest, rp *kmsg.FetchResponseTop
 	*rp = kmsg.NewFetchResponseTopicPartition()
 	rp.Partition = p.Key.Index
 	rp.RecordBatches = ps.records
-	rp.LastStableOffset = math.MaxInt64 // stands for the leader's log end, so the copy does not count as caught up
+	// Between brokers this field carries the leader's log end. That is unknown, and the copy must not seem caught up.
+	rp.LastStableOffset = math.MaxInt64
 	ps.records = nil
 	ps.unconfirmed = true
 }
 
-// preparePatch looks in the old files for the batches that the leader cannot read, to fill that gap in this follower's
-// new copy. erased is the offset below which the new copy may lack tombstones. It reports whether it has more to read
-// at once.
+// preparePatch is step 2. It reports whether it has more to read at once.
+//
+// erased is the offset below which the new copy may lack tombstones. No patch begins below it, because old batches
+// could bring back deleted keys.
 func (c *newCopy) preparePatch(erased int64, log *slog.Logger) (more bool) {
 	ps := &c.patches
 	ps.mu.Lock()
@@ -97,7 +99,7 @@ func (c *newCopy) preparePatch(erased int64, log *slog.Logger) (more bool) {
 	alreadyTried := ps.hasTried && ps.triedAt == at
 	due := ps.wanted && !alreadyTried
 	ps.mu.Unlock()
-	if !due || at.End < erased { // below that, old batches could bring back keys whose tombstones are gone
+	if !due || at.End < erased {
 		return false
 	}
 	if err := c.openOldFiles(); err != nil { // tried again in the next round
@@ -110,7 +112,7 @@ func (c *newCopy) preparePatch(erased int64, log *slog.Logger) (more bool) {
 		return false
 	}
 	if !found {
-		return true // the next round skips further
+		return true // at.End lies more than repairStepBytes ahead; the next call goes on from here
 	}
 	records, err := old.Continuation(at.End, at.Epoch, patchBytesMax)
 	if err != nil {

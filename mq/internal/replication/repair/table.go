@@ -38,7 +38,7 @@ type damage struct {
 	// Owned by Repairer.Run.
 	notBefore    time.Time      // of the next attempt to begin the repair
 	claimedBytes int64          // the disk space that is set aside for its new copy, until notBefore
-	sealed       bool           // no other replica is in sync to copy from, so the log continues in a new segment
+	sealed       bool           // the log was told to go on in a new segment, for lack of a replica to copy from
 	progress     progress       // for how long the repair has stood still
 	reread       rereadProgress // how far another attempt to read the log has got, after an I/O error
 }
@@ -58,7 +58,8 @@ type newCopy struct {
 	progress  progress
 	// caughtUpEnd is where the log ended when it had caught up with the leader.
 	caughtUpEnd int64
-	// verifiedOffset is the offset below which the copy has been verified. Beyond caughtUpEnd it is pastEnd.
+	// verifiedOffset is the offset below which the copy has been verified. Records after caughtUpEnd need no check,
+	// so from there it jumps to the constant pastEnd, which means done.
 	verifiedOffset int64
 	old            oldFiles // the quarantined files
 }
@@ -108,7 +109,7 @@ func (t *table) begin(c *newCopy) {
 	wake.Up(t.wake)
 }
 
-// drop forgets d or c, of which the other is nil, unless something else has taken its place.
+// drop removes a replica's entry if that is still the one that the caller knows: d or c, with nil for the other.
 func (t *table) drop(key logdir.Key, d *damage, c *newCopy) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -16,15 +16,15 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// The core changes the ISR by writing the partition's state znode, and this file does that I/O. Invariant: the core
-// learns the outcome of each write and each read, even if that outcome is "unknown".
+// A replica's core, the state machine replicastate.Replica, changes the ISR by writing the partition's state znode.
+// This file does that I/O. Invariant: the core learns the outcome of each write and each read, even if it is "unknown".
 //
 //  1. writeState sends a write that is conditional on the znode's version.
 //  2. If the write is refused or its response is lost, the core asks for a read.
 //  3. The stateReader syncs with ZooKeeper's leader, reads the state, and passes it to the core.
 //
-// The core is the replica's state machine, replicastate.Replica. withCore calls it under the replica's mutex.
-// withRoleApplied also locks the log, to apply a new role to it.
+// withCore calls the core under the replica's mutex. A new state may make the replica a leader or a follower, so it
+// goes through withRoleApplied, which also locks the log and applies that role to it.
 
 // writeState starts a conditional write of the partition's state.
 func (p *Replica) writeState(w *replicastate.StateWrite) {
@@ -37,8 +37,8 @@ func (p *Replica) writeState(w *replicastate.StateWrite) {
 	id := w.ID
 	p.shared.log.Debug("partition state", "topic", p.topic, "partition", p.key.Index, "reason", w.Reason, "isr", w.State.ISR, "version", w.Version)
 	ops := replicastate.StateOps(p.topic, p.key.Topic, p.key.Index, w.State, w.Version, w.Joins)
-	// This ISR results from the replicas comparing their logs to find the best. A broker that is no longer assigned may
-	// have deleted its log since, so the write must check the assignment too.
+	// Some writes choose the ISR by comparing the replicas' logs. A broker that is no longer assigned may have deleted
+	// its log since the comparison, so such a write must check the assignment too.
 	if w.Reason.ChoosesISR() {
 		check, assigned := p.assignmentCheck(w.State.ISR)
 		if !assigned {
@@ -153,7 +153,7 @@ func (p *Replica) applyState(mp *metadata.Partition) {
 }
 
 // rereadIfStale asks the session to read the partition's state again, if a request has named a newer leader epoch than
-// this replica knows (R8).
+// this replica knows.
 func (p *Replica) rereadIfStale(code kerr.Code) {
 	if code != kerr.UnknownLeaderEpoch {
 		return

@@ -25,13 +25,12 @@ import (
 // A replica without another copy can only be repaired from its own files, while its broker is stopped. Invariant: the
 // report of the losses, and a copy of each original file, are on the disk before that file changes.
 //
-//  1. plan reads the broker's own files, the journal and all partitions, and changes nothing.
-//  2. apply writes the report, and repairs the partitions and then the journal.
-//  3. apply leaves a consent for the changes that only a starting broker can make in ZooKeeper.
-//
-// The journal is the log in which package packfs keeps small partitions together. A salvage is the plan for keeping
-// what is intact of one partition. A consent is a file that records what the operator, by running the repair, has
-// allowed the next start to do.
+//  1. plan reads the broker's own files and all partitions, and changes nothing. For each damaged partition it makes a
+//     salvage: a plan for keeping what is intact. In the mode Plan, the repair ends here.
+//  2. apply writes the report, and repairs the partitions that have directories of their own. Then it repairs the
+//     journal, the log in which package packfs keeps small partitions together.
+//  3. The repair cannot write to ZooKeeper. So apply leaves a consent, a file that tells the next start what the
+//     operator allows: for example, that the last in-sync replica may serve with the records that it has.
 
 // reportFile holds a repair's Damage and Lost. It lies beside the copies of the original files.
 const reportFile = "report.txt"
@@ -51,14 +50,14 @@ type repair struct {
 	disk    vfs.FS
 	root    string
 	mode    Mode
-	process process
+	process process // the brokers and ZooKeeper servers whose directories lie beside root
 	// earlierConsent is the consent of an earlier repair, and consent the one that this repair leaves.
 	earlierConsent, consent logdir.Consent
 	endedCleanly            bool // the broker ended gracefully
 	// partitionsMayHaveMoved says that the saved high watermarks may name a partition that is in another directory now.
 	partitionsMayHaveMoved bool
 	topicNames             map[zklayout.ID]string
-	watermarks             map[logdir.Key]int64
+	watermarks             map[logdir.Key]int64              // the saved high watermarks
 	journal                *packfs.Salvaged                  // nil if there is none
 	diskSalvages           map[logdir.Key]*partition.Salvage // the plans for damaged partitions with directories of their own
 	journalSalvages        []*partition.Salvage              // the plans for damaged partitions in the journal
@@ -90,7 +89,7 @@ func repairBroker(ctx context.Context, disk vfs.FS, dir string, mode Mode, p pro
 	apply := mode != Plan
 	takeLock := vfs.LockShared
 	if apply {
-		restoreOwner := owner.Keep(disk, dir)
+		restoreOwner := owner.Keep(disk, dir) // files that the superuser creates go to the directory's owner
 		defer func() { err = errors.Join(err, restoreOwner()) }()
 		takeLock = vfs.Lock
 	}
@@ -135,8 +134,8 @@ func (r *repair) listRoot(dir string) ([]string, error) {
 		return nil, err
 	}
 
-	used := slices.Contains(names, identityFile) || (slices.Contains(names, topicsDir) && slices.Contains(names, lockFile))
-	if !used && !isMember {
+	hasBrokerFiles := slices.Contains(names, identityFile) || (slices.Contains(names, topicsDir) && slices.Contains(names, lockFile))
+	if !hasBrokerFiles && !isMember {
 		return nil, fmt.Errorf("%s is no data directory of a broker", dir)
 	}
 	return names, nil
@@ -162,6 +161,7 @@ func parsePartitionName(name string) (logdir.Key, bool) {
 	return logdir.Key{Topic: id, Index: int32(i)}, badID == nil && badIndex == nil
 }
 
+// plan fills in the Report, the salvages and the consent.
 func (r *repair) plan() error {
 	if err := r.planOwnFiles(); err != nil {
 		return err
@@ -250,6 +250,7 @@ func (r *repair) label(key logdir.Key) string {
 	return fmt.Sprintf("topic with id %s partition %d", key.Topic, key.Index)
 }
 
+// describe adds a partition's damage and losses to the Report.
 func (r *repair) describe(key logdir.Key, s *partition.Salvage) {
 	label := r.label(key)
 	lostBefore := len(r.Lost)

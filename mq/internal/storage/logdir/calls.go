@@ -13,25 +13,29 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// A hanging disk returns no error, so the broker notices it by calls that do not end. The test file (probeFile) is
-// written only to find out whether a directory works. A directory is fenced once its path may lead to other files.
+// A hanging disk returns no error, so the broker notices it by calls that do not end. This file reports the beginning
+// and the end of each call to one of a data directory's two stall detectors:
+//
+//   - vital gets the calls that appends and reads wait for. It also gets those on probeFile, which is written only to
+//     test the directory.
+//   - nonVital gets the calls that prove no stall by themselves. They concern the directory's own small files, or move
+//     or free so many bytes that they may take long on a healthy disk.
 
 // bulkBytes is the amount of unsynced data above which a sync may take long even on a healthy disk.
 const bulkBytes = 32 << 20
 
-// watchedDisk wraps a disk, and reports the beginning and the end of each call to one of two stall detectors. The vital
-// detector gets the calls that appends, reads and test writes wait for. The nonVital one gets the calls that prove no
-// stall by themselves: they concern the directory's own small files, or move or free so many bytes that they may take
-// long on a healthy disk. After Dir.Fence, the calls that open or change a path fail.
+// watchedDisk wraps a disk, and reports its calls to the detectors. After Dir.Fence, the calls that open or change a
+// path fail, because the path may lead to other files by then.
 type watchedDisk struct {
 	disk      vfs.FS
-	condition *condition
+	condition *condition // has the directory's root, its detectors and the flag that Dir.Fence sets
 	// shared says that the disk is a bulkio.FS. Its syncs of directories, and the first one of a file, may wait for all
 	// that any process has written to the volume, and so are not vital.
 	shared bool
 }
 
-// detectorFor returns the detector for calls on a path. Only the topics and the test file are vital.
+// detectorFor returns the detector for calls on a path. Within the data directory, only the topics and probeFile are
+// vital.
 func (d watchedDisk) detectorFor(name string) *stall.Detector {
 	c := d.condition
 	rest, inside := strings.CutPrefix(filepath.ToSlash(name), c.root)

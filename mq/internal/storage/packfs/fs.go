@@ -15,12 +15,16 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// Most methods here have two branches. If lockIfPacked succeeds (it accepts a nil Dir), the call works on the directory
-// in memory, and unlockAndTrim then shortens the journal if that is due. Otherwise the call goes to the disk, and
-// noteDiskChange remembers that the parent, which is the root or a topic's directory, needs a sync.
+// Partitions have their files in root/topic/partition. The directory of a small partition is "packed": it is kept in
+// memory, and its changes go to one journal that all such directories share. This file routes each call of vfs.FS.
+// locate looks up the path, and then most methods have two branches:
 //
-// Unpacking moves a directory to the disk, and writes Config.MarkerFile last. So that file shows that a directory on
-// the disk is complete.
+//   - lockIfPacked succeeds. The call works in memory, and unlockAndTrim then shortens the journal if that is due.
+//   - lockIfPacked fails, as it does for a nil Dir. The call goes to the disk. If it may have added or removed a name
+//     in a parent (the root or a topic's directory), noteDiskChange remembers that for the parent's next SyncDir.
+//
+// A packed directory can be unpacked, which moves it to the disk and writes Config.MarkerFile last. So a partition's
+// directory on the disk counts only if it has that file.
 
 // FS overlays a disk with packed directories, which exist only in memory and in a journal. Each call goes to the packed
 // directory that its path lies in, or else to the disk. Everything below the root must be changed through the FS.
@@ -32,11 +36,12 @@ type FS struct {
 	flusher *wal.Flusher
 	journal journal
 
+	// These decide when the journal is rewritten, to shorten it or to rid it of deleted data.
 	bytes       atomic.Int64 // of all packed directories
 	rewriting   atomic.Bool  // a goroutine is rewriting the journal; only one may
 	hasDeadData atomic.Bool  // the journal may hold data that no file has any more
-	// erasures counts the deletions of data that were announced since the journal's last rewrite, and lastErasures
-	// those that led to that rewrite.
+	// erasures counts the announced deletions of data that wait for the next rewrite. lastErasures is how many the last
+	// rewrite served.
 	erasures, lastErasures atomic.Int64
 	retryTrimAtBytes       atomic.Int64 // after a failed trim: the journal size at which to retry
 
@@ -96,11 +101,11 @@ func pathError(op, name string, err error) error {
 	return &fs.PathError{Op: op, Path: name, Err: err}
 }
 
-// explainMissing replaces "does not exist" with the journal's error if the journal is unreadable, since the missing
-// directory may be in it.
+// explainMissing keeps a caller from concluding that a partition does not exist while the journal, which may hold it,
+// is unreadable. It replaces "does not exist" with the journal's error, for a partition's directory or marker file.
 func (f *FS) explainMissing(at place, err error) error {
-	decidesExistence := at.depth == depthDir || at.inside == f.cfg.MarkerFile
-	if failed := f.Err(); failed != nil && errors.Is(err, fs.ErrNotExist) && decidesExistence {
+	standsForPartition := at.depth == depthDir || at.inside == f.cfg.MarkerFile
+	if failed := f.Err(); failed != nil && errors.Is(err, fs.ErrNotExist) && standsForPartition {
 		return failed
 	}
 	return err
@@ -164,10 +169,11 @@ func (f *FS) Remove(name string) error {
 	return f.disk.Remove(name)
 }
 
-// beforeRemoval syncs the journal before a parent or a marker file is removed from the disk. Otherwise a crash could
-// bring back a packed directory whose drop was not durable yet.
+// beforeRemoval is called before a name leaves the disk. For a topic's directory or a marker file it syncs the journal,
+// which may have an unsynced record that a partition there is no longer packed. If a crash lost that record but kept
+// the removal, the old packed directory would come back.
 func (f *FS) beforeRemoval(at place) error {
-	f.forgetCreation(at) // if the name is created again, the root needs another sync
+	f.forgetCreation(at) // if a topic's directory is created again, the root needs another sync
 	if at.depth == depthTopic || at.inside == f.cfg.MarkerFile {
 		return f.journal.flush()
 	}
@@ -209,7 +215,7 @@ func (f *FS) MkdirAll(name string, perm fs.FileMode) error {
 	}
 	err := f.disk.MkdirAll(name, perm)
 	if err == nil && at.depth >= depthDir {
-		f.noteMkdirAll(at) // unlike the loop below, it has the root synced only once for each topic
+		f.noteMkdirAll(at) // the topic's directory needs a sync; the root too, at the first such call for the topic
 		return nil
 	}
 	// The path is above the partitions, or the call has failed at an unknown level. Any level may be new.
