@@ -14,7 +14,8 @@ import (
 //
 //  1. handleResult or a change of leader sets recovering, which stops all sending.
 //  2. When no batch is in flight any more, endRecoveryLocked returns the failed ones to the front of the queue.
-//  3. If a batch has failed for good, the sequence has a gap. bumpEpochLocked then starts a new one (KIP-360).
+//  3. If a batch has failed for good, the sequence has a gap, and needsEpochBump is set (producer_rejection.go).
+//     bumpEpochLocked then starts a new sequence (KIP-360).
 //  4. Sending resumes after a backoff.
 //
 // pp.queue has the batches to send, and pp.sent those that are in flight or have failed. A sink is the sender for one
@@ -79,13 +80,13 @@ func (pp *producerPartition) handleResponseLocked(i int, r producerResult) {
 	case r.code == 0, r.code == ErrDuplicateSequenceNumber:
 		pp.failures = 0
 		if b.pid == pp.pid && b.epoch == pp.epoch {
-			pp.knownToBroker = true
+			pp.knownToBroker = true // from now on the broker checks the order of this sequence
 		}
 		b.setResult(r.baseOffset, r.appendTime)
 		pp.finishBatchLocked(pp.removeSentLocked(i))
 	case isSequenceError(r.code) && !pp.p.cfg.DisableIdempotence:
 		pp.outOfSequenceLocked(i, r)
-	case r.code.Retriable() && !pp.unknownForLongLocked(r):
+	case r.code.Retriable() && !pp.unknownForLongLocked(r): // a missing topic is retried only for UnknownTopicTimeout
 		b.maybeWritten = b.maybeWritten || !notWritten(r.code)
 		pp.recovering = true
 		stillLeads := r.code == ErrNotEnoughReplicas || r.code == ErrNotEnoughReplicasAfterAppend || r.code == ErrConcurrentTransactions
@@ -177,7 +178,7 @@ func (pp *producerPartition) setLeader(s *producerSink, leaderEpoch int32) {
 
 	pp.sink = s
 	pp.leaderEpoch = leaderEpoch
-	pp.scheduled = false
+	pp.scheduled = false // the new sink does not list the partition as ready yet
 	if s == nil {
 		return
 	}

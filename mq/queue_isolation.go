@@ -11,34 +11,37 @@ import (
 // that a further one counts against the right message. A receiver does that in an isolation:
 //
 //  1. A broker reports a suspect. The receiver releases what it has fetched, and waits for its running handlers.
-//  2. One of its sessions fetches a single suspect, and a handler runs it.
-//  3. When the verdict is saved, step 2 repeats, until no broker has a suspect.
+//  2. Its session with that broker fetches a single suspect, and a handler runs it.
+//  3. When the broker has saved the handler's result, the verdict, step 2 repeats, until no broker has a suspect.
+//
+// A handler that takes hours must not stop the receiver, so the wait of step 1 ends after handlersWaitMax:
+//
+//   - If some handler is idle, it runs the suspect beside the busy ones (mayFetchSuspectLocked).
+//   - If none is, the receiver is stuck, and ends the isolation (advanceIsolationLocked).
 //
 // Only one receiver of a Client isolates at a time. queue_isolation_gate.go keeps the others from running meanwhile.
-//
-// A receiver has one group member for each priority, and a member has one session with each broker that it fetches
-// from. A lease is a fetched message whose lock a session holds, and a verdict is its handler's result.
 
 // isolation is a receiver's state while it runs suspects.
 type isolation struct {
+	// beginIsolationLocked sets these.
 	active bool
 	since  time.Time
-	// progressAt is when the receiver last had a suspect or an idle handler. After handlersWaitMax without either, the
-	// receiver is stuck. It then lets the Client's other receivers isolate, until one of its handlers asks for a
-	// message.
-	progressAt time.Time
-	stuck      bool
-	fetcher    *shareSession // its fetch of a suspect is in flight
-	suspect    *lease        // the suspect, until its verdict is saved
-	run        suspectRun
-	gate       *isolationGate
+	gate   *isolationGate // holds the Client's other receivers back
+
+	// Each suspect sets first fetcher, and then suspect and run instead.
+	fetcher *shareSession // its fetch of a suspect is in flight
+	suspect *lease        // the fetched message, until its verdict is saved
+	run     suspectRun    // whether a handler may start it
+
+	progressAt time.Time // when the receiver last had a suspect or an idle handler
+	stuck      bool      // set handlersWaitMax after progressAt; cleared when a handler asks for a message
 }
 
 // occupied reports whether a suspect is being fetched, or has no saved verdict yet.
 func (iso *isolation) occupied() bool { return iso.suspect != nil || iso.fetcher != nil }
 
 const (
-	// handlersWaitMax is how long suspects wait for running handlers. One that takes hours must not stop the receiver.
+	// handlersWaitMax is how long suspects wait for the receiver's own running handlers.
 	handlersWaitMax = 30 * time.Second
 	// othersPause is how long an isolation pauses the Client's other receivers at first. Suspects wait for their
 	// running handlers for half of that time.
@@ -67,7 +70,7 @@ func (r *receiver) advanceIsolationLocked() {
 	wanted := next != nil && !iso.stuck
 	switch {
 	case iso.active && wanted:
-		wake.Up(next.wake)
+		wake.Up(next.wake) // it fetches once mayFetchSuspectLocked allows that
 	case iso.active:
 		r.endIsolationLocked()
 	case wanted && !r.stopped():
@@ -78,7 +81,7 @@ func (r *receiver) advanceIsolationLocked() {
 // advanceSuspectLocked supervises the current suspect until it has a verdict, and lets it go when that is saved.
 func (r *receiver) advanceSuspectLocked(now time.Time) {
 	l := r.isolation.suspect
-	if l.state < leaseSettled { // it is neither settled nor lost
+	if l.state < leaseSettled { // it has no verdict yet, and its lock is not lost
 		r.superviseSuspectLocked(now)
 		return
 	}
@@ -109,12 +112,13 @@ func (r *receiver) endIsolationLocked() {
 	r.refetchLocked()
 }
 
-// refetchLocked releases the fetched messages, and has all sessions fetch anew in their new mode.
+// refetchLocked releases the fetched messages, and has all sessions fetch anew, since their modeLocked has changed. A
+// receiver has one group member for each priority, and a member has one session with each broker that it fetches from.
 func (r *receiver) refetchLocked() {
 	for _, m := range r.members {
 		m.releaseFetchedLocked()
 		for _, s := range m.sessions {
-			s.backlogExpectedAt = time.Now()
+			s.backlogExpectedAt = time.Now() // lower priorities must not overtake the released messages
 			wake.Up(s.wake)
 		}
 	}
@@ -151,6 +155,8 @@ func (s *shareSession) mayFetchSuspectLocked() bool {
 		return false
 	}
 
+	// handedOut counts the messages that handlers have: r.handedOut in this receiver, and r.q.c.handedOut in the whole
+	// Client. So once the own handlers are idle, the second count is that of the other receivers.
 	waited := time.Since(iso.since)
 	awaitsOtherReceivers := r.q.c.handedOut.Load() > 0 && waited < othersPause/2
 	ownHandlersIdle := r.idleHandlers == r.pace.Handlers && r.handedOut == 0
@@ -165,11 +171,11 @@ func (s *shareSession) modeLocked() share.Mode {
 	case s.r.q.cfg.IgnoreSuspects:
 		return share.Relaying // delivers suspects like other messages, and only marks them
 	case s.r.isolation.active:
-		return share.Alone
+		return share.Alone // step 2
 	case s.hasSuspects:
 		return share.SkipSuspects // the receiver knows of them, and cannot run them yet
 	}
-	return share.StopAtSuspect
+	return share.StopAtSuspect // leads to the report of step 1
 }
 
 // isolateAfterFetchLocked applies the result of a fetch to the isolation, once its messages are ready.
@@ -177,13 +183,14 @@ func (s *shareSession) isolateAfterFetchLocked(result *fetchResult) {
 	iso := &s.r.isolation
 	if iso.fetcher == s {
 		iso.fetcher = nil
-		s.hasSuspects = len(result.leases)+len(result.skipped) > 0 // only an empty fetch shows that none is left
+		// Only an empty fetch shows that none is left. skipped has fetched offsets without a message for this queue.
+		s.hasSuspects = len(result.leases)+len(result.skipped) > 0
 		if len(result.leases) > 0 {
 			s.r.beginSuspectRunLocked(&result.leases[0])
 		}
 	}
 	if iso.active {
-		s.member.releaseFetchedLocked()
+		s.member.releaseFetchedLocked() // the fetch may have been sent before the isolation began
 	}
 	if iso.active || s.hasSuspects {
 		s.r.advanceIsolationLocked()

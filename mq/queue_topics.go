@@ -21,6 +21,7 @@ import (
 // if a topic is deleted while messages or receivers need it. The topics that it creates are "owned": they have a
 // setting that lets Queue.Delete delete them.
 
+// The queue's files pass these arguments when they look up topics.
 const (
 	withoutCreating = false // for Cluster.Track: its refreshes do not ask the brokers to create missing topics
 	onlyTheseTopics = false // for Cluster.Metadata: not all topics of the cluster
@@ -132,7 +133,7 @@ func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
 	for id := range q.c.cluster.View().Brokers {
 		requestCtx, end := skipper.ask(ctx, id)
 		configs, _ := q.configsAt(requestCtx, id, kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(id)), share.KeyLetterPrefix) // most clients lack the permission; the prefix is then empty
-		_ = end(nil, true)
+		_ = end(nil, true)                                                                                                     // only releases requestCtx, since errors are ignored here
 		prefix := configs[share.KeyLetterPrefix]
 		enforced := !vivarium || !prefix.Default // vivarium's brokers insist only on a prefix that was configured
 		if enforced && !strings.HasPrefix(name, prefix.Value) {
@@ -146,8 +147,10 @@ func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
 		return fmt.Errorf("QueueConfig.DeadLetters: %w", err)
 	}
 	if vivarium && q.cfg.jobQueue && q.cfg.DeleteFinished {
-		q.allowDeletingLetters(ctx)
+		q.allowDeletingLetters(ctx) // those that are redriven or dropped
 	}
+
+	// A topic that existed already may lack the setting.
 	return q.c.retry(ctx, func() error {
 		configs, err := q.c.topicConfigs(ctx, name, share.KeyTakesLetters)
 		if err != nil || configs[share.KeyTakesLetters].Value == "true" {

@@ -120,7 +120,8 @@ func (c *conn) run() {
 	defer c.cancel()
 	defer c.outputMemory.Close()
 
-	// Three events end the connection from outside: the gateway's Close, its Shutdown, and the end of the session.
+	// Three contexts end the connection from outside. In this order, they end with the gateway's Close, with its
+	// Shutdown, and with the session.
 	defer context.AfterFunc(c.g.shell.Context, func() { gateway.HangUp(c.socket) })()
 	defer context.AfterFunc(c.g.shell.Server.Open(), c.drain)()
 	defer context.AfterFunc(c.session.Context(), func() { c.stop(c.session.Cause(errLostCluster)) })()
@@ -273,7 +274,7 @@ func (c *conn) awaitRepliesTaken() error {
 func (c *conn) flushAndSendReceipts(ctx context.Context) error {
 	ids := c.receiptsAfterFlush
 	c.receiptsAfterFlush = nil
-	err := errors.Join(c.channel.Flush(ctx), c.channel.Settle(ctx))
+	err := errors.Join(c.channel.Flush(ctx), c.channel.Settle(ctx)) // the publications, and the acknowledgements
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if err != nil {

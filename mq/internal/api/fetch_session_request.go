@@ -22,13 +22,6 @@ import (
 //	kind          example               the part is read
 //	urgentChange  an append             at once, and may cause a response
 //	minorChange   a new high watermark  only into a response that is sent anyway
-//
-// So one fetch may be read many times. The repeats have read.Again set, which tells the replica that the follower has
-// not reported its position anew.
-//
-// A part is joining if the follower has caught up but is outside the ISR. A leader adds a follower to the ISR when that
-// fetches, but this follower has no reason to name the partition again. So at the time joinAt, repeatJoining has the
-// joining parts read as if it had.
 
 // sessionFetch is one request in a follower's fetchSession. It holds the session's lock until it responds.
 //
@@ -46,6 +39,26 @@ type sessionFetch struct {
 	partitions    int
 	recordBytes   int
 	reservedBytes int // the limit of recordBytes, taken from Server.responseBudget
+}
+
+// run responds if there is something to send or the wait is over. Otherwise it parks the request.
+//
+// It also wakes for the joining parts: those in which the follower has caught up but is outside the ISR. A leader adds
+// a follower to the ISR when that fetches, but this follower has no reason to name the partition again. So at the time
+// joinAt, repeatJoining has those parts read as if it had.
+func (op *sessionFetch) run() {
+	for {
+		left := time.Until(op.until)
+		if op.tryRespond(left <= 0) {
+			return
+		}
+		if len(op.joining) > 0 {
+			left = min(left, time.Until(op.joinAt))
+		}
+		if op.parking.park(op, left) {
+			return
+		}
+	}
 }
 
 // tryRespond reads the changed partitions. If there is something to send, or force is set, it responds, unlocks the
@@ -140,7 +153,7 @@ func (op *sessionFetch) readPart(part *followerPart, kind changeKind) {
 	send := false
 	switch {
 	case op.awaitsLeadership(part, res.Code):
-		part.read.Again = false // the replica has not recorded the follower's position
+		part.read.Again = false // the next read is no repeat, since this one has not recorded the follower's position
 	case res.EndsFetch(n):
 		part.open = false
 		delete(op.joining, part)
@@ -160,7 +173,8 @@ func (op *sessionFetch) readPart(part *followerPart, kind changeKind) {
 	op.recordBytes += n
 }
 
-// keepOpen prepares the next read of a partition that has returned no records.
+// keepOpen prepares the next read of a partition that has returned no records. That read repeats the same fetch, and
+// Again tells the replica that the follower has not reported its position anew.
 func (op *sessionFetch) keepOpen(part *followerPart, res *backend.ReadResult) {
 	part.read.Again = true
 	if res.Outside { // of the ISR
@@ -193,7 +207,7 @@ func (op *sessionFetch) sendOrPostponeOffsets(part *followerPart, res *backend.R
 
 // awaitsLeadership reports whether the local replica has yet to learn what the follower knows: that it is the leader.
 // The fetch then waits for the new role. Refused followers would retry again and again, for every partition of a
-// starting broker.
+// starting broker. If part.p is no longer the broker's replica of the partition, there is nothing to wait for.
 func (op *sessionFetch) awaitsLeadership(part *followerPart, code kerr.Code) bool {
 	notLeader := code == kerr.UnknownLeaderEpoch || code == kerr.NotLeaderOrFollower
 	return notLeader && part.p != nil && op.s.backend.Logs.Replica(part.key.topic, part.key.index) == part.p
@@ -204,22 +218,6 @@ func (op *sessionFetch) awaitsLeadership(part *followerPart, code kerr.Code) boo
 func (op *sessionFetch) resume() {
 	op.cl.inline = true
 	op.cl.conn.runOnPoller(op.run)
-}
-
-// run responds if there is something to send or the wait is over. Otherwise it parks the request.
-func (op *sessionFetch) run() {
-	for {
-		left := time.Until(op.until)
-		if op.tryRespond(left <= 0) {
-			return
-		}
-		if len(op.joining) > 0 {
-			left = min(left, time.Until(op.joinAt))
-		}
-		if op.parking.park(op, left) {
-			return
-		}
-	}
 }
 
 // endWait implements longPoll: it makes the request respond now, because another has arrived behind it.

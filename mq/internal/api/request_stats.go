@@ -90,7 +90,7 @@ func (l *latencies) stats() RequestStats {
 		counts[i] = l.buckets[i].Load()
 		s.Count += counts[i]
 	}
-	if l.mu.newer == nil {
+	if l.mu.newer == nil { // the first call: copied is zero, so these zero counts become older at once
 		l.mu.newer = new([latencyBuckets]int64)
 	}
 	if time.Since(l.mu.copied) >= latencyWindow {

@@ -115,7 +115,7 @@ func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
 	if own != nil {
 		// Entries keep the order of a connection's writes. So an earlier write that is still pending has no entry: the
 		// leader refused it for lack of space, and that reply must go first.
-		s.refuseForSpace(s.requests[own.previousSeq])
+		s.refuseForSpace(s.requests[own.previousSeq]) // usually nil, and then nothing happens
 	}
 
 	t := s.tree.Load()
@@ -287,7 +287,7 @@ func (s *loop) notify(e *tree.Event) {
 func (s *loop) afterApplying() {
 	s.answerSyncs()
 	s.answerRefused()
-	s.passFence()
+	s.passFence() // submissions to a new leader wait until its earlier proposals are applied
 	s.checkServing()
 	s.retryBacklog()
 	s.snapshots.checkSpaceAfterWrites()
@@ -305,7 +305,7 @@ func (s *loop) replaceTree(t *tree.Tree) {
 	s.digests.Record(s.applied, t.Digest())
 	s.identity = identity.OfTree(t)
 	if t.Applied() == 0 {
-		s.moveState = moveState{noStoredConfig: true}
+		s.moveState = moveState{noStoredConfig: true} // for Config.Relocate: an empty tree has no addresses of servers
 	}
 	s.announceInfo()
 	conns := s.front.sessionConnsLocked()

@@ -56,7 +56,7 @@ func (r *Salvaged) readHistory(durable zab.Zxid, to Replay) (zab.Zxid, error) {
 const endOfHistory zab.Zxid = 0
 
 // restoreSnapshot restores the newest intact snapshot, and returns its zxid, or 0 if there is none. It only checks the
-// older snapshots for damage.
+// older snapshots for damage. Files may have been set aside, so locate says where each is now.
 func (r *Salvaged) restoreSnapshot(snapshots []zab.Zxid) (restored zab.Zxid, err error) {
 	s := r.s
 	into := s.cfg.Restore
@@ -97,7 +97,7 @@ func (r *Salvaged) replayLog(w *logWalk, hadLog bool) error {
 			r.Damage = append(r.Damage, damagef(dir, "%v", f))
 		}
 	}
-	if log.Next > 0 {
+	if log.Next > 0 { // Next is above every zxid that the log is known to have had
 		r.epoch = zab.Zxid(log.Next - 1).Epoch()
 	}
 	return err
@@ -113,7 +113,7 @@ func opens(fsys vfs.FS, dir string) bool {
 type logWalk struct {
 	to       Replay
 	last     zab.Zxid // of the snapshot, or of the last entry passed on
-	maybeGap bool     // records above last may be missing
+	maybeGap bool     // records above last may be missing; a loss sets it, and the next entry decides and clears it
 	gaps     int
 }
 
@@ -131,7 +131,7 @@ func (w *logWalk) lost(l wal.Loss) error {
 	}
 	// Payload is set only if the loss is one record with an intact header, so that First is its zxid.
 	coveredBySnapshot := l.Payload != nil && zab.Zxid(l.First) <= w.last
-	w.maybeGap = !coveredBySnapshot
+	w.maybeGap = !coveredBySnapshot // zxids ascend, so a snapshot that covers this loss covers the earlier ones too
 	return nil
 }
 

@@ -20,8 +20,9 @@ import (
 // This file writes one partition of a backup, a Section, to each of its replicas:
 //
 //  1. withLogs opens the replicas' logs, and startAt gives them the section's start offset.
-//  2. The batches are appended unchanged. Those of the coordinators' topics are also scanned.
-//  3. Further records abort the open transactions and remove the group members that clientScan has found.
+//  2. The batches are appended unchanged. In the coordinators' topics, clientScan also looks for open transactions and
+//     group members, and offsetScan for committed offsets of deleted topics.
+//  3. Further records abort those transactions and remove those members.
 //
 // The plan says which brokers' directories are restored here, so a partition may have no replica to write.
 
@@ -70,7 +71,7 @@ func (w *restorer) withLogs(s *Section, write func(*logSet) error) (err error) {
 		}
 	}()
 
-	const replicationFactor = 1
+	const replicationFactor = 1 // it decides min.insync.replicas, which is not used here
 	settings := w.defaults.PartitionSettings(new(metadata.Image), &metadata.Topic{Name: s.Topic, Config: t.Config}, replicationFactor)
 	settings.Harden() // turns syncs on, so that the disk writes while the backup is still being read
 	key := logdir.Key{Topic: t.ID, Index: s.Partition}

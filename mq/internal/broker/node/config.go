@@ -58,8 +58,8 @@ const (
 	nodeSession   = 6 * time.Second // after which a silent broker is given up
 )
 
-// complete validates the configuration, fills in Server and Broker, and returns all nodes. The node's server accepts a
-// super user with this password.
+// complete validates the configuration, fills in Server and Broker, and returns all nodes. password is for the server's
+// super user, as whom the node reconfigures the ensemble.
 func (c *Config) complete(password string) ([]nodeHost, error) {
 	hosts, err := c.hosts()
 	if err != nil {
@@ -70,7 +70,7 @@ func (c *Config) complete(password string) ([]nodeHost, error) {
 	if err := c.fillIn(hosts, password); err != nil {
 		return nil, c.invalid(err)
 	}
-	// DescribeConfigs must not take the values that fillIn has computed for changes by the program.
+	// DescribeConfigs shows where each value comes from. These keys keep their source, although fillIn has set them.
 	c.Broker.NoteDerived(given, "zookeeper.session.timeout.ms")
 	if len(c.Voters) > 0 { // with Hosts, the addresses do not come from server.properties
 		c.Broker.NoteDerived(given, "listeners", "advertised.listeners")
@@ -88,7 +88,7 @@ func (c *Config) invalid(err error) error {
 
 // Validate is mq.NodeConfig.Validate.
 func (c Config) Validate() error {
-	if _, err := c.complete("unused"); err != nil {
+	if _, err := c.complete("unused"); err != nil { // c is a copy, and no server will see this password
 		return err
 	}
 	_, err := c.isFresh() // fails if the directory has another node's data
@@ -101,7 +101,7 @@ func (c Config) Validate() error {
 // fillIn completes Server and Broker.
 func (c *Config) fillIn(hosts []nodeHost, password string) error {
 	own := hosts[slices.IndexFunc(hosts, c.isOwn)]
-	private := zk.NewMemoryNetwork()
+	private := zk.NewMemoryNetwork() // between the broker and its own server
 	if err := c.reconcileNested(); err != nil {
 		return err
 	}
@@ -114,7 +114,7 @@ func (c *Config) fillIn(hosts []nodeHost, password string) error {
 	s.ID = own.spec().ID
 	s.Servers = nil
 	s.ReconfigEnabled = true
-	s.Relocate = true
+	s.Relocate = true // a node may start with its data at a new address
 	s.Standalone = false
 	for _, h := range hosts {
 		s.Servers = append(s.Servers, h.spec())
@@ -194,7 +194,7 @@ func (c *Config) reconcileNested() error {
 	if c.DataDir == "" && c.FS == nil && nestedDir != "" {
 		c.DataDir = nestedDir
 		c.FS = cmp.Or(c.Broker.FS, c.Server.FS)
-		c.Broker.DataDir = ""
+		c.Broker.DataDir = "" // setDirs puts it below the node's
 	}
 	c.warnOfOverridden()
 	return c.setDirs()

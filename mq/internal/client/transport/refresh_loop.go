@@ -77,7 +77,8 @@ func (c *Cluster) run() {
 		}
 		streak.lastRefresh = time.Now()
 		streak.length++
-		if !failing && scope.hasNewTopic && !scope.notifyAll {
+		forNewTopic := scope.hasNewTopic && !scope.notifyAll // notifyAll: a caller has asked for all topics as well
+		if !failing && forNewTopic {
 			streak.length = 0 // a new topic may take a moment to reach all brokers, so its retries begin with short pauses
 		}
 	}
@@ -99,17 +100,19 @@ func (c *Cluster) backOff(ctx context.Context, streak *refreshStreak) {
 
 // pause waits between two refreshes of a streak: for Config.RefreshBackoff, and then for an extra pause. That extends
 // the whole to a twentieth of the streak's age, because a problem that has lasted long may last forever.
+//
+// A topic's first refresh skips the whole pause. Other urgent causes, such as a broken connection, skip the extra one.
 func (c *Cluster) pause(ctx context.Context, streakLength int, streakAge time.Duration) {
 	backoff := c.pool.cfg.RefreshBackoff(streakLength)
 	extra := min(streakAge/20, refreshPauseMax) - backoff
 	select {
-	case <-time.After(max(backoff, time.Nanosecond)):
+	case <-time.After(max(backoff, timer.Soonest)):
 	case <-c.skipWholePause:
 		return
 	case <-ctx.Done():
 	}
 	select {
-	case <-timer.After(extra):
+	case <-timer.After(extra): // at once if extra is not positive
 	case <-c.skipExtraPause:
 	case <-c.skipWholePause:
 	case <-ctx.Done():
@@ -149,7 +152,7 @@ func (c *Cluster) awaitDue(ctx context.Context, lastFullRefresh time.Time) {
 	pollTimer := c.pool.cfg.Pace.New(period)
 	defer pollTimer.Stop()
 	if len(c.View().Brokers) != 1 {
-		pollTimer.Stop()
+		pollTimer.Stop() // no polling: its case below never runs
 	}
 
 	for {
@@ -158,7 +161,7 @@ func (c *Cluster) awaitDue(ctx context.Context, lastFullRefresh time.Time) {
 			c.pollBrokers()
 			pollTimer.Again()
 			continue
-		case <-c.wake:
+		case <-c.wake: // a caller has asked for a refresh
 		case <-viewExpired:
 			c.checkAllTopicsSoon()
 		case <-ctx.Done():

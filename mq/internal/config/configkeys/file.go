@@ -274,7 +274,7 @@ func (f *File) Value(key string) string {
 func (f *File) Fill(config any, kafkaDefaults bool) map[string]string {
 	rest := map[string]string{}
 	for _, k := range Keys {
-		from := f.firstSet(append([]string{k.Name}, k.Synonyms...)...)
+		from := f.firstSet(append([]string{k.Name}, k.Synonyms...)...) // the key that supplies the value
 		value := f.Value(from)
 		if unit := Find(from).unit(); unit != k.unit() { // a synonym in another unit, such as hours
 			value = strconv.FormatInt(number(value)*unit.Milliseconds(), 10)
@@ -290,7 +290,8 @@ func (f *File) Fill(config any, kafkaDefaults bool) map[string]string {
 				f.Fail(from, "%w", err)
 			}
 		case InProperties, stored:
-			// The key may fall back on a synonym that has a field, as ZooKeeper's connection timeout does.
+			// If the synonym has a field, the key follows it even to Kafka's default. For example,
+			// zookeeper.connection.timeout.ms takes the value of zookeeper.session.timeout.ms.
 			defaultsToField := kafkaDefaults && Find(from).Use == InField
 			if (f.has(from) && !k.Secret()) || defaultsToField {
 				rest[k.Name] = value
@@ -323,7 +324,7 @@ func (f *File) Written() map[string]string {
 // data directories, or -1 if they have none.
 //
 // The stored id wins over node.id, with a warning: earlier releases ignored node.id, so a broker may have data under
-// another id. Only broker.id has to stay below the range from which the cluster generates ids.
+// another id. broker.id must stay below the range from which the cluster generates ids, unless node.id says the same.
 func (f *File) ID(storedID int32) int32 {
 	brokerID := int32(number(f.Value("broker.id")))
 	nodeID := int32(number(f.Value("node.id")))

@@ -21,8 +21,8 @@ func (c *Controller) respond() {
 	if !c.role.Active || !c.hasRequests() {
 		return
 	}
-	// c.toRecheck has the topics that have changed since the last check. Planning needs that set too, and is put off
-	// while reads of /controller or /controller_epoch are in flight.
+	// c.toRecheck has the topics that have changed since the last check. Planning uses that set too, but does not run
+	// while reads of /controller or /controller_epoch are in flight. The set is then kept for it.
 	toRecheck := slices.Sorted(maps.Keys(c.toRecheck))
 	if c.controllerReads == 0 {
 		clear(c.toRecheck)
@@ -47,6 +47,29 @@ func (c *Controller) respond() {
 	c.shutdowns = slices.DeleteFunc(c.shutdowns, c.respondToShutdown)
 }
 
+// respondToCreation replies once the topic has its znode and its states. The id in the znode shows whether this request
+// or another has created the topic.
+func (c *Controller) respondToCreation(name string, r *creation) {
+	t := c.topics[name]
+	if t == nil {
+		return
+	}
+	if t.exists && t.deleting && t.value.ID == r.topic.ID {
+		// A request that stayed pending would create the topic again after the deletion.
+		c.failCreation(name, kerr.UnknownTopicOrPartition, "topic %q was deleted", name)
+		return
+	}
+	if !t.isIdle() || t.deleting || !c.znodeExists(zklayout.TopicPath(name)) {
+		return
+	}
+	switch {
+	case t.value.ID != r.topic.ID:
+		c.failCreation(name, kerr.TopicAlreadyExists, "topic %q already exists", name)
+	case c.hasAllStates(t):
+		c.completeCreation(name)
+	}
+}
+
 // respondToGrowth replies to CreatePartitions once the new partitions have their states, or cannot get them.
 func (c *Controller) respondToGrowth(name string, g *growth) {
 	switch t := c.topics[name]; {
@@ -58,7 +81,7 @@ func (c *Controller) respondToGrowth(name string, g *growth) {
 		c.reply(Reply{Token: g.token})
 	case t.refusedWrites >= refusalsMax: // fail the request, but retry the topic's other writes
 		delete(c.growths, name)
-		t.refusedWrites = 0
+		t.refusedWrites = 0 // at refusalsMax the topic is not planned any more
 		c.enqueueTopic(t)
 		c.refuse(g.token, kerr.RequestTimedOut, "partitions of topic %q could not be written", name)
 	}
@@ -104,27 +127,7 @@ func (c *Controller) hasAllStates(t *topic) bool {
 	return true
 }
 
-func (c *Controller) respondToCreation(name string, r *creation) {
-	t := c.topics[name]
-	if t == nil {
-		return
-	}
-	if t.exists && t.deleting && t.value.ID == r.topic.ID {
-		// A request that stayed pending would create the topic again after the deletion.
-		c.failCreation(name, kerr.UnknownTopicOrPartition, "topic %q was deleted", name)
-		return
-	}
-	if !t.isIdle() || t.deleting || !c.znodeExists(zklayout.TopicPath(name)) {
-		return
-	}
-	switch {
-	case t.value.ID != r.topic.ID:
-		c.failCreation(name, kerr.TopicAlreadyExists, "topic %q already exists", name)
-	case c.hasAllStates(t):
-		c.completeCreation(name)
-	}
-}
-
+// respondToElections ends the requested elections whose partitions have nothing left to plan or write.
 func (c *Controller) respondToElections() {
 	for _, tp := range slices.SortedFunc(maps.Keys(c.elections), compareTP) {
 		e := c.elections[tp]

@@ -16,59 +16,21 @@ import (
 //  1. handleElection puts the elected replica into the role Comparing, in which it serves nobody.
 //  2. The other replicas (r.members) fetch from it as usual. Each fetch is refused, but is that replica's "report": it
 //     names the last epoch and the end of its log (noteReport). A replica without a report is "absent".
-//  3. When all have reported, or the time is over (awaited), decide takes the first row that applies below.
+//  3. When no report is awaited any more, decide finds the best log. The replica then leads, or else writes the outcome
+//     to "the state", which is the partition's state znode (r.state). In the example it would give up the leadership.
 //
-// Most outcomes are written to "the state", which is the partition's state znode (r.state):
+// A verified replica compares too if the state's field Pending says that the leader must not serve yet:
 //
-//	finding                                               Reason    what the replica writes to the state
-//	all logs lack committed records, a replica is absent  Await     Pending = PendingRecords, and it waits on
-//	all logs lack committed records, none is absent       Abandon   no leader; the best logs are the ISR, but Untrusted
-//	another log is better                                 Yield     no leader; the best logs are the ISR
-//	an absent or damaged replica is not Overruled yet     Overrule  a new epoch; the best logs are the ISR
-//	Pending is set                                        Confirm   Pending is cleared
-//	none of these                                                   nothing: it leads at once
+//	PendingUnclean  the election was unclean, and the best of the live replicas has yet to be found
+//	PendingRecords  an earlier comparison has found that records are missing, which an absent replica may have
 //
-// Besides Kafka's fields, the state has these:
-//
-//	Pending    why the elected leader does not serve yet: PendingUnclean after an unclean election, or PendingRecords
-//	Overruled  replicas that may hold acknowledged records which the leader lacks; they save those before they truncate
-//	Untrusted  members of the ISR that may have lost records; only an operator can have one elected
-//	Offline    replicas whose data directory has failed
-//	Damaged    replicas whose files await a repair, or are being repaired
-
-// joinRetryTicks is how long a comparison waits before it tries again to yield to a replica that ZooKeeper has refused.
-const joinRetryTicks = 10
+// A decision may go against a replica that holds acknowledged records, for example because it was absent. The state
+// lists such a replica as Overruled, which makes it save the records that it truncates.
 
 // Position is where a replica's log ends.
 type Position struct {
 	Epoch int32 // of the last record; -1 if the log has none
 	End   int64
-}
-
-// candidate is a replica whose log takes part in a comparison.
-type candidate struct {
-	broker int32
-	log    Position
-	start  int64   // the log start offset
-	member *member // nil for this replica
-}
-
-// allUntrusted reports whether every member of the ISR is listed as Untrusted. A partition gets out of such a state
-// only by an unclean election. A controller of an earlier release does not set PendingUnclean, so a replica recognizes
-// its unclean election by this: the old state was allUntrusted, and the new one is not.
-func allUntrusted(s zklayout.PartitionState) bool {
-	return len(s.ISR) > 0 && containsAll(s.Untrusted, s.ISR)
-}
-
-func containsAll(list, wanted []int32) bool {
-	return !slices.ContainsFunc(wanted, func(b int32) bool { return !slices.Contains(list, b) })
-}
-
-// acceptLoss is called after an unclean election, which accepts that records are lost. It forgets both proofs that the
-// log is too short: the high watermark that was saved before the restart, and the one that a leader has sent.
-func (r *Replica) acceptLoss() {
-	r.trust.lostHighWatermark = 0
-	r.leaderHW = 0
 }
 
 // handleElection begins the epoch of a state that elects this replica.
@@ -85,6 +47,13 @@ func (r *Replica) handleElection() {
 	r.setRole(Role{Kind: Comparing, Leader: r.cfg.Broker, Epoch: r.state.LeaderEpoch})
 	r.trust.electedAt = r.now
 	r.forgetMembers()
+}
+
+// acceptLoss is called after an unclean election, which accepts that records are lost. It forgets both proofs that the
+// log is too short: the high watermark that was saved before the restart, and the one that a leader has sent.
+func (r *Replica) acceptLoss() {
+	r.trust.lostHighWatermark = 0
+	r.leaderHW = 0
 }
 
 // noteReport takes a follower's fetch as its part in the comparison, and returns the code that refuses the fetch.
@@ -105,13 +74,14 @@ func (r *Replica) noteReport(req FetchRequest) kerr.Code {
 	return kerr.NotLeaderOrFollower
 }
 
-// reviewTrust takes the next step of a replica that does not lead. If the log has lost records, the replica leaves the
-// ISR. If a comparison waits for no more replicas, it is decided.
+// reviewTrust takes the next step of a replica that does not lead. If its log is known to lack committed records, it
+// leaves the ISR, unless it is the last member. Otherwise it decides a comparison that awaits no more reports.
 func (r *Replica) reviewTrust() {
 	if r.role.Kind == Leader || r.role.Kind == Failed || !r.stateWrites.idle() {
 		return
 	}
 	comparing := r.role.Kind == Comparing
+	// Lost knows only the high watermark from before the restart. An elected replica heeds its last leader's too.
 	lacksRecords := r.Lost() > 0 || (comparing && r.knownCommitted() > r.end)
 	switch {
 	case len(r.state.ISR) > 1 && lacksRecords:
@@ -132,7 +102,9 @@ func (r *Replica) knownCommitted() int64 {
 
 // awaited reports whether the comparison still waits for a replica's report.
 func (r *Replica) awaited(m member) bool {
-	mayAwaitRepair := r.state.Pending == "" && slices.Contains(r.state.Damaged, m.broker) // it would not fetch then
+	// Two kinds of replica will not fetch: an Offline one, whose data directory has failed, and one that awaits the
+	// repair of Damaged files. The latter does fetch while Pending is set, since its log may be the best.
+	mayAwaitRepair := r.state.Pending == "" && slices.Contains(r.state.Damaged, m.broker)
 	if m.reported || slices.Contains(r.state.Offline, m.broker) || mayAwaitRepair {
 		return false
 	}
@@ -155,8 +127,23 @@ func (r *Replica) expectsFetch(broker int32) bool {
 	return r.now-r.trust.electedAt <= r.cfg.CompareTicks && r.cfg.Live != nil && r.cfg.Live(broker)
 }
 
-// decide ends a comparison. The replica leads at once only if its own log is the best, and the partition's state needs
-// no change. Otherwise it writes the outcome to the state; Reason describes the outcomes.
+// candidate is a replica whose log takes part in a comparison.
+type candidate struct {
+	broker int32
+	log    Position
+	start  int64   // the log start offset
+	member *member // nil for this replica
+}
+
+// decide ends a comparison. Its cases are these rows, of which it takes the first that applies:
+//
+//	finding                                               Reason    what the replica writes to the state
+//	all logs lack committed records, a replica is absent  Await     Pending = PendingRecords, and it waits on
+//	all logs lack committed records, none is absent       Abandon   no leader, until an operator has one elected
+//	another log is better                                 Yield     no leader; the best logs are the ISR
+//	an absent or damaged replica is not Overruled yet     Overrule  that list; the best logs are the ISR
+//	Pending is set                                        Confirm   Pending is cleared
+//	none of these                                                   nothing: it leads at once
 func (r *Replica) decide() {
 	all, absent := r.candidates()
 	best := bestOf(all)
@@ -173,6 +160,7 @@ func (r *Replica) decide() {
 	case r.state.Pending != "":
 		r.setPending("", Confirm)
 	default:
+		// Unless its log has beaten all others with its true position, the leader may need state.Inherited; see rank.
 		rankedAsItIs := all[0].log == r.Position() // all[0] is this replica
 		provenBest := len(absent) == 0 && rankedAsItIs
 		r.lead(provenBest)
@@ -206,13 +194,13 @@ func (r *Replica) rank(broker int32, log Position) Position {
 	case log.Epoch > tail.LastEpoch && log.Epoch < tail.LeaderEpoch: // its last records were never committed
 		return Position{tail.LastEpoch, tail.End - 1}
 	case log.Epoch < 0 && r.staysOverruled(broker):
-		return Position{Epoch: -1, End: 0} // its offsets may be those of a history that was given up
+		return Position{Epoch: -1, End: 0} // the log is empty, and its end may count records that were given up
 	}
 	return log
 }
 
 // bestOf returns the candidates with the best log, in their order: the highest last epoch, then the greatest end. A log
-// that retention has emptied has no epoch, and is as good as a log that ends where it does.
+// that retention has emptied has no epoch, so only its end counts: it wins with a greater end, and ties with the same.
 func bestOf(all []candidate) []candidate {
 	best := slices.MaxFunc(all, func(a, b candidate) int {
 		return cmp.Or(cmp.Compare(a.log.Epoch, b.log.Epoch), cmp.Compare(a.log.End, b.log.End))
@@ -232,7 +220,9 @@ func bestOf(all []candidate) []candidate {
 // it. A replica that is absent, or whose records may differ from theirs, is listed as overruled.
 func (r *Replica) proposeBestAsISR(all, best []candidate, absent []int32, reason Reason) {
 	s := r.state.Clone()
-	staysElected := reason == Overrule // in an election, the controller of an earlier release would drop s.Overruled
+	// With Overrule this replica has won. It avoids another election, in which the controller of an earlier release
+	// would drop s.Overruled.
+	staysElected := reason == Overrule
 	if !staysElected {
 		s.Leader = zklayout.NoLeader
 		s.LeaderIncarnation = zklayout.NoIncarnation
@@ -246,6 +236,7 @@ func (r *Replica) proposeBestAsISR(all, best []candidate, absent []int32, reason
 		}
 	}
 
+	// The elected replica is in the ISR. So if no best candidate is, all of them are other replicas.
 	var joins []Join
 	if len(s.ISR) == 0 {
 		i := slices.IndexFunc(best, r.mayJoin)
@@ -258,7 +249,7 @@ func (r *Replica) proposeBestAsISR(all, best []candidate, absent []int32, reason
 	}
 
 	if reason == Abandon {
-		s.Untrusted = slices.Clone(s.ISR)
+		s.Untrusted = slices.Clone(s.ISR) // only an operator can have an Untrusted replica elected
 	}
 	if s.Pending == zklayout.PendingRecords {
 		s.Pending = ""
@@ -269,18 +260,23 @@ func (r *Replica) proposeBestAsISR(all, best []candidate, absent []int32, reason
 	r.proposeState(s, reason, joins...)
 }
 
-// mayJoin reports whether another replica may be proposed for the ISR. It may not if ZooKeeper has refused such a write
-// within joinRetryTicks, unless the replica's broker has registered anew since, and so has a new incarnation.
+// joinRetryTicks is how long mayJoin holds a refusal against a replica.
+const joinRetryTicks = 10
+
+// mayJoin reports whether another replica may be proposed for the ISR. After ZooKeeper has refused such a write, the
+// replica's broker must have registered anew, which gives it a new incarnation, or joinRetryTicks must have passed.
 func (r *Replica) mayJoin(c candidate) bool {
 	return c.member.refusedIncarnation != c.member.incarnation || r.now-c.member.refusedAt >= joinRetryTicks
 }
 
-// overruledIn returns the list of overruled replicas for next, the state that a comparison is about to write.
+// overruledIn returns the list of overruled replicas for next, the state that a comparison is about to write. It adds
+// those whose logs are unknown, those that end in another epoch than the best log, and this replica if its election was
+// unclean. Members of the new ISR are never listed.
 func (r *Replica) overruledIn(next zklayout.PartitionState, all []candidate, best candidate, absent []int32) []int32 {
 	overruled := append(next.Overruled, r.absentOrDamaged(absent)...)
 	for _, c := range all {
 		otherEpoch := c.log.Epoch >= 0 && c.log.Epoch != best.log.Epoch
-		electedUncleanly := c.broker == r.cfg.Broker && next.Pending != ""
+		electedUncleanly := c.broker == r.cfg.Broker && next.Pending != "" // the caller has cleared PendingRecords
 		if otherEpoch || electedUncleanly {
 			overruled = append(overruled, c.broker)
 		}
@@ -303,7 +299,7 @@ func (r *Replica) logStartFor(all, best []candidate) int64 {
 }
 
 // sameHistory reports whether the offsets that a candidate has deleted are known to hold the same records in the best
-// log. A history that was given up has used the same offsets for other records.
+// log. After an unclean election, or in an overruled replica, the same offsets may have held other records.
 func (r *Replica) sameHistory(c, best candidate) bool {
 	if c.log.Epoch >= 0 && c.log.Epoch == best.log.Epoch {
 		return true
@@ -337,3 +333,7 @@ func (r *Replica) setPending(pending zklayout.Pending, reason Reason) {
 
 // Position returns where the log ends.
 func (r *Replica) Position() Position { return Position{r.lastEpoch(), r.end} }
+
+func containsAll(list, wanted []int32) bool {
+	return !slices.ContainsFunc(wanted, func(b int32) bool { return !slices.Contains(list, b) })
+}

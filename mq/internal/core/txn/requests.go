@@ -8,19 +8,21 @@ import (
 )
 
 // This file handles a transactional producer's requests: Init gives it a producer id and epoch, Join adds partitions,
-// and End commits or aborts. Four rules explain most of the cases:
+// and End commits or aborts. Init raises the epoch. So does each End of a producer that "bumps" (KIP-890).
 //
-//   - A request with an outdated id or epoch comes from a replaced producer (a zombie), and is fenced.
-//   - The retry of a request that has itself raised the epoch, and whose response was lost, is not fenced.
-//   - Epochs have 16 bits. After LastEpoch the producer gets a new id, with epoch 0.
-//   - A producer that "bumps" (KIP-890) gets a new epoch at the end of each transaction. Older producers keep theirs.
+// A request with an outdated id or epoch comes from a replaced producer (a zombie), and is fenced. The exception is the
+// retry of a request that has itself raised the epoch, and whose response was lost. A Transaction keeps PreviousEpoch
+// and PreviousProducer to recognize those.
 //
-// While a record or the markers of the transactional id are being written, Init and Join are parked: they wait, and are
-// handled again.
+// Epochs have 16 bits. After LastEpoch the producer gets a new id, with epoch 0. The markers of its last transaction
+// still carry the old id, so a bump may store LastEpoch+1, which is never granted. That comes about in three ways:
 //
-// An entry's stateInFlight is the state whose record is being written, or nil. PreviousProducer and PreviousEpoch are
-// what the producer had before the last change, by which its retries are recognized. NextProducer is the id that it
-// gets when the transaction ends, or None if it keeps its id.
+//	the transaction was ended by         PreviousEpoch  NextProducer  the producer gets its new id
+//	a bumping producer's End (decide)    LastEpoch      the new id    from that End
+//	the coordinator (abortForProducer)   LastEpoch      None          from its next Init or End (awaitsNewID)
+//	the coordinator (fence)              None           None          never: it is a zombie
+//
+// None is -1, for no id or no epoch. kerr.None means no error.
 
 // Init is an InitProducerId request: a producer takes over a transactional id, or resumes after an error.
 type Init struct {
@@ -45,7 +47,8 @@ type Granted struct {
 // refused returns a Granted that carries only an error.
 func refused(code kerr.Code) Granted { return Granted{code, None, None} }
 
-// Init replies with Granted. An ongoing transaction is aborted first.
+// Init replies with Granted. An ongoing transaction is aborted first. While a record or the markers of the
+// transactional id are being written, the request is parked: it waits, and is then handled again.
 func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 	m.now = now
 	if r.Timeout <= 0 || r.Timeout > m.cfg.TimeoutMax {
@@ -61,9 +64,10 @@ func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 
 	again := func() { m.Init(m.now, token, r) }
 	refuse := func(code kerr.Code) any { return refused(code) }
+	// A mismatch proves a zombie only during a transaction. Otherwise it may be a retry, which successor finds out.
 	zombie := r.Epoch != None && (r.Producer != e.Producer || r.Epoch != e.Epoch)
 	switch {
-	case e.stateInFlight != nil:
+	case e.stateInFlight != nil: // a record is being written
 		m.park(e, token, again, refuse)
 	case !e.mayBeOwner(r.Producer, r.Epoch):
 		m.Respond(token, refused(kerr.ProducerFenced))
@@ -72,7 +76,7 @@ func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 	case e.State == Ongoing && r.Epoch != None: // the producer resumes after an error (KIP-360), and must not fence itself
 		m.abortForProducer(e)
 		m.park(e, token, again, refuse)
-	case e.State == Ongoing:
+	case e.State == Ongoing: // a new producer takes over
 		m.fence(e)
 		m.park(e, token, again, refuse)
 	case e.State.awaitsMarkers():
@@ -107,7 +111,8 @@ func (m *Transactions) findOrAdd(r Init) (*entry, kerr.Code) {
 	}), kerr.None
 }
 
-// mayBeOwner reports whether a producer's id and epoch may be those of the current owner. A new producer has neither.
+// mayBeOwner checks the producer id of an Init. It must be the current id, or the previous one in the retry of a
+// request that has replaced it. There is nothing to check if the producer or the transactional id is new.
 func (t *Transaction) mayBeOwner(producer int64, epoch int16) bool {
 	overflowed := producer == t.PreviousProducer && epoch >= LastEpoch
 	unassigned := epoch == None || t.Epoch == None
@@ -135,7 +140,7 @@ func (t *Transaction) successor(r Init) (Transaction, bool) {
 	outOfEpochs := newOrCurrent && t.Epoch >= LastEpoch
 	switch {
 	case t.Epoch == None: // the transactional id is new
-		next.PreviousProducer = r.Producer
+		next.PreviousProducer = r.Producer // for resumedAfterExpiry
 		next.Epoch = 0
 	case outOfEpochs || t.awaitsNewID(r.Epoch):
 		next.PreviousProducer = t.Producer
@@ -197,7 +202,7 @@ func (m *Transactions) Join(now int64, token fsm.Token, r Join) {
 		next.State = Ongoing
 		next.Start = m.Date(now)
 		next.Partitions = nil
-		next.PreviousEpoch = None
+		next.PreviousEpoch = None // the producer has shown that it knows its epoch
 		e.began = now
 	}
 	next = next.withPartitions(r.Partitions)
@@ -285,9 +290,49 @@ func (m *Transactions) End(now int64, token fsm.Token, r End) {
 	}
 }
 
+// checkEndSender returns kerr.None if an End comes from the transactional id's producer, and can be handled now.
+func (e *entry) checkEndSender(r End) kerr.Code {
+	writing := e.stateInFlight != nil
+	// This comes first, because a bumping producer may already use the id and epoch of the next state.
+	if r.Bumps && (writing || e.isForNextTxn(r.Producer, r.Epoch)) {
+		return kerr.ConcurrentTransactions
+	}
+
+	decided := e.State != Empty && e.State != Ongoing
+	isRetry := decided && e.wasBumpedBy(r)
+	switch {
+	case e.Producer != r.Producer && !e.precedesBump(r):
+		return kerr.InvalidProducerIDMapping
+	case !isGrantable(r.Epoch), e.Epoch != r.Epoch && !isRetry:
+		return kerr.ProducerFenced
+	case writing:
+		return kerr.ConcurrentTransactions
+	}
+	return kerr.None
+}
+
+// wasBumpedBy reports whether r counts as the retry of the End that made the last bump. Being one step behind is not
+// enough: the stored transaction must be of the bumping kind too, or no End has made that step.
+func (t *Transaction) wasBumpedBy(r End) bool { return t.Bumps && t.precedesBump(r) }
+
+// precedesBump reports whether an End of a bumping producer has the id and epoch from just before the current ones. A
+// retry does, because its first attempt bumped the epoch or, after LastEpoch, replaced the id.
+func (t *Transaction) precedesBump(r End) bool {
+	if !r.Bumps {
+		return false
+	}
+	if oneIDBehind := t.PreviousProducer == r.Producer && r.Epoch == LastEpoch && t.Epoch == 0; oneIDBehind {
+		return true
+	}
+	oneEpochBehind := t.Producer == r.Producer && t.Epoch == r.Epoch+1
+	// LastEpoch+1 fences the producer unless a new id is in store for it: the last row of the table at the top.
+	fenced := r.Epoch >= LastEpoch && t.NextProducer == None && !t.awaitsNewID(r.Epoch)
+	return oneEpochBehind && !fenced
+}
+
 // endWithoutTransaction handles an End when the last transaction is complete, or there has been none.
 func (m *Transactions) endWithoutTransaction(e *entry, token fsm.Token, r End) {
-	// Only a bumping producer's epoch tells a new request from a retry.
+	// Only a bumping producer's epoch tells a new request from a retry. Any other producer's End counts as a retry.
 	isNew := r.Bumps && !e.wasBumpedBy(r)
 	switch {
 	case isNew && !r.Commit: // aborting a transaction without partitions still bumps the epoch
@@ -307,7 +352,8 @@ func (t *Transaction) hasOutcomeOf(r End) bool {
 	return t.State == PrepareAbort || t.State == CompleteAbort
 }
 
-// confirmEnded responds to an End whose transaction has already ended as requested.
+// confirmEnded responds to an End whose transaction has already ended as requested. If the coordinator has aborted it
+// in LastEpoch, the producer gets its new id now.
 func (m *Transactions) confirmEnded(e *entry, token fsm.Token, r End) {
 	if !e.awaitsNewID(r.Epoch) {
 		m.Respond(token, Granted{kerr.None, e.Producer, e.Epoch})
@@ -358,43 +404,4 @@ func (m *Transactions) grant(e *entry, next Transaction, token fsm.Token, after 
 		}
 		return after
 	})
-}
-
-// checkEndSender returns None if an End comes from the transactional id's producer, and can be handled now.
-func (e *entry) checkEndSender(r End) kerr.Code {
-	writing := e.stateInFlight != nil
-	// This comes first, because a bumping producer may already use the id and epoch of the next state.
-	if r.Bumps && (writing || e.isForNextTxn(r.Producer, r.Epoch)) {
-		return kerr.ConcurrentTransactions
-	}
-
-	decided := e.State != Empty && e.State != Ongoing
-	isRetry := decided && e.wasBumpedBy(r)
-	switch {
-	case e.Producer != r.Producer && !e.precedesBump(r):
-		return kerr.InvalidProducerIDMapping
-	case !isGrantable(r.Epoch), e.Epoch != r.Epoch && !isRetry:
-		return kerr.ProducerFenced
-	case writing:
-		return kerr.ConcurrentTransactions
-	}
-	return kerr.None
-}
-
-// wasBumpedBy reports whether the last bump counts as the effect of an End, which is then a retry.
-func (t *Transaction) wasBumpedBy(r End) bool { return t.Bumps && t.precedesBump(r) }
-
-// precedesBump reports whether an End of a bumping producer has the id and epoch from just before the current ones. A
-// retry does, because its first attempt bumped the epoch or, after LastEpoch, replaced the id.
-func (t *Transaction) precedesBump(r End) bool {
-	if !r.Bumps {
-		return false
-	}
-	if oneIDBehind := t.PreviousProducer == r.Producer && r.Epoch == LastEpoch && t.Epoch == 0; oneIDBehind {
-		return true
-	}
-	oneEpochBehind := t.Producer == r.Producer && t.Epoch == r.Epoch+1
-	// The epoch above LastEpoch fences the producer, unless a new id is in store for it.
-	fenced := r.Epoch >= LastEpoch && t.NextProducer == None && !t.awaitsNewID(r.Epoch)
-	return oneEpochBehind && !fenced
 }

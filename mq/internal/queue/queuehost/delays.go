@@ -17,17 +17,19 @@ import (
 // A mover is the goroutine that delivers the delayed messages of one log when they are due. The log is the only durable
 // state, so after an error or a leader change a new mover rebuilds its memory from the log.
 //
-//  1. The mover waits until its log is replicated, and scans it for the last saved progress (the plan) and the
-//     cancellations.
-//  2. It sends the pending batches, and indexes new messages.
-//  3. It serves a cancellation, appends the messages of committed transactions again as ordinary ones, and trims the
-//     log.
-//  4. It delivers the due messages, which is called a round, or else waits. Then it repeats from step 2.
+// Besides messages and their cancellations, the log therefore holds plans. A plan is the mover's saved progress: which
+// messages it has taken for delivery, and which batches of those are pending, that is, may not have reached their
+// topics. A mover loads the last plan (run), and then repeats these steps (step):
 //
-// The Schedule knows where in the log the due messages lie. The outbox holds the pending batches: those that are not
-// known to have reached their topics. A message that was sent in a transaction is staged: the Schedule ignores it until
-// step 3 has appended it again.
+//  1. It sends the pending batches.
+//  2. It indexes new messages by their due times.
+//  3. It serves a request to cancel messages, and publishes its progress.
+//  4. It appends the messages of committed transactions again, as ordinary ones. Until then those are "staged", and
+//     step 2 ignores them.
+//  5. It checks whether the wall clock has jumped, and deletes the records that are no longer needed.
+//  6. It delivers the due messages, which is called a round, or else waits.
 
+// delayLimits bounds the spans (ranges of offsets) in the index of step 2, and the obsolete bytes in the log.
 var delayLimits = delay.Limits{Spans: 16 << 10, SlackBytes: 1 << 20}
 
 const (
@@ -44,13 +46,15 @@ type mover struct {
 	log      backend.Partition
 	appender coordinator.Log // the same log, for appending
 	epoch    int32
-	*delay.Schedule
-	outbox            *delay.Outbox
-	failing           failingTargets
-	staging           delay.Staging
-	status            *moverStatus
-	clockLevels       delay.Levels // the sum of the clock's steps at the time of each append
-	trimmedTo, trimAt int64        // the offset of the last trim, and the earliest time of the next
+
+	*delay.Schedule                // the index; it also has the fields Progress and Cancellations
+	outbox          *delay.Outbox  // the pending batches
+	failing         failingTargets // for warnings about partitions that keep refusing those
+	staging         delay.Staging  // where the staged messages lie
+	status          *moverStatus   // what other goroutines see of the mover
+	clockLevels     delay.Levels   // how far the clock has jumped since each message was appended
+
+	trimmedTo, trimAt int64 // the offset of the last trim, and the earliest time of the next
 	trimBudget        writeBudget
 }
 
@@ -111,7 +115,7 @@ func (m *mover) run(work *backend.Waiter) error {
 	unregister := m.register(work)
 	defer unregister()
 
-	alarm := time.NewTimer(time.Hour)
+	alarm := time.NewTimer(time.Hour) // step resets it before each wait
 	defer alarm.Stop()
 	for {
 		if err := m.step(work, alarm); err != nil {
@@ -161,9 +165,9 @@ func (m *mover) load() error {
 	return nil
 }
 
-// step runs steps 2 to 4 of the list above once.
+// step takes the six steps at the top of this file once.
 func (m *mover) step(work *backend.Waiter, alarm *time.Timer) error {
-	if err := m.flush(nil); err != nil { // no record is in memory
+	if err := m.flush(nil); err != nil { // nil: flush rereads the batches' records from the log
 		return err
 	}
 	began := m.s.now()
@@ -194,19 +198,24 @@ func (m *mover) step(work *backend.Waiter, alarm *time.Timer) error {
 	return nil
 }
 
-// followClock schedules new timestamps for the waiting messages if the clock was set back or corrected, and returns the
-// date for the next round. indexed is how far the log was indexed at the last call.
+// followClock returns the date for the next round. A message is due at its timestamp plus its wait, which goes wrong
+// when the wall clock jumps. The next round must then redate the waiting messages: append them again with new
+// timestamps. The messages below the offset indexed were appended before the last call.
 func (m *mover) followClock(indexed int64) int64 {
 	now := m.s.cfg.Clock.Read()
-	steppedBack := m.clockLevels.Observe(now.Level, indexed, m.outbox.Plan(m.Progress).Start())
-	if steppedBack { // the next trim and prune would come too late
+	steppedBack := m.clockLevels.Observe(now.Level, indexed, m.firstNeeded())
+	if steppedBack {
 		m.Schedule.Redate()
+		// These two deadlines were set by the old clock, and would come too late.
 		m.trimAt = 0
 		m.status.pruneAt = 0
 	}
-	m.Schedule.CheckDates(dateOf(now))
+	m.Schedule.CheckDates(dateOf(now)) // redates too, if a timestamp is in the future or from a clock that was behind
 	return now.Now
 }
+
+// firstNeeded returns the offset below which no message waits or is in a pending batch, staged ones aside.
+func (m *mover) firstNeeded() int64 { return m.outbox.Plan(m.Progress).Start() }
 
 // scan reads the log from an offset to its current end.
 func (m *mover) scan(from int64, take func(*share.Page)) error {
@@ -239,7 +248,7 @@ func (m *mover) unstageCommitted(work *backend.Waiter) error {
 		if pg == nil { // a transaction is open
 			break
 		}
-		out = m.staging.Adopt(out, &pg.Page)
+		out = m.staging.Adopt(out, &pg.Page) // adds the page's staged messages
 		buffered += pg.bytes
 	}
 
@@ -247,12 +256,12 @@ func (m *mover) unstageCommitted(work *backend.Waiter) error {
 	if len(out) == 0 {
 		return nil
 	}
-	return m.send(out)
+	return m.send(out) // their target is this log
 }
 
-// trim deletes the records below the plan's start, and returns when to call it again. The plan's own record stays.
+// trim deletes the records that are no longer needed, and returns when to call it again. The last plan's record stays.
 func (m *mover) trim() int64 {
-	floor := m.outbox.Plan(m.Progress).Start()
+	floor := m.firstNeeded()
 	if staged, ok := m.staging.NextReadOffset(); ok {
 		floor = min(floor, staged)
 	}
@@ -265,8 +274,8 @@ func (m *mover) trim() int64 {
 	}
 	m.trimAt = now + trimPeriod
 
-	// A deletion writes cost bytes, and each deleted record earns an allowance. The budget postpones a deletion that
-	// costs too much more than it earns.
+	// A deletion itself writes to the disk (cost, in bytes), and may write a fixed amount for each record that it
+	// deletes (allowance). trimBudget postpones a deletion that would exceed that by too much.
 	start, _ := m.appender.Bounds()
 	cost := m.log.DeletionCost(floor)
 	allowance := (floor - start) * bytesPerDelayRecord
