@@ -27,7 +27,8 @@ type segmentScan struct {
 	marksSearched bool   // durableEnd takes the synced marks in later records' headers into account
 }
 
-// scan reports a segment's whole records and its losses. Afterwards p.end is where the records end.
+// scan reports a segment's whole records and its losses. p.end comes from the manifest, and the records up to it were
+// durable. An unsealed segment may have more, and scan then raises p.end to where they end.
 func (s *salvage) scan(p *salvageSegment) error {
 	k := segmentScan{salvage: s, seg: p, seed: seedOf(p.id), durableEnd: p.end}
 	if p.gapBefore { // a whole segment may be missing before this one
@@ -173,7 +174,7 @@ func (k *segmentScan) reportRecord(off int64, h recHeader) error {
 	severity := Torn
 	if crcfix.Mend(likely, sum, h.payloadCRC) { // one wrong byte explains the checksum
 		loss.Likely = likely[:h.len]
-		for i := range b { // a zero byte may be a torn write and not corruption
+		for i := range b { // if the wrong byte is zero, a crash may have left it unwritten
 			if b[i] != likely[i] && b[i] != 0 {
 				severity = Corrupt
 			}
@@ -202,6 +203,7 @@ func (k *segmentScan) addFinding(off int64, severity Severity, text string) erro
 	return nil
 }
 
+// reportLoss passes a loss to the caller. If the lost keys are unknown, First and Last are both the least possible one.
 func (k *segmentScan) reportLoss(l Loss) error {
 	if k.onLoss == nil {
 		return nil

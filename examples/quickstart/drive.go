@@ -42,7 +42,12 @@ type result struct {
 // driver holds the state of one run, in which produce, consume and disturb run concurrently.
 //
 // The kills must happen while records are being sent, however fast the machine is. So disturb waits for milestones,
-// which are numbers of acknowledged lines, and produce waits at a gate, whose limit disturb raises step by step.
+// which are numbers of acknowledged lines, and produce waits at a gate, whose limit disturb raises step by step:
+//
+//	lines acknowledged   disturb                         then produce may send
+//	none                 waits                           1/2 of the lines
+//	1/3                  kills a broker                  2/3
+//	1/2                  kills a server, restarts both   all
 type driver struct {
 	in      *input
 	p       *progress

@@ -18,7 +18,7 @@ import (
 // A table's rows can diverge from the topic in ways that no later record repairs, such as a truncated log or a missed
 // tombstone. The store then replaces its reader. Reads always use the rows of one reader that has caught up.
 //
-//  1. A check stops the outdated reader. Its rows keep serving reads.
+//  1. reader.catchUp compares the reader with the topic, and stops it with errOutdated. Its rows keep serving reads.
 //  2. reload starts a new reader, and waits until it has reached the end of the topic.
 //  3. publish switches to the new rows, and watchers get the difference.
 //
@@ -306,7 +306,7 @@ func (s *store) publish(r *reader) {
 		return true
 	})
 	for w := range s.mu.watchers {
-		w.snapshotLocked(s.mu.reader.rows)
+		w.snapshotLocked(s.mu.reader.rows) // the old rows, from which the watcher gets the difference
 	}
 	s.mu.reader = r
 	s.mu.err = nil

@@ -47,7 +47,7 @@ func (c *copier) settingChanges(ctx context.Context, q *queue) (changes []mq.Con
 		}
 		if describeErr != nil {
 			// A permanent refusal is reported as one item left behind. Only other errors are returned.
-			if err := c.reportQueueRefusal(q, 1, partSettings, "target", describeErr); err != nil {
+			if err := c.tolerateRefusal(q, 1, partSettings, "target", describeErr); err != nil {
 				return nil, err
 			}
 		} else if !isOff(source.Value) {
@@ -88,7 +88,7 @@ func (c *copier) copyQueueSettings(ctx context.Context, q *queue, usedInTarget b
 	var errs []error
 	for _, change := range changes {
 		err := c.alterQueue(ctx, q, change)
-		errs = append(errs, c.reportQueueRefusal(q, 1, "setting "+change.Name, "target", err))
+		errs = append(errs, c.tolerateRefusal(q, 1, "setting "+change.Name, "target", err))
 	}
 	return errors.Join(errs...)
 }

@@ -16,9 +16,12 @@ import (
 // (queue_settings.go). A part that a cluster refuses does not fail the copy, but is reported as left behind. A topic is
 // "chosen" if Config.Topics selects it.
 //
-// A record may have another offset in the target, so a state is translated by its partition's offset map. A Detailed
-// state lists each unfinished message; Apache Kafka and earlier releases know only Start, the offset of the first one.
-// finishedCount measures a state's progress as the number of finished offsets, including all those below Start.
+// readQueue reads a queue from the source. copyQueue or verifyQueue then compares it with the target (stateChanges).
+// Both end by counting the queue's messages in topics that are not chosen (countDeadLetters, countPriorities).
+//
+// The progress in one partition is a mq.ShareState. Apache Kafka and earlier releases know only its Start, the offset
+// of the first unfinished message. A Detailed state lists each unfinished message. If 0 to 9 are finished except 4,
+// Start is 4, and finishedCount is 9 for a Detailed state and 4 for another.
 
 type (
 	shareStates  = map[mq.TopicPartition]mq.ShareState
@@ -30,16 +33,17 @@ type queue struct {
 	name     string
 	states   shareStates
 	settings configByName // nil if they may not be read
-	// priorities are the queue's states in the priority topics that are not chosen although their base topic is.
+	// A queue keeps messages of a higher priority in extra topics, such as jobs.priority1 beside jobs. priorities has
+	// its states in those that are not chosen although their base topic is.
 	priorities shareStates
 }
 
 // priorityTopic matches the name of a topic for messages of a higher priority, and captures the base topic's name.
 var priorityTopic = regexp.MustCompile(`^(.+)\.priority\d+(?:--plus\d)?$`)
 
-// reportQueueRefusal filters the error of a request to side, "source" or "target". If that cluster refuses the request
-// for good, it reports count items of a part of the queue as left behind, and returns nil. Other errors are returned.
-func (c *copier) reportQueueRefusal(q *queue, count int, part, side string, err error) error {
+// tolerateRefusal returns nil if err is nil, or if side ("source" or "target") has refused a request for good. After a
+// refusal it reports count items of a part of the queue as left behind. Other errors are returned.
+func (c *copier) tolerateRefusal(q *queue, count int, part, side string, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -65,7 +69,7 @@ func (c *copier) readQueue(ctx context.Context, name string) (q *queue, err erro
 	c.beginStep("asking the source for the state of queue %q", name)
 	q = &queue{name: name, priorities: shareStates{}}
 	q.states, err = c.Source.ShareStates(ctx, name)
-	if err := c.reportQueueRefusal(q, unknownCount, partStates, "source", err); err != nil {
+	if err := c.tolerateRefusal(q, unknownCount, partStates, "source", err); err != nil {
 		return nil, err
 	}
 
@@ -83,108 +87,10 @@ func (c *copier) readQueue(ctx context.Context, name string) (q *queue, err erro
 	}
 
 	q.settings, err = byName(c.Source.DescribeGroupConfigs(ctx, name))
-	return q, c.reportQueueRefusal(q, unknownCount, partSettings, "source", err)
+	return q, c.tolerateRefusal(q, unknownCount, partSettings, "source", err)
 }
 
-// countDeadLetters reports a queue's dead letters as left behind if their topic is not chosen.
-func (c *copier) countDeadLetters(ctx context.Context, q *queue) error {
-	name := cmp.Or(q.settings["queue.dead.letters"].Value, q.settings["errors.deadletterqueue.topic.name"].Value)
-	if name == "" || c.Topics(name) {
-		return nil
-	}
-
-	all, err := c.Source.Topics(ctx)
-	if err != nil {
-		return c.reportQueueRefusal(q, unknownCount, "dead letters", "source", err)
-	}
-	i := slices.IndexFunc(all, func(t mq.TopicInfo) bool { return t.Name == name })
-	if i < 0 {
-		return nil
-	}
-	available, err := offsetRanges(ctx, c.Source, all[i])
-	if err != nil {
-		return c.reportQueueRefusal(q, unknownCount, "dead letters", "source", err)
-	}
-	for _, offsets := range available {
-		if offsets.to > offsets.from {
-			c.leftBehind.add(Queues, offsets.to-offsets.from, fmt.Sprintf("dead letters of queue %q", q.name), "their topic "+name+" is not chosen")
-		}
-	}
-	return nil
-}
-
-// countPriorities reports a queue's unfinished messages in the priority topics that are not chosen as left behind.
-func (c *copier) countPriorities(ctx context.Context, q *queue) error {
-	const part = "unfinished messages"
-	available := map[string][]offsetRange{}
-	for tp, s := range q.priorities {
-		if available[tp.Topic] == nil {
-			info, err := c.Source.DescribeTopic(ctx, tp.Topic)
-			if err != nil {
-				return c.reportQueueRefusal(q, unknownCount, part, "source", err)
-			}
-			available[tp.Topic], err = offsetRanges(ctx, c.Source, info)
-			if err != nil {
-				return c.reportQueueRefusal(q, unknownCount, part, "source", err)
-			}
-		}
-
-		ranges := available[tp.Topic]
-		if int(tp.Partition) >= len(ranges) {
-			continue
-		}
-		held := ranges[tp.Partition]
-		if n := held.to - max(held.from, finishedCount(s)); n > 0 {
-			c.leftBehind.add(Queues, n, fmt.Sprintf("%s of queue %q", part, q.name), "their topic "+tp.Topic+" is not chosen")
-		}
-	}
-	return nil
-}
-
-// stateChanges compares a queue's progress in the two clusters. want has the translated states of the partitions that
-// differ, current has the target's states, and equal counts the partitions that agree.
-func (c *copier) stateChanges(ctx context.Context, q *queue) (want, current shareStates, equal int, _ error) {
-	want = shareStates{}
-	for tp, s := range q.states {
-		if p := c.journal.partitions[tp]; p != nil && p.mapChecked { // this run has verified the offset map
-			want[tp] = c.translateState(q, p, s)
-		}
-	}
-
-	if len(want) == 0 {
-		return nil, nil, 0, nil
-	}
-	current, err := c.Target.ShareStates(ctx, q.name)
-	if err != nil {
-		return nil, nil, 0, c.reportQueueRefusal(q, len(want), partStates, "target", err)
-	}
-
-	for tp, s := range want {
-		if actual, ok := current[tp]; ok && sameState(s, actual) {
-			equal++
-			if !actual.Detailed {
-				c.reportDetailsLeft(q, s)
-			}
-			delete(want, tp)
-		}
-	}
-	return want, current, equal, nil
-}
-
-// reportDetailsLeft counts what is lost with a target that accepts only the start offset.
-func (c *copier) reportDetailsLeft(q *queue, s mq.ShareState) {
-	const why = "the target takes only the offset of the first unfinished message"
-	if n := finishedCount(s) - s.Start; n > 0 {
-		c.leftBehind.add(Queues, n, fmt.Sprintf("finished messages of queue %q, which come again", q.name), why)
-	}
-	for _, r := range s.Unfinished {
-		if r.Deliveries > 0 || r.GivenUp != 0 {
-			c.leftBehind.add(Queues, 1, fmt.Sprintf("delivery counts and waits of queue %q", q.name), why)
-		}
-	}
-}
-
-// copyQueue gives a queue its progress and settings in the target, unless it has been used there.
+// copyQueue gives a queue its progress and settings in the target, but undoes no progress that was made there.
 func (c *copier) copyQueue(ctx context.Context, q *queue) error {
 	c.beginStep("setting the state of queue %q in the target", q.name)
 	want, current, equal, err := c.stateChanges(ctx, q)
@@ -204,7 +110,7 @@ func (c *copier) copyQueue(ctx context.Context, q *queue) error {
 
 	detailsStored, err := c.Target.SetShareStates(ctx, q.name, want)
 	if err != nil {
-		return c.reportQueueRefusal(q, len(want), partStates, "target", err)
+		return c.tolerateRefusal(q, len(want), partStates, "target", err)
 	}
 
 	for tp, s := range want {
@@ -255,4 +161,103 @@ func (c *copier) verifyQueue(ctx context.Context, q *queue) error {
 		c.leftBehind.add(Queues, 1, fmt.Sprintf("setting %s of queue %q", change.Name, q.name), "the target has another value")
 	}
 	return errors.Join(err, c.countDeadLetters(ctx, q), c.countPriorities(ctx, q))
+}
+
+// stateChanges compares a queue's progress in the two clusters. want has the translated states of the partitions that
+// differ, current has the target's states, and equal counts the partitions that agree. States need translation
+// because a record may have another offset in the target.
+func (c *copier) stateChanges(ctx context.Context, q *queue) (want, current shareStates, equal int, _ error) {
+	want = shareStates{}
+	for tp, s := range q.states {
+		if p := c.journal.partitions[tp]; p != nil && p.mapChecked { // this run has verified the offset map
+			want[tp] = c.translateState(q, p, s)
+		}
+	}
+
+	if len(want) == 0 {
+		return nil, nil, 0, nil
+	}
+	current, err := c.Target.ShareStates(ctx, q.name)
+	if err != nil {
+		return nil, nil, 0, c.tolerateRefusal(q, len(want), partStates, "target", err)
+	}
+
+	for tp, s := range want {
+		if actual, ok := current[tp]; ok && sameState(s, actual) {
+			equal++
+			if !actual.Detailed { // the states agree only as far as the target can store them
+				c.reportDetailsLeft(q, s)
+			}
+			delete(want, tp)
+		}
+	}
+	return want, current, equal, nil
+}
+
+// reportDetailsLeft counts what is lost with a target that accepts only the start offset.
+func (c *copier) reportDetailsLeft(q *queue, s mq.ShareState) {
+	const why = "the target takes only the offset of the first unfinished message"
+	if n := finishedCount(s) - s.Start; n > 0 {
+		c.leftBehind.add(Queues, n, fmt.Sprintf("finished messages of queue %q, which come again", q.name), why)
+	}
+	for _, r := range s.Unfinished {
+		if r.Deliveries > 0 || r.GivenUp != 0 {
+			c.leftBehind.add(Queues, 1, fmt.Sprintf("delivery counts and waits of queue %q", q.name), why)
+		}
+	}
+}
+
+// countDeadLetters reports a queue's dead letters as left behind if their topic is not chosen.
+func (c *copier) countDeadLetters(ctx context.Context, q *queue) error {
+	name := cmp.Or(q.settings["queue.dead.letters"].Value, q.settings["errors.deadletterqueue.topic.name"].Value)
+	if name == "" || c.Topics(name) {
+		return nil
+	}
+
+	all, err := c.Source.Topics(ctx)
+	if err != nil {
+		return c.tolerateRefusal(q, unknownCount, "dead letters", "source", err)
+	}
+	i := slices.IndexFunc(all, func(t mq.TopicInfo) bool { return t.Name == name })
+	if i < 0 {
+		return nil
+	}
+	available, err := offsetRanges(ctx, c.Source, all[i])
+	if err != nil {
+		return c.tolerateRefusal(q, unknownCount, "dead letters", "source", err)
+	}
+	for _, offsets := range available {
+		if offsets.to > offsets.from {
+			c.leftBehind.add(Queues, offsets.to-offsets.from, fmt.Sprintf("dead letters of queue %q", q.name), "their topic "+name+" is not chosen")
+		}
+	}
+	return nil
+}
+
+// countPriorities reports a queue's unfinished messages in the priority topics that are not chosen as left behind.
+func (c *copier) countPriorities(ctx context.Context, q *queue) error {
+	const part = "unfinished messages"
+	available := map[string][]offsetRange{}
+	for tp, s := range q.priorities {
+		if available[tp.Topic] == nil {
+			info, err := c.Source.DescribeTopic(ctx, tp.Topic)
+			if err != nil {
+				return c.tolerateRefusal(q, unknownCount, part, "source", err)
+			}
+			available[tp.Topic], err = offsetRanges(ctx, c.Source, info)
+			if err != nil {
+				return c.tolerateRefusal(q, unknownCount, part, "source", err)
+			}
+		}
+
+		ranges := available[tp.Topic]
+		if int(tp.Partition) >= len(ranges) {
+			continue
+		}
+		held := ranges[tp.Partition]
+		if n := held.to - max(held.from, finishedCount(s)); n > 0 {
+			c.leftBehind.add(Queues, n, fmt.Sprintf("%s of queue %q", part, q.name), "their topic "+tp.Topic+" is not chosen")
+		}
+	}
+	return nil
 }

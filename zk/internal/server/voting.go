@@ -23,8 +23,7 @@ import (
 // To make this decidable, each server stores whose votes have counted for its history (recordVoters). It sends its
 // peers that list, its accepted epoch and whether it has data, as a peer.Info (announceInfo).
 //
-// The Info also has the ensemble id, which an ensemble's first leader creates to tell its history from all others. If
-// this server's id was never committed, and a peer has committed another, the loop sets mustDiscardHistory.
+// reviewVote acts on the peers' Infos: it grants the vote, or takes it away.
 
 // votingState is what the loop knows about this server's history and those of its peers.
 type votingState struct {
@@ -34,7 +33,7 @@ type votingState struct {
 	peerInfos          map[zab.ServerID]*peer.Info // the newest of each connected peer
 	acceptingEpoch     uint32                      // the greatest epoch that the disk was told to accept
 	zabConfig          zab.Config                  // the settings of loop.zab, for restarting it
-	mustDiscardHistory bool                        // discardHistory is due
+	mustDiscardHistory bool                        // set by onPeerInfo; see discardHistory
 	bootstrapVote      bool                        // the server votes only because of Config.Bootstrap
 }
 
@@ -52,14 +51,18 @@ func (s *loop) recordBeforeActing(rd *zab.Ready) {
 	if w == nil {
 		return
 	}
-	// A server that copies a leader's history must not pass for that history's only voter, so it names the leader.
+
+	// A follower that writes before it is established is copying its leader's history. With a record of one voter or
+	// none, newcomers could take it for the holder of the whole history. So it records the leader's id instead, which
+	// refers them to the leader. A record of several voters exempts nobody, and can stay.
 	if !role.Established && len(s.voters) <= 1 {
 		if st := s.zab.Status(); st.State == zab.Following {
-			s.setVoters([]zab.ServerID{st.Leader}) // the leader knows the real voters
+			s.setVoters([]zab.ServerID{st.Leader})
 		}
 	}
 	s.acceptingEpoch = max(s.acceptingEpoch, w.Epochs.Accepted)
-	if s.peers.Info().Has(peer.InfoEmpty) { // the peers were last told that this server has no history
+	// While the peers take this server for empty, they may begin the ensemble, and must know its accepted epoch.
+	if s.peers.Info().Has(peer.InfoEmpty) {
 		s.announceInfo()
 	}
 }
@@ -95,8 +98,11 @@ func (s *loop) setVoters(ids []zab.ServerID) {
 	s.announceInfo()
 }
 
-// reviewVote applies the rules above. The loop calls it periodically, and when a peer's Info arrives. It discards the
-// history if that is due, revokes a vote that rests on a mistaken Bootstrap, and grants the vote to an exempt server.
+// reviewVote runs periodically, and when a peer's Info arrives. It has three steps, each of which is rarely due:
+//
+//  1. It discards a history that the ensemble has abandoned, and the vote with it (discardHistory).
+//  2. It revokes a vote that rests on a mistaken Bootstrap (reviewBootstrapVote).
+//  3. It grants the vote to an exempt server (voteIfExempt).
 //
 // Each of these replaces the zab.Peer by one that starts from what is on the disk. So while the files are being written
 // or await a repair, reviewVote does nothing, and a later call does the work.
@@ -123,9 +129,48 @@ func (s *loop) reviewVote() {
 	s.voteIfExempt()
 }
 
+// discardHistory empties this server, because the ensemble has begun again without it. An ensemble's first leader
+// proposes an ensemble id. If it dies early, the others may commit another id, while this server still holds the first,
+// uncommitted. No client's write is lost, since servers accept no client before the id is committed.
+func (s *loop) discardHistory(st *zab.Status) {
+	s.mustDiscardHistory = false
+	s.log.Warn("this server's history, which no client has written to, gives way to that of another server", "zxid", st.LastZxid.String())
+	epochs := zab.Epochs{Accepted: st.AcceptedEpoch, Current: st.CurrentEpoch} // no vote: what it acknowledged is gone
+	err := s.writeBlocking(func() error {
+		if err := s.disk.store.Load().SetEpochs(epochs); err != nil {
+			return err
+		}
+		return s.disk.store.Load().Truncate(0)
+	})
+	if err != nil {
+		s.fail(fmt.Errorf("zk: giving way: %w", err))
+		return
+	}
+	s.identity = identity.State{}
+	s.replaceTree(tree.New(s.cfg.TreeConfig()))
+	s.startProtocol(zab.Recovered{AcceptedEpoch: st.AcceptedEpoch, CurrentEpoch: st.CurrentEpoch})
+}
+
+// reviewBootstrapVote gives up the vote that Config.Bootstrap gave the server, if a peer has data. The ensemble is then
+// not new, and this server may have lost its disk.
+func (s *loop) reviewBootstrapVote(st *zab.Status) {
+	if st.LastZxid != 0 || st.AcceptedEpoch != 0 {
+		s.bootstrapVote = false // the server has joined an epoch, so its vote no longer rests on Bootstrap
+		return
+	}
+	for id, info := range s.peerInfos {
+		if info != nil && !info.Has(peer.InfoEmpty) {
+			s.bootstrapVote = false
+			s.log.Info("this server was told that the ensemble is new (-new, Config.Bootstrap), and another one has data: it goes by those", "peer", id)
+			s.startProtocol(zab.Recovered{}) // as a server without data or a vote
+			return
+		}
+	}
+}
+
 // voteIfExempt restarts the protocol with a vote, if the server has none and cannot have forgotten an acknowledgement.
 func (s *loop) voteIfExempt() {
-	if s.zab.Status().Voter || !s.cfg.Votes() || s.repairing.Load() {
+	if s.zab.Status().Voter || !s.cfg.Votes() || s.repairing.Load() { // a repairing server has given up damaged files
 		return
 	}
 	rec, _ := s.zab.Recovered()
@@ -147,44 +192,6 @@ func (s *loop) voteIfExempt() {
 	s.startProtocol(rec)
 }
 
-// reviewBootstrapVote gives up the vote that Config.Bootstrap gave the server, if a peer has data. The ensemble is then
-// not new, and this server may have lost its disk.
-func (s *loop) reviewBootstrapVote(st *zab.Status) {
-	if st.LastZxid != 0 || st.AcceptedEpoch != 0 {
-		s.bootstrapVote = false // the server has joined an epoch, so its vote no longer rests on Bootstrap
-		return
-	}
-	for id, info := range s.peerInfos {
-		if info != nil && !info.Has(peer.InfoEmpty) {
-			s.bootstrapVote = false
-			s.log.Info("this server was told that the ensemble is new (-new, Config.Bootstrap), and another one has data: it goes by those", "peer", id)
-			s.startProtocol(zab.Recovered{}) // as a server without data or a vote
-			return
-		}
-	}
-}
-
-// discardHistory discards a history without writes of clients, because a peer has committed a different ensemble id.
-// This happens within one ensemble if its first leader died early and the others started again without it.
-func (s *loop) discardHistory(st *zab.Status) {
-	s.mustDiscardHistory = false
-	s.log.Warn("this server's history, which no client has written to, gives way to that of another server", "zxid", st.LastZxid.String())
-	epochs := zab.Epochs{Accepted: st.AcceptedEpoch, Current: st.CurrentEpoch} // no vote: what it acknowledged is gone
-	err := s.writeBlocking(func() error {
-		if err := s.disk.store.Load().SetEpochs(epochs); err != nil {
-			return err
-		}
-		return s.disk.store.Load().Truncate(0)
-	})
-	if err != nil {
-		s.fail(fmt.Errorf("zk: giving way: %w", err))
-		return
-	}
-	s.identity = identity.State{}
-	s.replaceTree(tree.New(s.cfg.TreeConfig()))
-	s.startProtocol(zab.Recovered{AcceptedEpoch: st.AcceptedEpoch, CurrentEpoch: st.CurrentEpoch})
-}
-
 // startProtocol replaces the zab.Peer by a new one, after the server has gained or lost its vote or its history.
 func (s *loop) startProtocol(rec zab.Recovered) {
 	rec.Repairing = s.repairing.Load()
@@ -198,7 +205,7 @@ func (s *loop) startProtocol(rec zab.Recovered) {
 		return
 	}
 	s.zab = fresh
-	s.diverged = nil
+	s.diverged = nil // a failure of the old zab.Peer
 	if s.role != (zab.Role{}) {
 		s.onRole(&zab.Role{}) // the new zab.Peer does not report the end of the old role
 	}

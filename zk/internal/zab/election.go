@@ -9,11 +9,11 @@ package zab
 // An election round is ZooKeeper's logical clock: only votes of the same round count together. A vote must describe a
 // durable log, so an election waits while a write is outstanding (Peer.afterWrite).
 //
-// A vote is "ahead" of another if its history is more recent, whatever the server ids. A server has the VoterMark if it
-// holds all that it ever acknowledged; a new or wiped one lacks it. A leader is "established" once it has synchronized
-// a quorum. A notification with FlagAsk asks for one in return. A stored message of type msgNone stands for no message.
+// A vote is "ahead" of another if its history is more recent, whatever the server ids. A notification with FlagAsk
+// asks for one in return.
 
-// election is a looking server's view of the present round.
+// election is a looking server's view of the present round. Normally its three votes all begin as this server's vote
+// for itself, and only vote changes during the election.
 type election struct {
 	round      uint64 // logical clock
 	vote       Vote   // the best vote of this round; zero while this server has no candidate
@@ -39,7 +39,9 @@ func (p *Peer) startElection() {
 	p.election.minVote = Vote{}
 	if p.mayVote() {
 		p.election.minVote = Vote{Epoch: p.epochs.Current, Zxid: p.window.zxid(p.durablePos), Leader: p.cfg.ID}
-		isNewcomer := !p.epochs.VoterMark // it may vote although no leader has synchronized it yet
+		// The VoterMark on disk says that a server holds all that it ever acknowledged. A newcomer may vote without it,
+		// but for no history older than the one that it was told of at its start.
+		isNewcomer := !p.epochs.VoterMark
 		if isNewcomer && p.newcomerMinVote.ahead(p.election.minVote) {
 			p.election.minVote = p.newcomerMinVote
 		}
@@ -71,7 +73,7 @@ func (p *Peer) beginRound(v Vote) {
 	p.election.finalizeAt = 0
 	for i := range p.others {
 		p.others[i].ballot = ballot{}
-		p.others[i].leaderOffer.Type = msgNone
+		p.others[i].leaderOffer.Type = msgNone // drops the stored message
 	}
 	p.notifyAll(FlagAsk)
 }
@@ -89,7 +91,7 @@ func (p *Peer) notify(to ServerID, flags Flags) {
 	if p.mayVote() {
 		flags |= FlagVoter
 	}
-	if p.established {
+	if p.established { // its leader has synchronized a quorum
 		flags |= FlagEstablished
 	}
 	epoch := p.epochs.Accepted
@@ -114,7 +116,7 @@ func (p *Peer) tickLooking() {
 
 // stepNotification handles the state and vote of another server. c is that server, and i its index in p.others.
 func (p *Peer) stepNotification(c *contact, i int, m Message) {
-	c.noteReport(&m)
+	c.noteReport(&m) // for maySupport
 	quorumChanged := p.noteConfigCommitted(m.Commit)
 	if quorumChanged && p.state == Looking && p.afterWrite == afterWriteNothing {
 		p.startElection()
@@ -215,7 +217,8 @@ func (p *Peer) mayJoin(m *Message) bool {
 		return p.mayVote() && !p.election.minVote.ahead(m.Vote)
 	}
 	promisedLaterEpoch := p.epochs.Accepted > m.Epoch
-	// A server with the history of a later epoch joins only to check whether the leader still has a quorum.
+	// A promise to a later epoch forbids following. But the ensemble may have abandoned that epoch. So a server with
+	// its history joins as a probe, which writes nothing, to check whether this leader still has a quorum.
 	probes := p.epochs.Current > m.Epoch
 	return !promisedLaterEpoch || probes
 }

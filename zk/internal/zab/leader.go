@@ -135,6 +135,7 @@ func (p *Peer) chooseEpoch() {
 	if p.leading.phase != leaderDiscovery {
 		return
 	}
+	// A server that has just started may claim a higher epoch than it has, in case its disk is an old copy (start.go).
 	highest := max(p.epochs.Accepted, p.election.epochSeen, p.startup.claimedEpoch)
 	for i := range p.leading.learners {
 		if l := &p.leading.learners[i]; l.phase == learnerWaiting {
@@ -156,7 +157,8 @@ func (p *Peer) chooseEpoch() {
 }
 
 // invite sends LEADERINFO to a waiting learner; the new epoch must be durable here. A learner without a vote may have
-// forgotten its promise to a later leader, so invite first has a quorum confirm this leadership.
+// forgotten its promise to a later leader, so invite first has a quorum confirm this leadership by a ping, after which
+// countPongs invites the learner. Only an established leader asks for that ping, so countSynced calls invite again.
 func (p *Peer) invite(i int) {
 	l := &p.leading.learners[i]
 	switch {
@@ -243,8 +245,8 @@ func (p *Peer) onAckEpoch(i int, m Message) {
 	}
 
 	l.phase = learnerEpochAcked
-	l.logBase = m.Prev
-	l.epochTails = m.Tails
+	l.logBase = m.Prev                               // where the learner's log starts
+	l.epochTails = m.Tails                           // the last zxid of each epoch in that log
 	l.promised = l.voter && m.Flags.has(FlagPromise) // it has accepted the epoch from this very leader
 	if p.leading.phase == leaderPromising {
 		p.countPromises()
@@ -309,7 +311,8 @@ func (p *Peer) sendUpToDate(i int) {
 }
 
 // onNotificationAsLeader handles a notification while leading. It tells a looking server who leads, or steps down if
-// that server is ahead.
+// that server is a better candidate or has accepted a later epoch. The exception is an established leader that still
+// has its quorum, against a server with a later epoch's history: the ensemble may have abandoned that epoch.
 func (p *Peer) onNotificationAsLeader(i int, m Message) {
 	if m.State != Looking {
 		return

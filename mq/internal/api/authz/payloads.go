@@ -26,7 +26,8 @@ import (
 func (a *Access) canTopic(op acl.Operation, name string) bool {
 	holdsOtherTopics := name == delay.Topic || name == topicname.ShareState
 	switch {
-	case name == delay.Topic && (op == acl.Write || op == acl.Describe): // each message needs Write on its own topic
+	case name == delay.Topic && (op == acl.Write || op == acl.Describe):
+		// No Allow is needed here, because each delayed message needs Write on the topic that it is for.
 		return a.img.ACLs.Judge(a.client, op, acl.Topic, name) != acl.Denied
 	case holdsOtherTopics && op != acl.Describe && op != acl.DescribeConfigs:
 		return a.canEveryTopic(op) // these hold the messages, errors and hashes of keys of any topic
@@ -139,7 +140,10 @@ func (a *Access) needGroupConfigTopics(group string, changes map[string]*string)
 }
 
 // affectedLetterTopics returns the dead-letter topics to which changes of a group's configuration can send more data.
-// These are the topics that the changes name, and the present ones if the changes may add sources or payloads.
+// Two keys can name such a topic. For each key, the result has
+//   - the new topic, if the changes set the key;
+//   - else the present topic, if they change from which topics letters may come (KeyLettersFrom);
+//   - else the present topic of Kafka's key, KeyLetterTopic, if they make its letters carry payloads (KeyLetterCopy).
 func affectedLetterTopics(config map[string]string, changes map[string]*string) []string {
 	_, changesSources := changes[share.KeyLettersFrom]
 	enablesPayloads := strings.EqualFold(strings.TrimSpace(apimsg.Text(changes[share.KeyLetterCopy])), "true")

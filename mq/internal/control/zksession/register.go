@@ -25,34 +25,7 @@ import (
 //  2. Fence raises the incarnation, so that no leader admits the former process to an ISR.
 //  3. Register creates the ephemeral registration, provided that the incarnation has not changed since Fence.
 
-// Fence raises the broker's incarnation, so that no leader admits its former registration to an ISR. It returns the
-// znode's value, which lists the former process's directories, and its new version.
-func (s *Session) Fence(ctx context.Context) (former zklayout.Incarnation, version int32, err error) {
-	path := zklayout.IncarnationPath(s.cfg.BrokerID)
-	for {
-		version = -1 // FenceOps then creates the znode
-		data, st, err := s.ZK.Get(ctx, path)
-		switch {
-		case err == nil:
-			version = st.Version
-			if former, err = zklayout.DecodeIncarnation(data); err != nil {
-				return former, 0, err
-			}
-		case !errors.Is(err, zk.ErrNoNode):
-			return former, 0, err
-		}
-		_, err = s.ZK.Multi(ctx, Ops(s.cfg, replicastate.FenceOps(s.cfg.BrokerID, former, version))...)
-		if err == nil {
-			return former, version + 1, nil
-		}
-		if ctx.Err() != nil || s.ZK.Err() != nil {
-			return former, 0, err
-		}
-		_ = retry.Sleep(ctx, RetryPause) // another writer won, or our response was lost: read again
-	}
-}
-
-// Registration is what Register needs to know.
+// Registration describes this process to CheckCluster and Register.
 type Registration struct {
 	Endpoints   []zklayout.Endpoint
 	Incarnation zklayout.Incarnation // the directories and supported features to register
@@ -76,84 +49,6 @@ func (r *Registration) replaces(former *zklayout.Broker) bool {
 
 func (r *Registration) locksKnown(former *zklayout.Broker) bool {
 	return r.Lock != "" && former.Lock != ""
-}
-
-// Register registers the broker. It waits for a former registration to expire, unless it can remove that itself.
-func (s *Session) Register(ctx context.Context, r Registration) error {
-	reg := zklayout.Broker{Endpoints: r.Endpoints, Rack: s.cfg.Rack, Lock: r.Lock, Timestamp: s.cfg.Clock.Now(), Incarnation: zklayout.NoIncarnation}
-	register := replicastate.RegisterOps(s.cfg.BrokerID, &reg, r.Incarnation, r.Version) // also sets reg.Incarnation
-	path := zklayout.BrokerPath(s.cfg.BrokerID)
-
-	expiry := NewExpiry(s.ZK, s.cfg.ZookeeperSessionTimeout)
-	waitLogged := false
-	for {
-		removeFormer := s.formerZnodeOps(ctx, &r)
-		_, writeErr := s.ZK.Multi(ctx, Ops(s.cfg, append(removeFormer, register...))...)
-		if writeErr == nil {
-			break
-		}
-		if ctx.Err() != nil || s.ZK.Err() != nil {
-			return writeErr
-		}
-
-		// The current registration tells why the multi has failed.
-		overdue := expiry.Overdue(ctx)
-		data, st, readErr := s.ZK.Get(ctx, path)
-		idTaken := readErr == nil
-		if !idTaken && !errors.Is(readErr, zk.ErrNoNode) {
-			return readErr
-		}
-		if idTaken && st.EphemeralOwner == s.ZK.SessionID() {
-			break // the multi succeeded, but its response was lost
-		}
-		if idTaken {
-			other, _ := zklayout.DecodeBroker(data)
-			if overdue { // a dead process's session would have expired by now
-				return registeredError(s.cfg.BrokerID, other.Endpoints)
-			}
-			if !waitLogged {
-				waitLogged = true
-				stopWarning := WarnOfFormerSession(s.cfg.Logger)
-				defer stopWarning()
-				s.cfg.Logger.Info("waiting for the session of this broker's former process to end", "registered at", other.Endpoints)
-			}
-		}
-		if errors.Is(writeErr, zk.ErrBadVersion) && s.incarnationChanged(ctx, r.Version) {
-			return fmt.Errorf("another broker is starting as broker %d: %w", s.cfg.BrokerID, writeErr)
-		}
-		_ = retry.Sleep(ctx, RetryPause)
-	}
-
-	s.incarnation.Store(reg.Incarnation)
-	return nil
-}
-
-// catchUpWait bounds AwaitRegistrations: a registration may end before the image has it.
-const catchUpWait = 2 * time.Second
-
-// AwaitRegistrations waits until the image has the brokers that are registered now. The image follows the ensemble with
-// a delay, and a new controller that missed a registration would take that broker out of its ISRs.
-func (s *Session) AwaitRegistrations(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, catchUpWait)
-	defer cancel()
-	if s.ZK.Sync(ctx, zklayout.BrokerIDsPath) != nil {
-		return
-	}
-	unseen, _, _ := s.ZK.Children(ctx, zklayout.BrokerIDsPath) // after an error there is nothing to wait for
-	_ = s.view.Await(ctx, func(img *metadata.Image) bool {
-		unseen = slices.DeleteFunc(unseen, func(name string) bool {
-			id, err := strconv.ParseInt(name, 10, 32)
-			return err != nil || img.Brokers[int32(id)] != nil
-		})
-		return len(unseen) == 0
-	})
-}
-
-// incarnationChanged reports whether another process has raised the broker's incarnation. That is not the only cause of
-// a bad version in Register: other brokers may just have replaced the former process as the controller.
-func (s *Session) incarnationChanged(ctx context.Context, version int32) bool {
-	_, st, err := s.ZK.Get(ctx, zklayout.IncarnationPath(s.cfg.BrokerID))
-	return err == nil && st.Version != version
 }
 
 // CheckCluster refuses a start that would harm others, before the broker has changed any ISR: a start in a cluster of
@@ -224,9 +119,96 @@ func registeredError(id int32, at []zklayout.Endpoint) error {
 	return fmt.Errorf("broker %d is registered already, at %v", id, at)
 }
 
+// Fence raises the broker's incarnation, so that no leader admits its former registration to an ISR. It returns the
+// znode's value, which lists the former process's directories, and its new version.
+func (s *Session) Fence(ctx context.Context) (former zklayout.Incarnation, version int32, err error) {
+	path := zklayout.IncarnationPath(s.cfg.BrokerID)
+	for {
+		version = -1 // FenceOps then creates the znode
+		data, st, err := s.ZK.Get(ctx, path)
+		switch {
+		case err == nil:
+			version = st.Version
+			if former, err = zklayout.DecodeIncarnation(data); err != nil {
+				return former, 0, err
+			}
+		case !errors.Is(err, zk.ErrNoNode):
+			return former, 0, err
+		}
+		_, err = s.ZK.Multi(ctx, Ops(s.cfg, replicastate.FenceOps(s.cfg.BrokerID, former, version))...)
+		if err == nil {
+			return former, version + 1, nil
+		}
+		if ctx.Err() != nil || s.ZK.Err() != nil {
+			return former, 0, err
+		}
+		_ = retry.Sleep(ctx, RetryPause) // another writer won, or our response was lost: read again
+	}
+}
+
+// Register registers the broker. It waits for a former registration to expire, unless it can remove that itself.
+func (s *Session) Register(ctx context.Context, r Registration) error {
+	reg := zklayout.Broker{Endpoints: r.Endpoints, Rack: s.cfg.Rack, Lock: r.Lock, Timestamp: s.cfg.Clock.Now(), Incarnation: zklayout.NoIncarnation}
+	register := replicastate.RegisterOps(s.cfg.BrokerID, &reg, r.Incarnation, r.Version) // also sets reg.Incarnation
+	path := zklayout.BrokerPath(s.cfg.BrokerID)
+
+	expiry := NewExpiry(s.ZK, s.cfg.ZookeeperSessionTimeout)
+	waitLogged := false
+	for {
+		removeFormer := s.formerZnodeOps(ctx, &r)
+		_, writeErr := s.ZK.Multi(ctx, Ops(s.cfg, append(removeFormer, register...))...)
+		if writeErr == nil {
+			break
+		}
+		if ctx.Err() != nil || s.ZK.Err() != nil {
+			return writeErr
+		}
+
+		// The current registration tells why the multi has failed.
+		overdue := expiry.Overdue(ctx) // first, so that a registration that is read now has outlasted the wait
+		data, st, readErr := s.ZK.Get(ctx, path)
+		idTaken := readErr == nil
+		if !idTaken && !errors.Is(readErr, zk.ErrNoNode) {
+			return readErr
+		}
+		if idTaken && st.EphemeralOwner == s.ZK.SessionID() {
+			break // the multi succeeded, but its response was lost
+		}
+		if idTaken {
+			other, _ := zklayout.DecodeBroker(data)
+			if overdue { // a dead process's session would have expired by now
+				return registeredError(s.cfg.BrokerID, other.Endpoints)
+			}
+			if !waitLogged {
+				waitLogged = true
+				stopWarning := WarnOfFormerSession(s.cfg.Logger)
+				defer stopWarning()
+				s.cfg.Logger.Info("waiting for the session of this broker's former process to end", "registered at", other.Endpoints)
+			}
+		}
+		if errors.Is(writeErr, zk.ErrBadVersion) && s.incarnationChanged(ctx, r.Version) {
+			return fmt.Errorf("another broker is starting as broker %d: %w", s.cfg.BrokerID, writeErr)
+		}
+		_ = retry.Sleep(ctx, RetryPause)
+	}
+
+	s.incarnation.Store(reg.Incarnation)
+	return nil
+}
+
+// incarnationChanged reports whether another process has raised the broker's incarnation. That is not the only cause of
+// a bad version in Register: other brokers may just have replaced the former process as the controller.
+func (s *Session) incarnationChanged(ctx context.Context, version int32) bool {
+	_, st, err := s.ZK.Get(ctx, zklayout.IncarnationPath(s.cfg.BrokerID))
+	return err == nil && st.Version != version
+}
+
 // formerZnodeOps returns the operations that remove the ephemeral znodes of the broker's former process, so that the
-// cluster need not wait for that session to expire. There are none unless this process replaces that one. They go
-// into the multi that registers, where the incarnation's version proves that no third process has registered since.
+// cluster need not wait for that session to expire. They go into the multi that registers, where the incarnation's
+// version proves that no third process has registered since.
+//
+// There are none without proof that the former process is dead: equal locks or, if the locks are unknown, equal
+// addresses together with FormerDead.
 func (s *Session) formerZnodeOps(ctx context.Context, r *Registration) []zklayout.Op {
 	if !r.FormerDead && r.Lock == "" { // nothing could prove that the former process is dead
 		return nil
@@ -252,6 +234,27 @@ func (s *Session) formerZnodeOps(ctx context.Context, r *Registration) []zklayou
 		ops = append(ops, zklayout.Check(zklayout.ControllerEpochPath, c.EpochVersion), zklayout.Delete(zklayout.ControllerPath, zklayout.AnyVersion))
 	}
 	return ops
+}
+
+// catchUpWait bounds AwaitRegistrations: a registration may end before the image has it.
+const catchUpWait = 2 * time.Second
+
+// AwaitRegistrations waits until the image has the brokers that are registered now. The image follows the ensemble with
+// a delay, and a new controller that missed a registration would take that broker out of its ISRs.
+func (s *Session) AwaitRegistrations(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, catchUpWait)
+	defer cancel()
+	if s.ZK.Sync(ctx, zklayout.BrokerIDsPath) != nil {
+		return
+	}
+	unseen, _, _ := s.ZK.Children(ctx, zklayout.BrokerIDsPath) // after an error there is nothing to wait for
+	_ = s.view.Await(ctx, func(img *metadata.Image) bool {
+		unseen = slices.DeleteFunc(unseen, func(name string) bool {
+			id, err := strconv.ParseInt(name, 10, 32)
+			return err != nil || img.Brokers[int32(id)] != nil
+		})
+		return len(unseen) == 0
+	})
 }
 
 // GenerateBrokerID returns an id above reserved.broker.max.id that no broker has had. It has to check, because node.id

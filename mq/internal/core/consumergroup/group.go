@@ -37,11 +37,11 @@ type Group struct {
 	// in use.
 	subscribersByTopic map[string]int
 	patterns           map[string]*pattern
-	// classicMembers counts the members of the classic protocol. forcingFallback counts those whose assignors send
-	// our own clients back to that protocol.
+	// classicMembers counts the members of the classic protocol. forcingFallback counts those of them that would not
+	// vote for the range assignor; see profile.forcesFallback.
 	classicMembers, forcingFallback int
-	// autoUpgraded is set when a member with wire.ClassicRange joins: its client, not its user, chose this protocol.
-	// The flag is cleared when another kind of member joins the empty group.
+	// autoUpgraded is set when our own client joins by this protocol although its user has chosen none. The group is
+	// then shown to classic tools too (DescribeAsClassic), until another kind of member joins the empty group.
 	autoUpgraded bool
 	// metadataBytes is the total size of the members' subscriptions, in bytes.
 	metadataBytes int64
@@ -223,8 +223,9 @@ func (g *Group) heartbeatInterval(m *member) int64 {
 
 	interval := usual / 10
 	if owner := g.blockingOwner(m); owner != nil {
+		// Wait until the owner's heartbeat is due. If it is late, back off: wait as long again as it has been late.
 		ownerDueIn := owner.nextHeartbeatAt - g.now
-		ownerLateBy := g.now - owner.nextHeartbeatAt // the later the owner is, the further the member backs off
+		ownerLateBy := g.now - owner.nextHeartbeatAt
 		interval = min(interval, max(ownerDueIn, ownerLateBy)+handoverTime)
 	}
 	return max(interval, 1)

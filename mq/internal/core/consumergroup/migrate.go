@@ -13,14 +13,9 @@ import (
 //     assignment becomes its target, and it must revoke any other partition that it still owns.
 //   - Downgrade: when only classic members remain, they are handed to a classic group, which rebalances.
 //
-// A single record switches the protocol in the log. While a group is upgrading, its own record waits for those of its
-// members. While it is downgrading, its tombstones wait for the classic group's record.
-//
-// Groups embeds the classic groups, whose methods move the members: Handover lists them, Yield drops them, and Adopt
-// takes them back. The field topics is nil until the coordinator has the cluster's metadata.
-//
-// Our own client asks for the assignor wire.ClassicRange when its user has chosen no protocol. It can then fall back
-// to the classic protocol, and must do so if a classic member prefers another assignor than range.
+// A single record switches the protocol in the log. The flags upgrading and downgrading order the writes around it:
+// the first holds the group's own record back for those of its members, and the second holds its tombstones back for
+// the classic group's record.
 
 // migrant is a member of a classic group that is being upgraded.
 type migrant struct {
@@ -30,19 +25,20 @@ type migrant struct {
 	leaderAssigned, owned []Partition
 }
 
-// fallBackToClassic is the reply that sends a member with wire.ClassicRange to the classic protocol.
+// fallBackToClassic is the reply that sends our own client to the classic protocol. The client allows that, by asking
+// for the assignor wire.ClassicRange, when its user has chosen no protocol.
 var fallBackToClassic = refused(kerr.InconsistentGroupProtocol, "A classic member of the group prefers another assignor than range.")
 
 // createOrUpgrade creates a group for the first member that joins by this protocol. A classic group of the same name is
 // upgraded, and its members keep their partitions. If that is impossible, it returns nil and the refusal.
 func (g *Groups) createOrUpgrade(name string, hb *Heartbeat) (*entry, HeartbeatReply) {
-	h := g.Handover(name)
+	h := g.Handover(name) // lists the classic group's members
 	migrants, refusal := g.migrants(name, &h, hb)
 	if refusal.Code != kerr.None {
 		return nil, refusal
 	}
 
-	g.Yield(g.now, name)
+	g.Yield(g.now, name) // the classic group drops its members
 	e := g.byName[name]
 	if e == nil {
 		e = &entry{Group: newGroup(&g.cfg, name, g.topics, g.now)}
@@ -137,7 +133,7 @@ func (g *Group) takeOver(generation int32, migrants []migrant) {
 // records are saved, because a new coordinator relies on them until the classic group has written its own record.
 func (g *Groups) downgradeIfAllClassic(e *entry) {
 	onlyClassic := e.classicMembers != 0 && e.classicMembers >= len(e.sortedMembers)
-	if !onlyClassic || !e.saved() || e.topics == nil {
+	if !onlyClassic || !e.saved() || e.topics == nil { // topics is nil until the cluster's metadata has arrived
 		return
 	}
 	h := classicgroup.Handover{ProtocolType: protocolType, Generation: e.epoch}
@@ -146,7 +142,7 @@ func (g *Groups) downgradeIfAllClassic(e *entry) {
 	}
 	e.markDeleted()
 	e.downgrading = true
-	g.Adopt(g.now, e.name, h, func() { e.downgrading = false })
+	g.Adopt(g.now, e.name, h, func() { e.downgrading = false }) // a classic group takes the members
 }
 
 // DescribeAsClassic describes a group for a client that may know only classic groups. A consumer protocol group is

@@ -8,26 +8,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// A killed process keeps its registration until its session ends, but its address refuses connections at once. So every
-// broker keeps a connection to every other. A broker that refuses the controller twice in a row is suspected, and loses
-// the partitions that other in-sync replicas can take over. A controller that refuses another broker is suspected too,
-// and replaced by that broker.
+// A killed process keeps its registration until its session ends, but its address refuses connections at once. This
+// file uses that to fail over early. It runs on every broker: each has a Controller, of which the elected one is
+// role.Active.
 //
-// A suspicion may be wrong. Safety does not depend on it: the elections are clean ones, fenced by leader epoch and
-// controller epoch. To prevent flapping and mutual accusations, broker A ignores the refusals of broker B, until B
-// accepts a connection again, once
+//  1. Every broker keeps a connection to every other (Watched), and reports each dial (Dialed).
+//  2. The controller suspects a broker that refuses it twice in a row (planSuspicions). That broker loses the
+//     partitions that other in-sync replicas can take over.
+//  3. If it is the controller that refuses, the refused broker suspects and replaces it (replaceController).
+//  4. A suspected broker that is alive refutes the suspicion (Refute, noteISRRejoins).
 //
-//   - any broker has suspected B;
-//   - B has won an election for controller although it refuses A; or
-//   - A is suspected itself, which points to a fault of the network.
-//
-// A firewall can also make all others refuse one broker. If that broker suspected them all, it would be the only
-// member of every ISR, and nobody could take over from it. So a broker raises one suspicion at a time: the next must
-// wait until the last suspected broker accepts connections again, or has proved dead by not refuting the suspicion.
-//
-// Every broker runs a Controller. It is a candidate between Start and Stop, and role.Active while it is the elected
-// one. An incarnation numbers a broker's registrations. A sick broker is alive, but has a failing disk or failing
-// links.
+// So a suspicion may be wrong. Safety does not depend on it: the elections are clean ones, fenced by leader epoch and
+// controller epoch.
 
 // dialsToSuspect is how many dials in a row must be refused.
 const dialsToSuspect = 2
@@ -39,7 +31,7 @@ const RefuteMillis = 1000
 // Peer is one registration of a broker.
 type Peer struct {
 	Broker      int32
-	Incarnation int64
+	Incarnation int64 // numbers the broker's registrations
 }
 
 // Dial is the outcome of an attempt to connect.
@@ -65,16 +57,22 @@ type failover struct {
 
 // contact holds a broker's registration and the results of dialing that broker.
 type contact struct {
-	endpoints          []zklayout.Endpoint
-	session            int64
-	refusedInARow      int  // consecutive refused dials
-	refusalsIgnored    bool // the broker's refusals are no reason for a new suspicion
-	refusedSinceAccept bool // unlike refusedInARow, only an accepted dial resets it
+	endpoints []zklayout.Endpoint
+	session   int64
+
+	// An accepted dial clears the three fields below.
+	refusedInARow      int  // the reason for a suspicion; a failed dial clears it too
+	refusedSinceAccept bool // some dial was refused; see mayBeCutOff
+	// refusalsIgnored prevents flapping and mutual accusations: the contact's refusals cause no new suspicion once
+	//   - any broker has suspected the contact (planFailover, failoverDone);
+	//   - the contact has won an election although it refuses this broker (noteElected); or
+	//   - it refuses while this broker is suspected itself, which points to a fault of the network (planFailover).
+	refusalsIgnored bool
 }
 
 // suspicion is a znode below /brokers/suspicions. It holds until the suspected registration ends, or until the broker
-// refutes it by a sign of life. A suspicion that has held for twice RefuteMillis is confirmed, which allows the next
-// one. The controller has no clock, so it measures that age by the times that Dialed is given.
+// refutes it by a sign of life. One that has held for twice RefuteMillis is confirmed: the broker has proved dead.
+// The controller has no clock, so it measures that age by the times that Dialed is given.
 type suspicion struct {
 	incarnation int64
 	returned    map[TopicPartition]bool // the ISRs that the suspected broker has rejoined
@@ -168,8 +166,9 @@ func (c *Controller) shouldSuspect(broker int32) bool {
 	return suspicious && !c.isShuttingDown(broker) && !c.mayBeCutOff()
 }
 
-// mayBeCutOff reports whether a firewall may be isolating this broker: a broker whose refusals it ignores has neither
-// accepted a connection again nor proved dead.
+// mayBeCutOff reports whether a firewall may be making all others refuse this broker. If it suspected them all, it
+// would be the only member of every ISR, and nobody could take over from it. So it raises one suspicion at a time: the
+// next must wait until each broker whose refusals it ignores has accepted a connection again, or has proved dead.
 func (c *Controller) mayBeCutOff() bool {
 	return slices.ContainsFunc(c.watched, func(p Peer) bool {
 		k := c.contacts[p.Broker]
@@ -199,7 +198,7 @@ func (c *Controller) brokerChanged(broker int32) {
 	c.refusedFailoverWrites = 0
 	c.out.Watch = c.out.Watch || broker == c.cfg.Broker // tells the caller to look at Suspected again
 	c.enqueueBroker(broker)
-	c.diagnose()
+	c.diagnose() // decides again which brokers are sick: alive, but with a failing disk or failing links
 }
 
 // noteISRRejoins refutes the suspicion of a broker that a leader has let back into the same ISR twice. One return
@@ -217,8 +216,13 @@ func (c *Controller) noteISRRejoins(tp TopicPartition, before, now []int32) {
 	}
 }
 
-// planFailover decides which brokers to watch. It then starts at most one write: this broker's health report, a change
-// of the suspicions, or the replacement of the controller.
+// planFailover decides which brokers to watch, and whose refusals to ignore. It then starts the first of these writes
+// that is due:
+//
+//  1. Any broker publishes the faults of its disk and links (planReport).
+//  2. The controller adds and deletes suspicions.
+//  3. Any other broker deletes the suspicion of itself, once it has refuted that.
+//  4. Any other broker replaces a controller that refuses connections or is sick.
 func (c *Controller) planFailover() {
 	c.failoverDirty = false
 	c.updateWatched()
@@ -233,7 +237,7 @@ func (c *Controller) planFailover() {
 	if started := c.planReport(); started {
 		return
 	}
-	if !c.candidate || c.failoverAwaitsRead() {
+	if !c.candidate || c.failoverAwaitsRead() { // a broker is a candidate between Start and Stop
 		return // Start, or the end of the read, triggers another plan
 	}
 
@@ -243,6 +247,7 @@ func (c *Controller) planFailover() {
 	case self != nil && self.refuted:
 		c.writingFailover = true
 		refutation := zklayout.Delete(zklayout.SuspicionPath(c.cfg.Broker), zklayout.AnyVersion)
+		// Unfenced means without a check of the controller's epoch, which this broker does not own.
 		c.writeUnfenced("this broker is alive", pendingWrite{failover: true, ops: []zklayout.Op{refutation}})
 	case c.shouldSuspect(c.controllerZnode.Broker) && c.isController(c.controllerZnode.Broker):
 		c.replaceController()
@@ -303,6 +308,7 @@ func (c *Controller) planSuspicions() {
 		}
 	}
 	for _, b := range slices.Sorted(maps.Keys(c.suspicions)) {
+		// If the broker is to be suspected anew, its znode stays for suspicionOp to overwrite.
 		if path := zklayout.SuspicionPath(b); !c.suspected(b) && !c.shouldSuspect(b) && !c.pendingReads[path] {
 			ops = append(ops, zklayout.Delete(path, c.znodeVersions[path].version))
 		}

@@ -12,15 +12,12 @@ import (
 // writes that were planned from the same state would conflict. So the topic or partition is then busy, and is not
 // planned again until the caller reports the outcome. A change that needs several multis advances one multi at a time.
 //
-// A topic first gets its id, then the first states of its partitions, and then its reassignments. A partition gets the
-// leader and the ISR that desiredState returns.
+// planTopic gives a topic any added partitions, its id, the first states of its partitions, and then its reassignments
+// ("moves"). planPartition gives a partition the leader and the ISR that desiredState returns.
 //
 // A znode's version starts over when a topic is deleted and created again, so a version alone cannot keep a late write
 // from hitting the new topic. Each topic therefore has an id znode, whose name contains the topic's id, and every write
 // of a partition's state checks that this znode exists.
-//
-// A topic's value is the content of its znode: its id and its replica assignment. A move is a reassignment, and a
-// growth is a request for more partitions. A tombstone is a znode that tells brokers that a topic id is deleted.
 
 // wholeTopic stands for the whole topic where a partition index is expected.
 const wholeTopic int32 = -1
@@ -52,7 +49,7 @@ func (c *Controller) planQueued() {
 
 // plan issues the next write that a partition needs. With wholeTopic it issues the next one for the topic itself.
 func (c *Controller) plan(t *topic, partition int32) {
-	c.failUnwritableMoves(t)
+	c.failUnwritableMoves(t) // tells the clients whose moves can no longer be written
 	if t.writingTopic && partition != wholeTopic {
 		t.postponed = append(t.postponed, partition) // it is queued again after the topic's write
 	}
@@ -61,7 +58,8 @@ func (c *Controller) plan(t *topic, partition int32) {
 	}
 	switch {
 	case t.deleting || (t.exists && c.znodeExists(zklayout.TombstonePath(t.value.ID))):
-		c.planDeletion(t) // brokers that have seen the tombstone may have deleted their data
+		// A tombstone tells brokers that a topic id is deleted. Those that have seen it may have deleted their data.
+		c.planDeletion(t)
 	case !t.exists:
 		c.forgetTopic(t)
 	case partition != wholeTopic:
@@ -91,12 +89,12 @@ func (c *Controller) writeTopic(t *topic, reason string, ops ...zklayout.Op) {
 
 // planTopic issues the first write that a topic still needs.
 func (c *Controller) planTopic(t *topic) {
-	// lastID is the id in the name of the topic's newest id znode.
+	// t.value is the content of the topic's znode, and t.lastID the id in the name of its newest id znode.
 	if lostID := t.value.ID.IsZero() && c.znodeExists(zklayout.TopicIDPath(t.name, t.lastID)); lostID {
 		c.restoreID(t)
 		return
 	}
-	if issued := c.planGrowth(t); issued {
+	if issued := c.planGrowth(t); issued { // for a pending CreatePartitions
 		return
 	}
 	if t.value.ID.IsZero() || !c.znodeExists(zklayout.TopicIDPath(t.name, t.value.ID)) {

@@ -78,7 +78,7 @@ type Role struct {
 	Kind       Kind
 	Leader     int32 // zklayout.NoLeader if there is none
 	Epoch      int32 // leader epoch; -1 before the first state
-	EpochStart int64 // a Leader's log end when it took over; the log must begin Epoch there before any other change (K7)
+	EpochStart int64 // a Leader's log end when it took over; the log must begin Epoch there before any other change
 	LogStart   int64 // if not 0, a Leader's log deletes the records below it, as other replicas have done
 }
 
@@ -105,8 +105,9 @@ type FetchResponse struct {
 	HighWatermark  int64
 	LogStart       int64
 	LogEnd         int64
-	// Erased is an offset below which the leader's log may have dropped tombstones. The leader reads it after the
-	// records. It is 0 if the follower's log has been reset since.
+	// Erased is an offset below which the leader's compaction may have dropped tombstones. A follower whose log ends
+	// below it would keep the deleted keys for ever, and so starts over (Reset). The leader reads it after the records.
+	// It is 0 if the follower's log has been reset since.
 	Erased int64
 }
 

@@ -17,20 +17,17 @@ import (
 //     again. With a window of 10 minutes, a finished record that was sent at 12:00 must stay while a message sent
 //     before 12:10 may still be read, such as a delayed one.
 //
-// The facts come from two places:
+// The file has two halves:
 //
-//  1. Each Store, which holds the saved progress of some groups, reports their GroupNeeds. Needs collects the reports
-//     of all brokers. Stale reports are safe, since a finished record stays finished.
-//  2. A Store knows only the offset of the oldest id that counts (Recall). The partition's leader has the ids and their
-//     times, and narrows "all from Recall on" down to single records (IDNeeds).
-//
-// In a group that keeps order, a key's backlog is the records that wait behind an unfinished one of that key, and that
-// the saved state does not list. Never, as the end of a range of offsets, means that the range has no end.
+//  1. The groups' saved progress gives a coarse answer. Each Store reports the GroupNeeds of the groups that it holds,
+//     and Needs collects the reports of all brokers. Stale reports are safe, since a finished record stays finished.
+//  2. Saved progress has only the offset of the oldest id that counts. The partition's leader has the ids and their
+//     times, and picks the single records that are needed (IDNeeds). Remembered combines the two.
 
 // GroupNeeds is what the stored state of a share group needs of one partition.
 type GroupNeeds struct {
 	Group []byte `json:"group"`
-	// Unfinished includes all that the group has not read, and all from the start of a key's backlog on.
+	// Unfinished includes all that the group has not read, so its last range is endless: it ends at Never.
 	Unfinished intervals.Set `json:"unfinished"`
 	// Recall is the first offset whose message id still counts for the detection of duplicates.
 	Recall int64 `json:"recall"`
@@ -49,7 +46,8 @@ func (s *Store) GroupNeeds(part Part) (all []GroupNeeds) {
 }
 
 // needs derives a group's needs from its saved progress, in which every record below Next is finished except those in
-// Runs. From the first backlog on, all records count as unfinished.
+// Runs. The exception is a backlog: in a group that keeps order, the later records of a key wait behind its unfinished
+// one, and Runs does not list them. So from the first run with a backlog on, all records count as unfinished.
 func (s *State) needs(group string) GroupNeeds {
 	g := GroupNeeds{Group: []byte(group), Recall: s.Recall, JudgedBelow: s.Next}
 	for _, r := range s.Runs {
@@ -66,7 +64,7 @@ func (s *State) needs(group string) GroupNeeds {
 // Unfinished returns the offsets of a partition that some share group has not finished, or some consumer group has not
 // passed. A declared queue without a state has finished nothing.
 func (n *Needs) Unfinished(topic string, index int32, declared []string) intervals.Set {
-	unfinished := intervals.From(n.Floor(topic, index, Never))
+	unfinished := intervals.From(n.Floor(topic, index, Never)) // empty if n.Offsets lacks the partition
 	hasState := map[string]bool{}
 	for _, g := range n.Groups {
 		hasState[string(g.Group)] = true
@@ -79,22 +77,6 @@ func (n *Needs) Unfinished(topic string, index int32, declared []string) interva
 		}
 	}
 	return unfinished
-}
-
-// Remembered returns the offsets that a new leader must read again for their ids. ids is by group. A group that
-// is missing there keeps everything from its Recall on.
-func (n *Needs) Remembered(ids map[string]IDNeeds) (remembered intervals.Set) {
-	for _, g := range n.Groups {
-		offsets := intervals.From(g.Recall)
-		// known has only the ids that the records from known.Below on may repeat. So it applies only if no record
-		// before those will be checked for duplicates again. For a missing group, Below is 0, and nothing is unneeded.
-		if known := ids[string(g.Group)]; known.Below <= g.JudgedBelow {
-			unneeded := intervals.Of(0, known.Below).Without(known.Offsets)
-			offsets = offsets.Without(unneeded)
-		}
-		remembered = remembered.Union(offsets)
-	}
-	return remembered
 }
 
 // Horizon bounds the send times in the rest of a log: every record with an id, from the offset End on, was sent at a
@@ -111,20 +93,22 @@ type IDNeeds struct {
 	Offsets intervals.Set
 }
 
-// IDNeeds returns the records whose ids still count beyond a horizon. It returns false if the group has not read that
-// far.
+// IDNeeds returns the records whose ids still count beyond a horizon. It returns false if some ids are not in memory:
+// the group has not read up to the horizon, or a new leader is still reading the earlier ids again.
 func (p *Partition) IDNeeds(h Horizon) (IDNeeds, bool) {
 	if p.idsReadTo < max(h.End, p.firstUnread) {
 		return IDNeeds{}, false
 	}
 	window := p.settings.longestWindow()
+	// A record may be repeated if it was sent within a window of one of the horizon's times. If the clock has been set
+	// back since, its send time counts both as stored and as corrected.
 	near := func(sent int64) bool { return h.Sent.Count(sent-window, sent+min(window, Never/2)) > 0 } // min avoids an overflow
 	mayBeRepeated := func(e *dedupEntry) bool { return near(e.sent) || near(e.sentByPresentClock()) }
 
-	// A fixed window counts from the first copy, and duplicates do not extend it. Say that it is 10 minutes, and an id
-	// is sent at 12:00, 12:08 and 12:12: only the second is a duplicate. If the first record were removed, a new leader
-	// would count from 12:08, and drop the third. So a first copy and its duplicates stay for as long as any record
-	// with their id does.
+	// Some older records are needed too. A fixed window counts from the first copy, and duplicates do not extend it.
+	// Say that it is 10 minutes, and an id is sent at 12:00, 12:08 and 12:12: only the second is a duplicate. If the
+	// first record were removed, a new leader would count from 12:08, and drop the third. So a first copy and its
+	// duplicates (sharesFixedWindow) stay while any record with their id may be repeated. This loop finds those ids.
 	list := p.recentIDs.list
 	idIsNeeded := map[[16]byte]bool{}
 	for i := range list {
@@ -143,6 +127,23 @@ func (p *Partition) IDNeeds(h Horizon) (IDNeeds, bool) {
 		}
 	}
 	return needs, true
+}
+
+// Remembered returns the offsets that a new leader must read again for their ids. For each group, those are all
+// from its Recall on, less those that ids[group] shows to be unneeded. With Recall 10, Below 100 and Offsets {40}, they
+// are 40 and all from 100 on.
+func (n *Needs) Remembered(ids map[string]IDNeeds) (remembered intervals.Set) {
+	for _, g := range n.Groups {
+		offsets := intervals.From(g.Recall)
+		// With JudgedBelow 90 in that example, the records 90 to 99 may be checked for duplicates again. known does not
+		// say which ids they need, so all must stay. A group that ids lacks has Below 0, and keeps all too.
+		if known := ids[string(g.Group)]; known.Below <= g.JudgedBelow {
+			unneeded := intervals.Of(0, known.Below).Without(known.Offsets)
+			offsets = offsets.Without(unneeded)
+		}
+		remembered = remembered.Union(offsets)
+	}
+	return remembered
 }
 
 // ForgetIDsBefore drops the ids before the first needed one, so that the start of the log can be deleted.

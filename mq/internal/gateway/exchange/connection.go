@@ -37,8 +37,8 @@ type Connection struct {
 	closing   wake.Once
 	busy      wake.Mutex // held by do, so that Close cleans up after it
 	info      ClientInfo
-	// These count memory: socketAccount that of the connection itself, with its TLS and WebSocket, and account all that
-	// the connection holds.
+	// These charge memory to the user's budget: socketAccount the fixed cost of the connection, with its TLS and
+	// WebSocket, and account what comes and goes, such as publications and consumers.
 	socketAccount, account *gateway.Account
 	// incompleteSince is set while the connection waits for the rest of a message.
 	incompleteSince atomic.Pointer[time.Time]
@@ -123,7 +123,7 @@ func (c *Connection) do(ctx context.Context, op func(context.Context) error) err
 	err := c.await(ctx, func() bool { return c.pending+c.unsavedVerdicts == 0 })
 	c.busy.Lock()
 	defer c.busy.Unlock()
-	if c.ctx.Err() != nil {
+	if c.ctx.Err() != nil { // checked under busy, so that op cannot run after Close's cleanup
 		return c.reply(errStopped)
 	}
 	if err != nil {

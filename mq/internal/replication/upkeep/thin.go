@@ -42,7 +42,7 @@ func (s *Scheduler) thinLogs() {
 	tick := time.NewTimer(thinPeriod)
 	defer tick.Stop()
 	for wake.Wait(s.ctx, tick.C) {
-		s.cfg.Pace.Reset(tick, beat.Within(thinPeriod))
+		s.cfg.Pace.Reset(tick, beat.Within(thinPeriod)) // about a period, or longer while the cluster is idle
 
 		// The logs take turns, with one rewrite each. After a period, those that had no work are checked again.
 		began := time.Now()
@@ -59,8 +59,8 @@ func (s *Scheduler) thinLogs() {
 	}
 }
 
-// toThin returns the replicas that get a pass in this period. It takes all candidates, and puts back those that are
-// open and whose topics are still thinned.
+// toThin returns the replicas that get a pass, which is a call of thin, in this period. It empties thinCandidates, and
+// puts back those that are open and whose topics are still thinned.
 func (s *Scheduler) toThin() (due []*Replica) {
 	for p := range s.thinCandidates.Take() {
 		if status := p.UpkeepStatus(); status.Closed || !status.Thins {
@@ -81,7 +81,7 @@ func (s *Scheduler) toThin() (due []*Replica) {
 // them at the first request, and takes up to a period.
 const gapChecksMax = 3
 
-// gapChecks counts a follower's requests for the leader's gaps. The count restarts when the log is due for thinning,
+// gapChecks counts the periods in which a small log may ask for gaps. The count restarts when Thinner.Due is true,
 // and when the partition's leader or ISR changes.
 type gapChecks struct {
 	version int32 // of the partition's state
@@ -94,7 +94,7 @@ func (s *Scheduler) claimPass(p *Replica) bool {
 	if mp == nil {
 		return false
 	}
-	if p.Log.Thinner.Due() {
+	if p.Log.Thinner.Due() { // the log holds half a segment or more, or a pass was requested
 		p.gapChecks = gapChecks{version: mp.Version}
 		return true
 	}

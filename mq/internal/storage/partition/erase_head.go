@@ -12,15 +12,15 @@ import (
 )
 
 // The head of a log is its segments that begin below the log start. The records below the log start are dead: no client
-// can read them, but their bytes are still there. Invariant: the head's copy has no dead records, and a replay of it
-// gives the same producers and leader epochs.
+// can read them, but their bytes are still there. Eraser replaces the head by a copy without them. Invariant: a replay
+// of the copy gives the same producers and leader epochs.
 //
 //  1. hasDead finds out whether a copy is needed.
-//  2. copyTo writes stubs, which are batches without their records, for each producer's last dead batches.
-//  3. copyTo appends the live batches.
+//  2. replaceHead begins a wal.Replacement: new contents for some sealed segments, which are swapped in atomically.
+//  3. copyTo fills it: first with stubs, which are each producer's last dead batches without their records, and then
+//     with the live batches.
 //
-// A "marker" is the control batch that ends a transaction. The copy is a wal.Replacement: new contents for some sealed
-// segments, which are swapped in atomically.
+// A "marker" is the control batch that ends a transaction.
 
 // A segment is copied into headPieces smaller ones, of headPieceMin bytes at least. When the log start moves on by
 // small steps, only one of those is copied again.
@@ -105,13 +105,13 @@ func replaceHead(l *wal.Log, start int64) (r *wal.Replacement, err error) {
 	switch n {
 	case 0:
 		return nil, wal.ErrGone
-	case len(all):
+	case len(all): // only a tail replacement may include the segment of the log's last record
 		if err := l.Roll(); err != nil {
 			return nil, err
 		}
 		r, err = l.NewTailReplacement(0, wal.KeyMax)
 	default:
-		if err := l.Sync(); err != nil {
+		if err := l.Sync(); err != nil { // only durable segments can be replaced
 			return nil, err
 		}
 		r, err = l.NewReplacement(0, all[n-1].Last)

@@ -124,9 +124,10 @@ func (pin *Pin) Kept() (bytes int64) {
 
 	segments := l.Segments()
 	for i := 1; i < len(segments); i++ {
-		next := int64(segments[i].First) // where segments[i-1] ends
-		deleted := next > from && next <= start
-		if deleted || (compacts && next > pin.end) {
+		next := int64(segments[i].First)        // where segments[i-1] ends
+		deleted := next > from && next <= start // for clients, but the backup has yet to read it
+		awaitsCompaction := compacts && next > pin.end
+		if deleted || awaitsCompaction {
 			bytes += segments[i-1].Bytes
 		}
 	}

@@ -25,26 +25,50 @@ import (
 // promised to keep them until their date.
 //
 // Retention calls firstExpired, which allows for a wrong clock of the broker. That calls expired, which tries to decide
-// without reading the segment, and falls back on expiredByBatches. Times are in milliseconds.
+// without reading the segment, and falls back on expiredByBatches. SaveLastAppend makes LastAppend survive a kill.
+// Times are in milliseconds.
 
-// timestampScan has the largest timestamp of one segment, as far as that has been read. It is kept between the runs of
-// retention, so that each batch is read once.
-type timestampScan struct {
-	id            uint64   // of the segment
-	start         position // the batches below it are deleted, and do not count
-	readTo        int64    // the offset up to which it has been read
-	largest       int64
-	datedByAppend bool // some batch counts as of the segment's LastAppend
-	warned        bool
+// firstExpired reports whether segments[0], which ends before the offset next, may be deleted for its age. segments
+// must reach to the log's end. It allows for three faults of the broker's clock:
+//
+//  1. The clock has just stepped back, so that the cutoff is outdated. Nothing expires.
+//  2. A wrong clock has dated the segment. It is old enough if the corrected time of its last append is.
+//  3. A slow clock has made records look too old. The log has then stored a "hold", which keeps them for the retention
+//     time after the clock's correction.
+func (ret *Retention) firstExpired(l *wal.Log, segments []wal.SegmentInfo, next, cutoff int64) (bool, error) {
+	correctedLastAppend := ret.times.lastAppend(segments)
+	if ret.clockSteppedBackPast(cutoff) {
+		return false, nil
+	}
+
+	misdated := correctedLastAppend != segments[0].LastAppend
+	if misdated && correctedLastAppend < cutoff {
+		return ret.freeOfHolds(segments, next, cutoff)
+	}
+
+	expired, err := ret.expired(l, &segments[0], next, cutoff)
+	if err != nil || !expired {
+		return false, err
+	}
+	return ret.freeOfHolds(segments, next, cutoff)
+}
+
+// clockSteppedBackPast reports whether the cutoff, which lay in the past when it was computed, now lies in the future
+// of a clock that is suspected of being slow.
+func (ret *Retention) clockSteppedBackPast(cutoff int64) bool {
+	clock := ret.store.cfg.Clock
+	return datedAhead(cutoff, clock.Now()) && clock.History().Suspect()
 }
 
 // expired reports whether all records of a segment are older than the cutoff. next is the first offset after the
 // segment. The caller holds upkeepMu.
 //
-// The log's time index, which is in memory, gives an upper bound of the segment's timestamps. If that bound is below
-// the cutoff, the segment has expired. The reverse does not hold: the bound also covers deleted records, and up to
-// indexBytes of later ones, which on a quiet topic may span months. So a segment that the bound would keep is examined
-// further if it is sealed and small, or if its last append is before the cutoff.
+//  1. It has expired if its records are all deleted, or if the time index in memory bounds their timestamps below the
+//     cutoff. A higher bound proves nothing: it also covers deleted records, and up to indexBytes of later ones, which
+//     on a quiet topic may span months.
+//  2. If it was appended to since the cutoff, it stays without a closer look, unless it is cheap to read.
+//  3. If it was not, and none of it lies below clampFrom, it has expired.
+//  4. Otherwise its batches are read.
 func (ret *Retention) expired(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int64) (bool, error) {
 	ret.live.mu.Lock()
 	bound := ret.live.state.maxTimestampBound(seg, next)
@@ -91,7 +115,19 @@ func (ret *Retention) expiredByBatches(l *wal.Log, seg *wal.SegmentInfo, start p
 	return !keptByTimestamp && !keptByAppend, nil
 }
 
-// read continues through the batches below next, and stops at the first one that is not older than the cutoff.
+// timestampScan has the largest timestamp of one segment, as far as that has been read. It is kept between the runs of
+// retention, so that each batch is read once.
+type timestampScan struct {
+	id            uint64   // of the segment
+	start         position // the batches below it are deleted, and do not count
+	readTo        int64    // the offset up to which it has been read
+	largest       int64
+	datedByAppend bool // some batch counts as of the segment's LastAppend
+	warned        bool
+}
+
+// read continues through the batches below next, and stops at the first one that is not older than the cutoff. It
+// dates each batch by the table at the top of this file.
 func (t *timestampScan) read(l *wal.Log, seg *wal.SegmentInfo, next, cutoff, clampFrom int64) error {
 	r := l.NewReader(uint64(t.readTo))
 	defer r.Close()
@@ -108,7 +144,7 @@ func (t *timestampScan) read(l *wal.Log, seg *wal.SegmentInfo, next, cutoff, cla
 			return err
 		}
 		t.readTo = h.NextOffset()
-		if t.readTo <= t.start.offset {
+		if t.readTo <= t.start.offset { // the batch is deleted
 			continue
 		}
 
@@ -135,38 +171,6 @@ func (ret *Retention) warnOfEarlyExpiry(s *Settings, seg *wal.SegmentInfo, now i
 		"if a producer's clock is behind, correct it or set message.timestamp.type=LogAppendTime", "topic", s.Topic)
 }
 
-// firstExpired reports whether segments[0], which ends before the offset next, may be deleted for its age. segments
-// must reach to the log's end. It allows for three faults of the broker's clock:
-//
-//  1. The clock has just stepped back, so that the cutoff is outdated. Nothing expires.
-//  2. A wrong clock has dated the segment. It is old enough if the corrected time of its last append is.
-//  3. A slow clock has made records look too old. The log has then stored a "hold", which keeps them for the retention
-//     time after the clock's correction.
-func (ret *Retention) firstExpired(l *wal.Log, segments []wal.SegmentInfo, next, cutoff int64) (bool, error) {
-	correctedLastAppend := ret.times.lastAppend(segments)
-	if ret.clockSteppedBackPast(cutoff) {
-		return false, nil
-	}
-
-	misdated := correctedLastAppend != segments[0].LastAppend
-	if misdated && correctedLastAppend < cutoff {
-		return ret.freeOfHolds(segments, next, cutoff)
-	}
-
-	expired, err := ret.expired(l, &segments[0], next, cutoff)
-	if err != nil || !expired {
-		return false, err
-	}
-	return ret.freeOfHolds(segments, next, cutoff)
-}
-
-// clockSteppedBackPast reports whether the cutoff, which lay in the past when it was computed, now lies in the future
-// of a clock that is suspected of being slow.
-func (ret *Retention) clockSteppedBackPast(cutoff int64) bool {
-	clock := ret.store.cfg.Clock
-	return datedAhead(cutoff, clock.Now()) && clock.History().Suspect()
-}
-
 // SaveLastAppend stores the time of the last append if retention or compaction goes by it. After a kill the wal would
 // otherwise date those batches to the restart, and again at each further kill. It needs free space on the disk.
 func (ret *Retention) SaveLastAppend() error {
@@ -178,6 +182,7 @@ func (ret *Retention) SaveLastAppend() error {
 	end := position{ret.live.generation, ret.live.state.end}
 	untimed := ret.live.state.untimedBelow > ret.live.logStart.Load()
 	ret.live.mu.Unlock()
+	// There is nothing to do if the log is not open, has not changed since the last save, or is unusable.
 	if l == nil || end == ret.saved || ret.store.usable() != nil {
 		return nil
 	}
