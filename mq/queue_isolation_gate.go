@@ -24,37 +24,39 @@ import (
 //  3. The suspect may be a long and innocent job, or may be waiting for another queue. So if the pause is over and
 //     another receiver has a message, the isolating receiver reports Accompanied, and opens the gate once that is
 //     saved.
-//
-// A job that crashes only after the pause would thus never be blamed. So the pause grows with the suspect's crashes in
-// company: up to two, it shares the first 5 s of the isolation (othersPause) with the other suspects; after three it
-// gets 25 s of its own, after four 125 s, and so on.
 
-const (
-	// pauseGrowth is the factor by which a crash in company lengthens the pause. With 5, even a job that crashes only
-	// after four hours has had its three crashes alone by its tenth start.
-	pauseGrowth = 5
-	// pauseGrowthsMax ends that growth at four and a half days.
-	pauseGrowthsMax = 7
-)
-
-// isolationGate holds a Client's other receivers back during an isolation. Until pausedUntil they start no handler.
-// After that they start none while the gate is shut, but a receiver with a message requests its opening. The isolating
-// receiver then reports the suspect as accompanied, and opens the gate when the broker has saved that.
+// isolationGate holds a Client's other receivers back. They start a handler only if the pause is over and the gate is
+// not shut. The pause ends by the clock, whereas a shut gate waits for the broker.
 type isolationGate struct {
 	mu               sync.Mutex
 	pausedUntil      time.Time
-	shut             bool // the broker may take the suspect for unaccompanied
-	openingRequested bool // the pause is over, and another receiver has had a message to start
+	shut             bool // from before Unaccompanied is sent, until Accompanied is saved or the suspect is done
+	openingRequested bool // set by another receiver that has a message after the pause; starts step 3
 }
 
-// suspectRun is the progress of one suspect's delivery.
+// suspectRun is the progress of one suspect's delivery. Its flags stay set until the next suspect.
 type suspectRun struct {
 	mayStart       bool // a handler may take the suspect
 	acceptsCompany bool // the receiver no longer tries to run it alone
 }
 
-// pauseFor returns the length of a suspect's own pause, or 0 if it has had too few crashes in company to get one. The
-// pause applies twice: while the other handlers return, and again from the suspect's start.
+const (
+	// pauseGrowth is the factor by which a crash in company lengthens the pause. With 5, ten starts are enough to
+	// blame even a job that crashes only after four hours.
+	pauseGrowth = 5
+	// pauseGrowthsMax ends that growth at four and a half days.
+	pauseGrowthsMax = 7
+)
+
+// pauseFor returns the length of a suspect's own pause. With a fixed pause, a job that crashes later than that would
+// always have company, and never be blamed. So the pause grows:
+//
+//	crashes in company   own pause
+//	up to 2              0: all such suspects share the isolation's first 5 s (othersPause)
+//	3                    25 s
+//	4                    125 s, and so on
+//
+// An own pause applies twice: first for the other handlers to return, and then for the suspect to run alone.
 func pauseFor(crashes share.Crashes) time.Duration {
 	growths := min(int(crashes.InCompany())-share.CrashesToIsolate, pauseGrowthsMax)
 	if growths <= 0 {
@@ -67,8 +69,8 @@ func pauseFor(crashes share.Crashes) time.Duration {
 	return pause
 }
 
-// gateOfOtherIsolation returns the gate that applies to the receiver, or nil. A gateway's receiver is exempt, since it
-// runs no job that could crash.
+// gateOfOtherIsolation returns the gate of another receiver's isolation, or nil. A gateway's receiver is exempt, since
+// it runs no job that could crash.
 func (r *receiver) gateOfOtherIsolation() *isolationGate {
 	if r.isolation.active || r.q.cfg.onlyForwards() {
 		return nil
@@ -105,14 +107,14 @@ func (r *receiver) passesIsolationGateLocked() bool {
 	return !gate.shut
 }
 
-// beginSuspectRunLocked takes a suspect that has just been fetched.
+// beginSuspectRunLocked takes step 1 for a suspect that has just been fetched.
 func (r *receiver) beginSuspectRunLocked(l *lease) {
 	r.isolation.suspect = l
 	r.isolation.run = suspectRun{}
-	l.savedCompany = share.Accompanied
+	l.savedCompany = share.Accompanied // what the broker assumes at each delivery
 	pause := pauseFor(l.crashes)
 	if pause == 0 {
-		return
+		return // the shared pause has begun with the isolation
 	}
 
 	r.q.c.cfg.Logger.Warn("the client's queues pause, so that a message that keeps being in flight during crashes runs alone",
@@ -125,8 +127,13 @@ func (r *receiver) beginSuspectRunLocked(l *lease) {
 }
 
 // superviseSuspectLocked takes the steps 2 and 3. The isolating receiver calls it repeatedly until the suspect has a
-// verdict or its lock is lost. One call reports the company, and a later one finds that saved, and lets the suspect or
-// the other receivers start.
+// result or its lock is lost. Each step takes two calls, between which the broker's response sets l.savedCompany:
+//
+//	step   the call finds              and then
+//	2      no other handler running    shuts the gate, and reports Unaccompanied
+//	2      Unaccompanied saved         starts the suspect
+//	3      the opening requested       reports Accompanied
+//	3      Accompanied saved           opens the gate
 func (r *receiver) superviseSuspectLocked(now time.Time) {
 	l := r.isolation.suspect
 	run := &r.isolation.run
@@ -138,20 +145,19 @@ func (r *receiver) superviseSuspectLocked(now time.Time) {
 	ownHandlers := int64(btoi(l.state == leaseHandedOut))
 	othersRun := r.q.c.handedOut.Load() > ownHandlers
 	if othersRun && !gate.shut && now.Before(gate.pausedUntil) {
-		return // the other handlers still have time to finish
+		return // step 1: the other handlers still have time to finish
 	}
 
-	// The gate shuts before "unaccompanied" is sent, and opens only after "accompanied" is saved.
 	if othersRun || gate.openingRequested {
 		run.acceptsCompany = true
 	}
-	if run.acceptsCompany {
+	if run.acceptsCompany { // step 3, or a start in company
 		if l.savedCompany != share.Accompanied {
 			l.reportCompanyLocked(share.Accompanied)
 			return
 		}
 		gate.shut = false
-	} else {
+	} else { // step 2
 		gate.shut = true
 		if l.savedCompany != share.Unaccompanied {
 			l.reportCompanyLocked(share.Unaccompanied)
@@ -184,8 +190,9 @@ func (r *receiver) startSuspectLocked(now time.Time) {
 	}
 }
 
-// reportCompanyLocked sends the suspect's company in a renewal. While another renewal or a reclaim of the lock is under
-// way it does nothing, and the next call of superviseSuspectLocked tries again.
+// reportCompanyLocked sends the suspect's company in a renewal. It does nothing while another renewal is under way, or
+// while the lock is orphaned, that is, has yet to be reclaimed from the broker. The next call of superviseSuspectLocked
+// then tries again.
 func (l *lease) reportCompanyLocked(company share.Company) {
 	if l.renewalPending || l.orphaned {
 		return
@@ -195,7 +202,7 @@ func (l *lease) reportCompanyLocked(company share.Company) {
 	wake.Up(l.session.wake)
 }
 
-// endSuspectRunLocked ends the suspect's own pause, when its verdict is saved or its lock is lost.
+// endSuspectRunLocked ends the suspect's own pause, when its result is saved or its lock is lost.
 func (r *receiver) endSuspectRunLocked() {
 	r.isolation.suspect = nil
 	gate := r.isolation.gate

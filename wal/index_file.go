@@ -15,14 +15,16 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// An index has the file offset of one record in about every indexStride bytes of a segment, up to indexedEnd. If its
-// denseStart is not 0, entries before that offset may be missing. A segment is dropped once it has left the log.
-// While its activeReads is above 0, its file is not recycled.
+// A segment's index has the file offset of one record in about every indexStride bytes, up to indexedEnd. It is saved
+// beside the segment, so that searches after Open need fewer reads. The file is only a cache, and is never synced:
+//
+//  1. saveIndexesLocked writes it once the segment is sealed and synced.
+//  2. loadIndexLocked reads it on first use, for the records from before Open.
+//  3. If it proves wrong, markIndexStaleLocked has it removed.
+//
+// The log's lock is released during the I/O. The segment may be dropped from the log meanwhile, but its count of
+// activeReads keeps its file from being recycled.
 
-// The index of a segment is kept beside it in a file, so that the first search
-// after Open need not read the segment from its beginning. The file is only a cache, so it
-// is never synced. It has a checksum and the segment's id, and is removed if it proves wrong. Without the file, a
-// search takes a few more reads.
 const (
 	indexMagic       = 0x58495756 // "VWIX"
 	indexSuffix      = ".idx"
@@ -97,7 +99,7 @@ func decodeIndex(b []byte, id uint64) (x sparseIndex, err error) {
 		last = next
 	}
 
-	if x.indexedEnd < last.off || x.indexedEnd > segmentEndMax*2 {
+	if x.indexedEnd < last.off || x.indexedEnd > segmentEndMax*2 { // far beyond the end of any segment
 		return x, fmt.Errorf("index covers %d bytes, but has an entry at %d", x.indexedEnd, last.off)
 	}
 	return x, nil
@@ -109,7 +111,8 @@ func (l *Log) loadIndexLocked(s *segment) {
 		return
 	}
 	s.indexFileTried = true
-	complete := s.index.denseStart == 0 && s.index.indexedEnd == s.end
+	gapless := s.index.denseStart == 0
+	complete := gapless && s.index.indexedEnd == s.end
 	if complete || !l.indexFiles[s.fileNum] {
 		return
 	}
@@ -191,7 +194,8 @@ func (l *Log) saveIndexesLocked() {
 // logged.
 func (l *Log) saveIndexLocked(s *segment) {
 	l.loadIndexLocked(s) // add the entries for records from before Open
-	worthSaving := s.index.denseStart <= 0 && len(s.index.entries) >= indexFileMin && !s.dropped
+	gapless := s.index.denseStart <= 0
+	worthSaving := gapless && len(s.index.entries) >= indexFileMin && !s.dropped
 	if l.usableLocked() != nil || s.indexSaving || !worthSaving {
 		return
 	}
@@ -212,6 +216,7 @@ func (l *Log) saveIndexLocked(s *segment) {
 		l.indexFiles = map[uint32]bool{}
 	}
 	l.indexFiles[s.fileNum] = true
+	// The new file has replaced any wrong one, whose removal is therefore called off.
 	l.staleIndexes = slices.DeleteFunc(l.staleIndexes, func(num uint32) bool { return num == s.fileNum })
 	if s.dropped { // it may have been written after the segment was removed
 		l.staleIndexes = append(l.staleIndexes, s.fileNum)

@@ -92,7 +92,7 @@ func (s *Server) relay(cl *call, req *relay.Request) {
 	}
 	*req = relay.Request{} // or the waiting poll would keep the request's bytes in memory
 	l.poll = cl
-	firstRequest := l.lastPollEnd.IsZero()
+	firstRequest := l.lastPollEnd.IsZero() // the client subscribes only after the first response
 	if l.member.HasMail() || firstRequest {
 		l.respondAndUnlock()
 		return
@@ -121,7 +121,8 @@ func (s *Server) relayLink(c *conn, topic []byte) (*relayLink, kerr.Code) {
 	if c.relay.topic != string(topic) {
 		return nil, kerr.InvalidRequest
 	}
-	// ListOffset is called only for its error code, which tells whether this broker still leads.
+	// ListOffset is called only for its error code, which tells whether this broker still leads. Asked as by a
+	// follower, it does not fail while a new leader's high watermark is unknown.
 	const anyEpoch, asFollower, onlyCommitted = -1, true, false
 	return c.relay, c.relay.log.ListOffset(anyEpoch, backend.OffsetLatest, asFollower, onlyCommitted).Code
 }
@@ -131,7 +132,7 @@ func (l *relayLink) join() {
 	var address [8]byte
 	_, _ = rand.Read(address[:])
 	const asFollower = false
-	defer l.log.Watch(l, asFollower) // last, because Wake needs the timer
+	defer l.log.Watch(l, asFollower) // deferred: from then on the log may call Wake, which needs the timer
 	all := &l.c.server.relays
 	all.mu.Lock()
 	defer all.mu.Unlock()

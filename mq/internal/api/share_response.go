@@ -39,6 +39,7 @@ func (op *shareOp) respond() {
 		op.cl.reply(op.acknowledgeResponse(results, lockMillis))
 	}
 	clear(results)
+	// Like the memory of its request, the op is reused only on the fast path of decoding.
 	if op.cl.fastDecoded && len(results) <= keptPartsMax { // a larger op would hold too much memory
 		shares := op.cl.conn.shares
 		op.cl = nil
@@ -58,11 +59,13 @@ func (op *shareOp) fetchResponse(results []backend.ShareResult, lockMillis int32
 		resp.UnknownTags.Set(wire.ReclaimTag, share.EncodeOutcomes(op.Outcomes))
 	}
 	op.addCancelled(&resp.UnknownTags)
+	// A notice has facts about the queue, such as its delivery limit. An empty one is sent only on request.
 	if op.wantsNotice || op.Notice != (share.Notice{}) {
 		resp.UnknownTags.Set(wire.NoticeTag, op.Notice.Encode())
 	}
-	// For records with a time to live, the member needs the time of the clock that has dated them. ClockLag is the most
-	// by which a slow clock has made one of them seem older.
+	// The member checks times to live against the date that it gets here. If this clock was 5 s slow when it dated a
+	// record, the record seems 5 s too old (ClockLag). The date is set back by the largest such lag, so that no record
+	// expires early.
 	if slices.ContainsFunc(results, func(r backend.ShareResult) bool { return r.Expiring }) {
 		lag := int64(0)
 		for i := range results {

@@ -39,7 +39,7 @@ func (q *requestReader) write(h *jute.RequestHeader, body *jute.Reader) error {
 		q.txn.Kind = tree.KindMulti
 		q.txn.Ops = m.Ops
 	case jute.OpCloseSession:
-		if c.hasLocalSession.Load() {
+		if c.hasLocalSession.Load() { // only this server knows the session, so its end needs no entry
 			c.front.localSessions.remove(c.session)
 			return q.closeLocalSession(h)
 		}
@@ -60,6 +60,7 @@ func (q *requestReader) write(h *jute.RequestHeader, body *jute.Reader) error {
 		q.txn.Kind = tree.KindError
 		q.txn.Code = jute.CodeNoAuth
 	}
+	// A local session's write is marked as such, or the session first becomes global in order to own an ephemeral.
 	if c.hasLocalSession.Load() && !q.prepareLocalWrite() {
 		return io.EOF
 	}
@@ -100,7 +101,9 @@ func (q *requestReader) sync(h *jute.RequestHeader, body *jute.Reader) error {
 	if body.Err() != nil {
 		return q.replyInOrder(h, jute.CodeMarshallingError)
 	}
-	if mustWait := !q.batchSynced || !q.c.idle(); mustWait { // otherwise batch the replies to syncs that arrived together
+	// There are two waits: for the earlier requests, and for the leader, unless an earlier sync of this read has asked
+	// it (batchSynced). Pending writes and replies go out before any wait. Without one, the replies gather.
+	if mustWait := !q.batchSynced || !q.c.idle(); mustWait {
 		q.flush()
 	}
 	if !q.c.waitIdle() {

@@ -22,11 +22,9 @@ import (
 // (admitSession). It adds what could differ between servers, such as the time and the feature flags, and proposes the
 // entry (admitWrite). Work that cannot be proposed yet waits in order of arrival (retryBacklog).
 //
-// Work (peer.Work) is a request from a server to the leader, or its response. Work with a Seq of 0 is the leader's own,
-// such as the expiry of a session. Work with a Nonce of 0 comes from this server.
-//
-// A touch is work that renews sessions. A barrier is a round of pings by which a quorum confirms that this server still
-// leads, and a token identifies it. Syncs and touches get their responses after a barrier.
+// Work (peer.Work) is a request from a server to the leader, or its response. Besides writes and reconfigurations there
+// are syncs, and touches, which renew sessions. Those two need no entry. They get their responses after a barrier: a
+// round of pings, identified by a token, by which a quorum confirms that this server still leads (onBarrier).
 
 // entriesAtATime is the number of entries that share an allocation. They also leave the in-memory history together.
 const entriesAtATime = 64
@@ -110,7 +108,7 @@ func (s *loop) proposeInternal(txn *tree.Txn) {
 func (l *leadership) onWork(s *loop, from zab.ServerID, w *peer.Work) {
 	if w.Kind == peer.WorkFence { // the server has just joined, and begins a new sequence; see fence
 		l.sequences[from] = &workSequence{nonce: w.Nonce, next: 1}
-		// Session holds no session here, but a flag that earlier releases ignore.
+		// The response borrows the field Session to say that this leader confirms touches. Earlier releases ignore it.
 		s.peers.SendWork(from, &peer.Work{Kind: peer.WorkFenced, Nonce: w.Nonce, Session: confirmsTouches, Zxid: s.zab.Status().LastZxid})
 		return
 	}
@@ -134,12 +132,13 @@ func (s *loop) admit(from zab.ServerID, w *peer.Work) {
 		}
 	}
 	s.lead.backlog = append(s.lead.backlog, admittedWork{from, *w})
+	// Seq is the number by which a server finds its request again. The leader's own work, such as an expiry, has none.
 	if fromClient := w.Seq != 0; fromClient {
 		s.lead.sessions.Touch(w.Session, s.sessionMillis()) // the client is alive, however long its request waits
 	}
 }
 
-// retryBacklog retries the work that had to wait, unless its origin has sent a new nonce.
+// retryBacklog retries the work that had to wait, and drops that of servers which have joined anew since.
 func (s *loop) retryBacklog() {
 	if s.lead == nil || len(s.lead.backlog) == 0 {
 		return
@@ -148,7 +147,7 @@ func (s *loop) retryBacklog() {
 	for i := range s.lead.backlog {
 		a := &s.lead.backlog[i]
 		if s.lead.isCurrent(a.from, &a.work) && !s.tryAdmit(a.from, &a.work) {
-			break
+			break // it must still wait, and so must all later work
 		}
 		done++
 	}
@@ -158,7 +157,8 @@ func (s *loop) retryBacklog() {
 // isCurrent reports whether work belongs to its origin's current sequence.
 func (l *leadership) isCurrent(from zab.ServerID, w *peer.Work) bool {
 	sequence := l.sequences[from]
-	return w.Nonce == 0 || (sequence != nil && sequence.nonce == w.Nonce)
+	fromThisServer := w.Nonce == 0
+	return fromThisServer || (sequence != nil && sequence.nonce == w.Nonce)
 }
 
 // tryAdmit handles one piece of work. It returns false if the work must wait, because the protocol's queue is full or
@@ -182,7 +182,7 @@ func (s *loop) tryAdmit(from zab.ServerID, w *peer.Work) bool {
 // admitWrite proposes a write, or refuses it. It returns false if the write must wait.
 func (s *loop) admitWrite(from zab.ServerID, w *peer.Work) bool {
 	if s.applied < s.lead.inheritedZxid {
-		return false // not all session moves are known yet
+		return false // an unapplied entry may move the session to another server
 	}
 	if err := tree.DecodeTxn(w.Data, &s.proposalTxn); err != nil {
 		s.log.Error("undecodable transaction", "from", from, "err", err)
@@ -198,13 +198,14 @@ func (s *loop) admitWrite(from zab.ServerID, w *peer.Work) bool {
 	}
 
 	size := logentry.EnvelopeBytes + len(w.Data)
+	// The entry needs memory and disk space. FitsVerifiedBudget is the fast path of hasSpaceFor.
 	fits := s.spaceGuard.hasMemoryFor(txn, size) && (s.disk.spaceLedger.FitsVerifiedBudget(size) || s.spaceGuard.hasSpaceFor(txn, size))
 	if fits {
 		return s.proposeWrite(from, w.Seq, w.Data, txn.Features)
 	}
 
-	// Some refusals are logged as an entry with only the error. A server of an earlier release needs that to reply in
-	// order, and the log's last segment can be freed only once an entry follows it.
+	// The write is refused. In two cases an entry with only the error takes its place: a server of an earlier release
+	// needs one to reply in order, and the log's last segment can be freed only once an entry follows it.
 	if s.spaceGuard.refusalNeedsEntry(from) {
 		refusal := tree.AppendTxn(nil, &tree.Txn{Kind: tree.KindError, Session: txn.Session, Code: jute.CodeQuotaExceeded})
 		return s.proposeWrite(from, w.Seq, refusal, txn.Features)
@@ -225,7 +226,7 @@ func (s *loop) proposeWrite(from zab.ServerID, seq uint64, encoded []byte, sende
 	features := senderFeatures&^servercfg.LeaderFeatures | s.cfg.Features() // the leader's settings replace the sender's
 	tree.StampTxn(data[logentry.EnvelopeBytes:], features, s.leaderTime())
 	if _, err := s.zab.Propose(data); err != nil {
-		return !mustWait(err)
+		return !mustWait(err) // a write that no retry can help is dropped, and counts as handled
 	}
 	s.stats.CountProposal(len(data))
 	s.disk.spaceLedger.Proposed(len(data))

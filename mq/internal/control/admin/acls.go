@@ -21,9 +21,8 @@ import (
 //  1. UpdateACLs writes to the journal, on the condition that neither znode has changed since it was read.
 //  2. After journalAge, any broker folds the journal: one multi merges it into Kafka's znode.
 //
-// The "image" is the broker's cached copy of the znodes. Its method ACLJournals says whether every live broker reads
-// journals. updateZnode repeats an attempt until no other broker's write interferes, and then waits until its last
-// argument accepts the image.
+// A change goes straight to Kafka's znode if the list is short, if it has not changed recently, or if some live broker
+// reads no journals. The image, the broker's cached copy of the znodes, tells the last by ACLJournals.
 
 const (
 	// journalAge is how long the journal of a list of ACLs may wait to be folded. A change starts a journal only if
@@ -43,17 +42,20 @@ func (a *Admin) UpdateACLs(ctx context.Context, r acl.Resource, change acl.Chang
 		if err != nil {
 			return backend.Outcome{}, err
 		}
-		removed = append(removed, z.List().Removed(change)...)
+		removed = append(removed, z.List().Removed(change)...) // an earlier try may have taken effect unnoticed
 		changedRecently := z.Journaled() || time.Since(z.kafka.stat.ModifiedAt()) < journalAge
 		if changedRecently && img.ACLJournals() {
-			journalID := z.kafka.stat.Mzxid // unique, since beginning a journal also writes Kafka's znode
+			// Kafka's znode names its journal by an id, which a new journal must not share with an earlier one. Mzxid
+			// will do, since beginning a journal writes that znode.
+			journalID := z.kafka.stat.Mzxid
 			if out, err := a.writeACLs(ctx, session, z, change, journalID); !refusesJournal(err) {
 				return out, err
 			}
 		}
 		return a.writeACLs(ctx, session, z, change, acl.NoJournal)
 	}
-	out := a.updateZnode(ctx, r.Path(), try, func(img *metadata.Image) bool { return img.ACLs.List(r).Shows(change) })
+	shown := func(img *metadata.Image) bool { return img.ACLs.List(r).Shows(change) }
+	out := a.updateZnode(ctx, r.Path(), try, shown) // repeats try while other writes interfere, then waits for shown
 	return removed, out
 }
 

@@ -17,6 +17,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
+// This file creates the topics that a broker makes on first use: those that clients ask about, and the internal ones.
+// All go through EnsureTopic.
+
 // autoCreates reports whether a topic is created when a client asks about it.
 func (a *Admin) autoCreates(topic string) bool {
 	if topic == delay.Topic {
@@ -42,7 +45,7 @@ func (a *Admin) EnsureDefaultTopic(ctx context.Context, topic string) kerr.Code 
 		config["min.insync.replicas"] = least
 	}
 	backend.GuardConfig(topic, config) // adds cleanup.policy=compact
-	return a.EnsureTopic(ctx, topic, partitions, max(replicas, byLiveBrokers), config)
+	return a.EnsureTopic(ctx, topic, partitions, orByLiveBrokers(replicas), config)
 }
 
 // AutoCreate implements backend.Topics. It creates the topic in the background, and reports whether that is under way.
@@ -78,6 +81,9 @@ const autoCreateMax = 100
 
 // byLiveBrokers is the number of replicas that lets the number of live brokers decide.
 const byLiveBrokers = 0
+
+// orByLiveBrokers returns a configured number of replicas if it is positive, or else byLiveBrokers.
+func orByLiveBrokers(configured int16) int16 { return max(configured, byLiveBrokers) }
 
 // EnsureTopic creates a topic through the controller, unless it exists. replicas may be byLiveBrokers (0), or
 // brokerDefault (-1) for the default of ordinary topics.
@@ -142,7 +148,7 @@ func (a *Admin) EnsureStateTopic(ctx context.Context, topic string, partitions i
 	if least, given := a.cfg.StateTopicMinISR(topic); given {
 		config["min.insync.replicas"] = least
 	}
-	code := a.EnsureTopic(ctx, topic, partitions, max(replicas, byLiveBrokers), config)
+	code := a.EnsureTopic(ctx, topic, partitions, orByLiveBrokers(replicas), config)
 	if code == kerr.InvalidReplicationFactor {
 		a.reportTooFewBrokers(topic, a.replicationFactor(replicas))
 	}

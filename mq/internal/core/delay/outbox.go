@@ -8,20 +8,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
-// A leader may fail between appending a due message to its topic and recording that. The Outbox prevents both loss and
-// duplicates: no batch is sent before it is saved with its batch id, by which the target deduplicates it.
+// Delayed messages wait in a partition of their own, here called the log. Its leader appends each due message to its
+// target partition, and may fail before it has recorded that. The Outbox prevents both loss and duplicates: no batch is
+// sent before it is saved with a batch id. The id serves as the id and epoch of an idempotent producer, so the target
+// ignores a repetition of its latest batch, and fences an earlier one.
 //
 //  1. Add packs messages into pending batches.
-//  2. The caller saves the Plan.
+//  2. The caller saves the Plan, which lists those batches. The next leader inherits them.
 //  3. SendQueue.Send appends each target's batches in order.
-//  4. Report drops the batches that have arrived, keeps those in doubt, and returns the others to the log.
+//  4. Report drops the batches that have arrived. A batch that may have arrived, as after a timeout, is "in doubt", and
+//     stays to be sent again under its id. The messages of any other batch go back into the log, to wait again.
 //
-// A batch is "in doubt" if an attempt to append it may have succeeded, as after a timeout. The time in doubt is
-// measured on the steady (monotonic) clock: a step of the wall clock would end it early, and messages could then
-// arrive twice.
-//
-// "The log" and "own log" mean the partition in which the delayed messages wait. A message goes back into the log by
-// being appended to it again. The Plan records which messages have been taken from the log, and the pending batches.
+// Messages go back by the same four steps, in a new batch whose target is the log itself (ownLog).
 
 // Times are in milliseconds.
 const (
@@ -62,9 +60,11 @@ type PendingBatch struct {
 	NotBefore int64
 	Offsets   []int64
 
-	inDoubtSince int64 // the steady time since which the batch may have arrived; 0: it certainly has not
-	inherited    bool  // from an earlier leader
-	ended        bool  // Report is about to remove it
+	// inDoubtSince is 0 unless the batch is in doubt. Like the parameters named steady, it is a time of the monotonic
+	// clock: a step of the wall clock would end the doubt early, and messages could then arrive twice.
+	inDoubtSince int64
+	inherited    bool // from an earlier leader
+	ended        bool // Report is about to remove it
 }
 
 func (p *PendingBatch) inDoubt() bool { return p.inDoubtSince != 0 }
@@ -75,23 +75,24 @@ type Outcome uint8
 // All outcomes but the first two mean that this attempt appended nothing.
 const (
 	Arrived Outcome = iota
-	Unknown
-	Away    // the partition is unavailable
-	Refused // the partition rejects this batch
-	Fenced  // the partition has seen a later batch id
+	Unknown         // the batch may have arrived
+	Away            // the partition is unavailable
+	Refused         // the partition rejects this batch
+	Fenced          // the partition has seen a later batch id
 )
 
 // Outbox holds the batches that are not known to have arrived. The caller saves the Plan while it is Unsaved, sends the
 // SendQueues and calls Report, until nothing is left. It is not safe for concurrent use.
 type Outbox struct {
-	pending  []*PendingBatch // each sender's batches are in batch id order
+	pending  []*PendingBatch // in order of creation, the inherited ones first
 	nextID   share.BatchID
-	failedAt int64 // of the last failure
+	failedAt int64 // when a batch last stayed pending after a failure
 	// Unsaved is set when the Plan has changed. The caller clears it after saving.
 	Unsaved bool
 }
 
-// NewOutbox continues with the pending batches of a log's last Plan.
+// NewOutbox continues with the pending batches of a log's last Plan. They are in doubt, since the earlier leader may
+// have sent them. first is the id for the first new batch.
 func NewOutbox(steady int64, first share.BatchID, pending []*PendingBatch) *Outbox {
 	for _, p := range pending {
 		p.inDoubtSince = steady
@@ -111,8 +112,7 @@ func (o *Outbox) newBatch(to Target, notBefore int64) *PendingBatch {
 	return p
 }
 
-// Add packs messages into batches within their topics' size limits. Messages for a partition with a pending batch go
-// back into the log. So do those that are not due yet, and those beyond pendingMax.
+// Add packs messages that the caller has taken from the log into batches, within their topics' size limits.
 func (o *Outbox) Add(now int64, out []Leaving, bytesMax func(topic string) int) {
 	type destination struct {
 		Target
@@ -133,17 +133,17 @@ func (o *Outbox) Add(now int64, out []Leaving, bytesMax func(topic string) int) 
 		target := Target{string(l.Topic), l.Partition}
 		var to destination
 		switch {
-		case l.IsDue && hasPending[target]:
+		case l.IsDue && hasPending[target]: // an earlier batch has not got through, so try later
 			to = destination{Target: ownLog(), notBefore: now + refusedWait}
 		case l.IsDue && len(o.pending) < pendingMax:
 			to = destination{Target: target}
-		default:
+		default: // too many batches, or the caller only moves a waiting message to the end of the log
 			to = destination{Target: ownLog()}
 		}
 
 		size := len(l.Raw) + l.AddedBytes + growthMax
 		current := open[to]
-		if current.free < size {
+		if current.free < size { // the batch is full, or there is none yet
 			current = openBatch{o.newBatch(to.Target, to.notBefore), MessageBytesMax}
 			if !to.isOwnLog() {
 				current.free = min(current.free, bytesMax(to.Topic)-batch.HeaderLen)
@@ -192,8 +192,10 @@ func (o *Outbox) SendQueues(now int64) (queues []*SendQueue) {
 	return queues
 }
 
-// Send appends the batches in order, and stops at the first failure. Every leader does the same, so if an inherited
-// batch is fenced by a later batch id, the batch has already arrived.
+// Send appends the batches in order, and stops at the first failure.
+//
+// Say the batches 7 and 8 are inherited, and the target fences 7. It has then seen a later batch, which the earlier
+// leader sent only after 7 had arrived. So that is no failure.
 func (q *SendQueue) Send(attempt func(*PendingBatch) Outcome) {
 	for _, p := range q.pending {
 		q.outcome = attempt(p)
@@ -208,7 +210,7 @@ func (q *SendQueue) Send(attempt func(*PendingBatch) Outcome) {
 // Report applies the outcomes of sent queues. Messages that certainly did not arrive go back into the log, so that an
 // unavailable partition blocks no other.
 func (o *Outbox) Report(now, steady int64, queues []*SendQueue) {
-	keptMessages := 0
+	keptMessages := 0 // in the batches that stay pending
 	for _, q := range queues {
 		arrived, rest := q.pending[:q.arrived], q.pending[q.arrived:]
 		for _, p := range arrived {
@@ -243,15 +245,17 @@ func (p *PendingBatch) staysPending(steady int64, outcome Outcome, keptMessages 
 	if p.isOwnLog() && outcome != Fenced { // it has nowhere else to go; a fenced one needs a new id
 		return true
 	}
+	// Beyond these limits a batch in doubt goes back into the log too, at the risk of duplicates.
 	return p.inDoubt() && steady-p.inDoubtSince < inDoubtWaitMax && keptMessages < inDoubtMax
 }
 
 // noteFailure applies the outcome of a failed attempt to append a batch.
 func (o *Outbox) noteFailure(steady int64, p *PendingBatch, outcome Outcome) {
-	if outcome == Fenced { // further batches need another producer id
+	if outcome == Fenced { // the target might fence the next ids too, so skip to another producer id
 		o.nextID = o.nextID.Skip()
 		return
 	}
+	// A batch for the log itself counts as in doubt after any failure, so that SendQueues pauses before its retry.
 	mustResend := outcome == Unknown || p.isOwnLog()
 	if mustResend && !p.inDoubt() {
 		p.inDoubtSince = steady

@@ -2,14 +2,11 @@ package exchange
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
@@ -23,9 +20,6 @@ import (
 //  1. routeLetter offers the letter to each destination that is not served yet.
 //  2. noteOutcomeLocked records the served destinations in the envelope.
 //  3. If a destination has failed, postpone stores the letter and its envelope as a delayed message.
-//
-// A destination is a queue, or a delaying exchange, which stores a message until its delay is over. "The mutex" is that
-// of the embedded session.
 
 type letter struct {
 	envelope
@@ -34,15 +28,15 @@ type letter struct {
 }
 
 // origin is where a letter comes from, such as a locked record. It keeps the letter until the letter is routed or
-// postponed. Its functions are called under the mutex.
+// postponed. Its functions are called under the router's mutex.
 type origin struct {
-	// transient says that the message was only in memory. It does not wait for space in an exclusive queue.
+	// transient says that the message was only in memory. Its letter skips a queue that is out of memory.
 	transient bool
 	// done lets the origin forget the letter.
 	done func()
 	// putBack makes the origin deliver the letter again later, and remembers the served destinations. It may be nil.
 	putBack      func(served []destination)
-	servedBefore []destination // from an earlier putBack
+	servedBefore []destination // what an earlier putBack has remembered; the envelope's Served starts from it
 }
 
 // envelope has what routing a letter needs besides its message. It is stored as JSON with a letter that waits.
@@ -52,7 +46,8 @@ type envelope struct {
 	// ExchangeID identifies the exchange that has delayed the message. If that exchange is deleted, the message is
 	// dropped.
 	ExchangeID string `json:"exchangeId,omitempty"`
-	// Principal is the user whose rights apply. If Admitted is set, the user needs no right to write Exchange.
+	// Principal is the user whose rights apply: the publisher of a delayed message, or the declarer of a dead letter's
+	// queue. Admitted waives the right to write Exchange, which has delayed the message or is named by a policy.
 	Principal string `json:"principal,omitempty"`
 	Admitted  bool   `json:"admitted,omitempty"`
 	// DiedIn is the name of a dead letter's queue. AtLeastOnceID is that queue's id, if its dead letters must wait
@@ -64,13 +59,14 @@ type envelope struct {
 	Served   []destination `json:"served,omitempty"`
 }
 
-// destination names a queue or a delaying exchange.
+// destination names a queue, or a delaying exchange, which stores a message until its delay is over.
 type destination struct {
 	Queue    string `json:"queue,omitempty"`
 	Exchange string `json:"exchange,omitempty"`
 }
 
-// pause returns the wait before the next attempt. Each attempt writes the letter anew, so after an hour they are rare.
+// pause returns the wait before the next attempt. Each attempt writes the letter anew, so they become rare after 30
+// failures, which take over an hour.
 func (e *envelope) pause() time.Duration {
 	if e.Failures > 30 {
 		return 30 * time.Minute
@@ -124,7 +120,7 @@ func (r *letterRouter) routeLetters() {
 	}
 }
 
-// attempt gathers the outcomes of one attempt to route a letter. The mutex guards it.
+// attempt gathers the outcomes of one attempt to route a letter. The router's mutex guards it.
 type attempt struct {
 	*letter
 	atLeastOnce     bool // the queue of AtLeastOnceID exists, so the letter waits for a route and for space
@@ -144,7 +140,7 @@ func (r *letterRouter) routeLetter(l *letter) {
 		return
 	}
 	a := &attempt{letter: l, atLeastOnce: r.catalog.queues[l.AtLeastOnceID] != nil, pendingOutcomes: len(queues) + len(delaying)}
-	if a.pendingOutcomes == 0 {
+	if a.pendingOutcomes == 0 { // also if destinations has failed
 		if err != nil {
 			a.failure = err
 		} else if a.atLeastOnce && len(l.Served) == 0 {
@@ -213,7 +209,7 @@ func (r *letterRouter) endAttemptLocked(a *attempt) {
 // postpone stores a letter until its next attempt, so that it holds up no other.
 func (r *letterRouter) postpone(l *letter) {
 	r.delays.store(r.ctx, l.envelope, l.message, l.pause(), func(err error) {
-		r.warnOfCluster("cannot store a letter for a later attempt", err, "topic", r.delays.topic, "from", l.DiedIn)
+		r.warnOfCluster("cannot store a letter for a later attempt", err, "topic", r.delays.topic, "from", l.DiedIn) // silent if err is nil
 		switch {
 		case err == nil:
 			r.counters.postponed.Add(1)
@@ -223,7 +219,7 @@ func (r *letterRouter) postpone(l *letter) {
 			l.done()
 		case l.putBack != nil:
 			l.putBack(l.Served)
-		default:
+		default: // the letter waits in memory
 			r.goLocked(func() {
 				if retry.Sleep(r.ctx, unstoredPause) == nil {
 					r.mu.Lock()
@@ -233,95 +229,4 @@ func (r *letterRouter) postpone(l *letter) {
 			})
 		}
 	})
-}
-
-// destinations returns the queues and the delaying exchanges that are still to get a letter. It marks a queue as served
-// if the letter would circle through it forever.
-//
-// r.route calls its last argument for each hop, which is one step from an exchange to a queue or another exchange.
-func (r *letterRouter) destinations(ctx context.Context, l *letter) (queues []*queue, delaying []*topology.Exchange, _ error) {
-	if err := r.catalog.ensureFresh(ctx); err != nil {
-		return nil, nil, err
-	}
-
-	var entered []string // the exchanges that the letter enters by its principal's own right
-	if !l.Admitted {
-		entered = append(entered, l.Exchange)
-	}
-	delegated := map[string]bool{} // the ids of the queues that others have bound
-	x, routed, reachedDelays := r.route(l.VirtualHost, l.Exchange, l.message, func(h topology.Hop) bool {
-		byOthers := h.Delegated && h.Principal != l.Principal
-		if h.Queue != nil {
-			delegated[h.Queue.ID] = delegated[h.Queue.ID] || byOthers
-		} else if !byOthers {
-			entered = append(entered, h.Exchange.Name)
-		}
-		return true
-	})
-	exchangeDeleted := x == nil || (l.ExchangeID != "" && l.ExchangeID != x.ID)
-	if exchangeDeleted {
-		return nil, nil, nil
-	}
-
-	for _, q := range routed {
-		to := destination{Queue: q.def.Name}
-		if slices.Contains(l.Served, to) {
-			continue
-		}
-		// The letter has died in this queue before, and would circle forever.
-		if l.message.dead && topology.Cycles(l.message.Properties.Headers, q.def.Name) {
-			l.Served = append(l.Served, to)
-			continue
-		}
-		if ok, err := r.mayWrite(ctx, l, q.resource, delegated[q.def.ID], entered); err != nil {
-			return nil, nil, err
-		} else if ok {
-			queues = append(queues, q)
-		}
-	}
-	for _, x := range reachedDelays {
-		const isDelegated = true // the right to the entered exchanges is always enough
-		if ok, err := r.mayWrite(ctx, l, r.exchangeTopic(x.VirtualHost, x.Name), isDelegated, entered); err != nil {
-			return nil, nil, err
-		} else if ok && !slices.Contains(l.Served, destination{Exchange: x.Name}) {
-			delaying = append(delaying, x)
-		}
-	}
-	return queues, delaying, nil
-}
-
-// mayWrite reports whether a letter may go to the destination that ACLs name by topic, and warns if not. No broker
-// checks that, because the gateway writes letters under its own login. The letter passes in two cases:
-//   - Its principal may write the destination.
-//   - Another user has bound the destination, and has thereby "delegated" the right to write it. The principal then
-//     needs only the right to write the exchanges that the letter has entered without such a delegation.
-func (r *letterRouter) mayWrite(ctx context.Context, l *letter, topic string, isDelegated bool, entered []string) (bool, error) {
-	cacheRefusal := isDelegated
-	ok, err := r.rights.permitsKey(ctx, r.own, rightsKey{principal: l.Principal, topic: topic}, mq.ACLWrite, cacheRefusal)
-	if ok || err != nil {
-		return ok, err
-	}
-	if isDelegated {
-		if ok, err := r.mayWriteExchanges(ctx, &l.envelope, entered); ok || err != nil {
-			return ok, err
-		}
-	}
-	r.warn("does not route a dead letter or a delayed message, because its user may not write the destination",
-		mq.ErrTopicAuthorizationFailed, "exchange", l.Exchange, "from", l.DiedIn, "topic", topic, "principal", l.Principal,
-		"cure", "give that user the right to write the topic by an ACL")
-	return false, nil
-}
-
-// mayWriteExchanges reports whether a letter's principal may write all of some exchanges.
-func (r *letterRouter) mayWriteExchanges(ctx context.Context, env *envelope, names []string) (bool, error) {
-	for _, name := range names {
-		if name == "" { // the default exchange needs no right, and delegates none
-			continue
-		}
-		ok, err := r.rights.permits(ctx, r.own, env.Principal, mq.ACLWrite, r.exchangeTopic(env.VirtualHost, name))
-		if !ok {
-			return false, err
-		}
-	}
-	return true, nil
 }

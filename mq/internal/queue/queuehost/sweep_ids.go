@@ -17,22 +17,23 @@ import (
 //
 // Age alone does not decide that. Say the window is ten minutes, and a message is sent at 9:00. Its duplicate is sent
 // at 9:05 with a delay of a day, and waits in delay.Topic, perhaps on another broker. The id from 9:00 is then needed
-// until tomorrow. So forgetOldIDs first asks the brokers when their waiting messages were sent. In the merged response,
-// SendTimes has those times as intervals, and Sent has the earliest. All send times get a margin of transitMillis,
-// which is how long a message may take from its timestamp until it can be read.
+// until tomorrow. So the sweeper, which periodically maintains the logs that this broker leads, takes these steps. The
+// times are those of a sweep at 12:00:
 //
-// The sweeper is the goroutine that maintains the logs which this broker leads, in rounds called sweeps. A watch is
-// what it knows of one queue in one log. A partition runs that queue's state machine (p.mu.core), but only while a
-// session uses it. To work on an idle queue the sweeper "visits" it: it opens a guest session, which takes no records.
-// sweeper.withIDs has the running partitions that may have ids to forget.
+//  1. It finds the queues whose oldest id has outlived its window.
+//  2. It collects the send times of the messages that may still enter the log: 9:05, and any time from 12:00 on.
+//  3. forgetIDs drops the ids that are more than a window older than the earliest of those times: up to 8:55.
+//  4. publishIDNeeds frees the records in the gaps between those times, from 9:15 to 11:50. Otherwise one delayed
+//     message would keep a whole day's records on disk.
 
-// forgetOldIDs is the step of a sweep that lets queues forget ids. due has the logs of this sweep. Nothing is forgotten
-// unless all partitions of delay.Topic have responded. It returns when it should run again, or share.Never.
+// forgetOldIDs takes the four steps. due has the logs of this sweep. It returns when it should run again, or
+// share.Never.
 func (k *sweeper) forgetOldIDs(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
+	// Step 1. A partition is the running state of one queue in one log. withIDs has those that may remember ids.
 	k.noteVisited(due)
 
 	now := k.s.now()
-	topics := map[*partition]string{}
+	topics := map[*partition]string{} // the partitions with old ids, and the names of their topics
 	wakeAt = share.Never
 	for p := range k.withIDs {
 		at := p.nextForgetAt()
@@ -47,20 +48,23 @@ func (k *sweeper) forgetOldIDs(img *metadata.Image, due []*sweptLog) (wakeAt int
 		return wakeAt
 	}
 
+	// Step 2. For each topic, needs.SendTimes has the send times as intervals, and needs.Sent has the earliest. A
+	// broker of an earlier release would not respond, and its delayed messages have no send time.
 	needs := share.NewNeeds()
-	// Ask only if all brokers have the feature ReceiverConfigs. An earlier release would not respond, and its delayed
-	// messages have no send time.
-	if img.ReceiverConfigs() {
+	if allBrokersCanRespond := img.ReceiverConfigs(); allBrokersCanRespond {
 		needs = k.s.queryCluster(k.s.ctx, img, &share.NeedsQuery{Delays: slices.Compact(slices.Sorted(maps.Values(topics)))})
 		if !allResponded(img, needs, delay.Topic) {
-			return wakeAt
+			return wakeAt // an unreported message could repeat any id
 		}
 	}
 	for p, topic := range topics {
-		// Besides the delayed messages, any message that is sent from now on may still come. Safe is earlier than now
-		// while the clock may be ahead.
+		// Any message that is sent from now on may still come too. If the clock may be ahead, as after a forward step,
+		// its earlier Safe date stands in for now.
 		needs.NoteWaiting(topic, intervals.From(min(now, k.s.cfg.Clock.Read().Safe)))
+
+		// Step 3. The margin transitMillis is for messages that have been sent, but cannot be read yet.
 		p.forgetIDs(now, needs.Sent[topic]-transitMillis)
+		// Step 4, if the log deletes finished records. A watch is what the sweeper knows of one queue in a log.
 		if l := k.logs[p.Part]; l != nil && l.deletesFinished && l.watches[p.group] != nil {
 			l.watches[p.group].publishIDNeeds(p, needs.SendTimes[topic])
 		}
@@ -68,52 +72,12 @@ func (k *sweeper) forgetOldIDs(img *metadata.Image, due []*sweptLog) (wakeAt int
 	return wakeAt
 }
 
-// idNeedsPeriod is how often a queue's ids are searched for those that delayed messages may repeat, in milliseconds.
-const idNeedsPeriod = 20_000
-
-// publishIDNeeds lists the records that the queue still needs for their ids, in Service.idNeeds. The broker may then
-// remove other finished records from the middle of the log. Without that list, the one id from 9:00 would keep a whole
-// day's records on disk, since forgetIDs goes from the oldest id on. sendTimes is for the messages that are not
-// in the log yet.
-//
-// A share.Horizon says that all records from the offset End on were sent at the times in Sent. The queue can use it
-// only after reading up to End. A busy queue may never reach the latest end, so w.horizon keeps an earlier horizon to
-// fall back on.
-func (w *watch) publishIDNeeds(p *partition, sendTimes intervals.Set) {
-	steady := w.s.cfg.Clock.Steady()
-	end := logEnd(w.log, w.epoch)
-	// Only the ids between two intervals of send times can be freed here. forgetIDs frees those before the first.
-	if len(sendTimes) < 2 || steady < w.idNeedsAt || end.Code != kerr.None {
-		return
-	}
-	w.idNeedsAt = steady + idNeedsPeriod
-
-	latest := share.Horizon{End: end.Offset}
-	for _, in := range sendTimes {
-		latest.Sent = latest.Sent.Append(in.From-transitMillis, min(in.End, share.Never-transitMillis)+transitMillis)
-	}
-	if w.horizon.End == 0 {
-		w.horizon = latest
-	}
-
-	p.lock()
-	defer p.unlock()
-	needs, ok := p.mu.core.IDNeeds(latest)
-	if !ok {
-		needs, ok = p.mu.core.IDNeeds(w.horizon)
-	}
-	if ok {
-		p.mu.core.ForgetIDsBefore(needs)
-		w.horizon = latest
-		w.s.idNeeds.put(p.partitionKey, needs)
-	}
-}
-
-// noteVisited adds the partitions that this sweep has visited to withIDs, since a visit rereads the ids.
+// noteVisited adds to withIDs the idle queues that this sweep has visited. An idle queue has no running partition. A
+// visit starts one by opening a guest session, and that partition rereads the ids.
 func (k *sweeper) noteVisited(logs []*sweptLog) {
 	for _, l := range logs {
 		for _, w := range l.watches {
-			if w.guest == nil { // a visit leaves a guest session, which keeps the partition running until the sweep ends
+			if w.guest == nil { // not visited
 				continue
 			}
 			if p := w.runningPartition(); p != nil {
@@ -123,21 +87,25 @@ func (k *sweeper) noteVisited(logs []*sweptLog) {
 	}
 }
 
-// nextForgetAt returns when the sweeper should next try to make the group forget ids whose window has ended, or
-// share.Never if the group remembers none.
+// nextForgetAt returns when the sweeper should next try to make the queue forget ids whose window has ended, or
+// share.Never if the queue remembers none.
 func (p *partition) nextForgetAt() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c := p.mu.core
 	stopped := c == nil || p.ended.Load()
-	// ForgetIDsAt is 0 while the ids are still to be reread.
-	if stopped || c.ForgetIDsAt() == 0 || c.ForgetIDsAt() >= share.Never-transitMillis {
+	if stopped {
 		return share.Never
 	}
-	return max(p.mu.forgetNotBefore, c.ForgetIDsAt()+transitMillis)
+	windowEnd := c.ForgetIDsAt() // of the oldest id
+	stillRereadsIDs := windowEnd == 0
+	if stillRereadsIDs || windowEnd >= share.Never-transitMillis {
+		return share.Never
+	}
+	return max(p.mu.forgetNotBefore, windowEnd+transitMillis)
 }
 
-// forgetIDs lets the group forget the ids that no message sent from earliestSent on can repeat.
+// forgetIDs lets the queue forget the ids that no message sent from earliestSent on can repeat.
 func (p *partition) forgetIDs(now, earliestSent int64) {
 	end := logEnd(p.log, p.epoch)
 	p.lock()
@@ -145,5 +113,44 @@ func (p *partition) forgetIDs(now, earliestSent int64) {
 	p.mu.forgetNotBefore = now + retryMillis
 	if end.Code == kerr.None {
 		p.mu.core.ForgetIDs(end.Offset, earliestSent)
+	}
+}
+
+// idNeedsPeriod is how often a queue's ids are searched for those that delayed messages may repeat, in milliseconds.
+const idNeedsPeriod = 20_000
+
+// publishIDNeeds lists in Service.idNeeds the records whose ids a message with one of the sendTimes could repeat. The
+// broker may then remove the other finished records from the middle of the log.
+func (w *watch) publishIDNeeds(p *partition, sendTimes intervals.Set) {
+	steady := w.s.cfg.Clock.Steady()
+	end := logEnd(w.log, w.epoch)
+	hasGaps := len(sendTimes) >= 2
+	if !hasGaps || steady < w.idNeedsAt || end.Code != kerr.None {
+		return
+	}
+	w.idNeedsAt = steady + idNeedsPeriod
+
+	// A horizon is a promise to the queue: every record from the offset End on has a send time in Sent.
+	latest := share.Horizon{End: end.Offset}
+	for _, in := range sendTimes {
+		until := min(in.End, share.Never-transitMillis) + transitMillis // at most Never
+		latest.Sent = latest.Sent.Append(in.From-transitMillis, until)
+	}
+	if firstTime := w.horizon.End == 0; firstTime {
+		w.horizon = latest
+	}
+
+	p.lock()
+	defer p.unlock()
+	// IDNeeds fails until the queue has read up to the horizon's End. A busy queue may never catch up with the latest
+	// one, so the fallback w.horizon stays where it is until the queue has reached it.
+	needs, ok := p.mu.core.IDNeeds(latest)
+	if !ok {
+		needs, ok = p.mu.core.IDNeeds(w.horizon)
+	}
+	if ok {
+		p.mu.core.ForgetIDsBefore(needs) // the ids before the first needed record
+		w.horizon = latest
+		w.s.idNeeds.put(p.partitionKey, needs)
 	}
 }

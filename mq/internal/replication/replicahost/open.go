@@ -31,6 +31,7 @@ func (h *Host) live(broker int32) bool {
 // open opens a replica and makes it visible to requests. incarnation is negative until the broker has registered.
 func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, replicas []int32, incarnation int64) (*Replica, error) {
 	p := &Replica{shared: h.services, topic: name, key: key, logLock: make(chan struct{}, 1)}
+	// Three parts keep state in the replica: the saving of records that a follower truncates, repair, and upkeep.
 	p.tail = tailSaver{topic: name, log: h.log, clock: h.cfg.Clock, total: &h.setAside, reportDamage: p.reportDamage}
 	p.repair = repair.Replica{Control: control{p}, Topic: name, Key: key}
 	p.upkeep = upkeep.Replica{Control: control{p}, Topic: name, Key: key}
@@ -109,7 +110,8 @@ func (h *Host) createCore(p *Replica, incarnation int64, knownDamage error) {
 	// The saved high watermark counts at the broker's start, and when a failed replica is opened again. A replica that
 	// has just been reassigned here must ignore it, since it is out of date.
 	brokerStarting := incarnation < 0
-	restarted := brokerStarting || h.replicas.cannotOpen(p.key)
+	failedBefore := h.replicas.cannotOpen(p.key) // noted by a failed open, or by closeForReopening
+	restarted := brokerStarting || failedBefore
 	if restarted {
 		p.mu.savedWatermarkMax = d.SavedWatermark(p.key)
 	}
@@ -117,8 +119,10 @@ func (h *Host) createCore(p *Replica, incarnation int64, knownDamage error) {
 		Start: p.log.LogStart(), End: p.log.LEO(), Synced: p.log.SyncedEnd(), HighWatermark: p.mu.savedWatermarkMax,
 		Reopened: restarted || d.Found(p.key),
 	}
-	damaged := h.repairs.Resume(&p.repair, &found, knownDamage)
+	damaged := h.repairs.Resume(&p.repair, &found, knownDamage) // continues an unfinished repair, if there is one
 
+	// Durable makes the core count only synced records. It is set for a relaxed topic too, since the log decides which
+	// records count as synced (SyncedEnd).
 	cfg := h.watchdog.ConfigureCore(p.key, replicastate.Config{
 		Broker: h.self, Incarnation: incarnation, Replicas: p.mu.replicas, MinInsync: p.mu.settings.MinInsync,
 		Durable: true, LagTicks: h.lagTicks(), CompareTicks: health.Ticks(h.cfg.ReplicaComparisonTimeout), Live: h.live,
@@ -141,6 +145,7 @@ func (h *Host) release(p *Replica, checkpoint bool) {
 		h.log.Warn("closing a partition failed", "topic", p.topic, "partition", p.key.Index, "err", err)
 	}
 	h.fetchers.assign(p, replicastate.Role{Kind: replicastate.Waiting, Leader: zklayout.NoLeader}) // after close has applied the last pending role
+	// The coordinators and queues resign. The epoch is a placeholder: they read only that of a leader.
 	h.RoleChanged(p, replicastate.Role{Kind: replicastate.Waiting, Leader: zklayout.NoLeader, Epoch: math.MaxInt32})
 }
 

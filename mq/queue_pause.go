@@ -1,0 +1,57 @@
+package mq
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strconv"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+)
+
+// Pause stops deliveries to all receivers of the queue until Resume, also across restarts. Messages that a receiver has
+// already fetched are still handled. Sending continues, and so do delays and times to live. Errors: ErrClosed;
+// errors.ErrUnsupported on Apache Kafka.
+func (q *Queue) Pause(ctx context.Context) error { return q.failed("pause", q.setPaused(ctx, true)) }
+
+// Resume ends a Pause. Receivers continue within a second. Errors: those of Pause.
+func (q *Queue) Resume(ctx context.Context) error { return q.failed("resume", q.setPaused(ctx, false)) }
+
+// setPaused sets share.KeyPaused, or deletes it, which the brokers report as "false". Each attempt first asks all
+// brokers, and writes the change unless they all have the value.
+func (q *Queue) setPaused(ctx context.Context, paused bool) error {
+	if q.producer.isClosed() {
+		return ErrClosed
+	}
+	current, err := q.groupSettings(ctx)
+	if err != nil {
+		return err
+	}
+
+	change := ConfigChange{Name: share.KeyPaused, Value: strconv.FormatBool(paused), Delete: !paused}
+	return q.c.retry(ctx, func() error {
+		var behind error
+		// Among brokers with a registry, an unresponsive one may be skipped if it leads none of the partitions.
+		skipNonLeaders := current.hasRegistry()
+		err := q.c.eachBroker(ctx, q.topics, skipNonLeaders, func(ctx context.Context, id int32) error {
+			configs, err := q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name)
+			switch e, known := configs[share.KeyPaused]; {
+			case err != nil:
+				return err
+			case !known && (paused || !configs.vivarium()): // Resume has nothing to undo on our earlier releases
+				return final(unsupported("pausing a queue"))
+			case known && e.Value != change.Value:
+				behind = fmt.Errorf("broker %d does not have %s yet", id, change.Name)
+			}
+			return nil
+		})
+		allHaveValue := err == nil && behind == nil
+		if allHaveValue || isFinal(err) {
+			return err
+		}
+		alterErr := q.c.AlterGroupConfigs(ctx, q.cfg.Name, change)
+		return cmp.Or(alterErr, err, behind) // never nil, so that the next attempt asks the brokers again
+	})
+}
