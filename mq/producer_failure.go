@@ -38,7 +38,7 @@ func (pp *producerPartition) failBatchLocked(b *producerBatch, err error) {
 func (pp *producerPartition) fail(err error) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
-	pp.scheduled = false
+	pp.scheduled = false // the calling sink has taken the partition off its ready list
 	pp.failQueueLocked(func(*producerBatch) error { return &OpError{Op: "produce to", Subject: pp.name(), Err: err} })
 }
 
@@ -60,6 +60,7 @@ func (pp *producerPartition) failQueueLocked(cause func(*producerBatch) error) {
 
 	clear(pp.queue[len(kept):])
 	pp.queue = kept
+	// The epoch can change only while no sent batch is unfinished. Otherwise the flag stays set for later.
 	if pp.needsEpochBump && len(pp.sent) == 0 && !pp.recovering {
 		pp.needsEpochBump = false
 		pp.bumpEpochLocked()
@@ -79,22 +80,22 @@ func (pp *producerPartition) timeoutError() error {
 	return e
 }
 
-// expire fails the batches that were not written in time. If one of them is in sent, all of sent fails. Later batches
-// with sequence numbers fail too: after the gap they cannot be in sequence, and their outcome could not be determined.
+// expire fails the partition's batches that are late: not written within DeliveryTimeout. Batches that follow a late
+// one in the sequence fail too, since after the gap their outcome could not be determined.
 func (pp *producerPartition) expire(now time.Time) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
 	limit := now.Add(-pp.p.cfg.DeliveryTimeout)
 	late := func(b *producerBatch) bool { return b.waitsSince.Before(limit) }
 	switch {
-	case slices.ContainsFunc(pp.sent, late):
+	case slices.ContainsFunc(pp.sent, late): // all of sent fails, so every queued sequence number follows a gap
 		pp.expireSentLocked()
 		pp.expireQueuedLocked(func(b *producerBatch) bool { return late(b) || b.sequenced })
 		if pp.pid >= 0 { // without a producer id there is no sequence to restart
 			pp.needsEpochBump = false
 			pp.bumpEpochLocked()
 		}
-	case len(pp.queue) > 0 && late(pp.queue[0]):
+	case len(pp.queue) > 0 && late(pp.queue[0]): // there is a gap only from the first late batch with a sequence number
 		sequenceHasGap := false
 		pp.expireQueuedLocked(func(b *producerBatch) bool {
 			if late(b) && b.sequenced {
@@ -149,8 +150,8 @@ func (pp *producerPartition) close(cause error) {
 	pp.inFlight = 0
 }
 
-// startExpiryTimer starts the timer of expire, unless it runs. The timers of all producers fire together, which wakes
-// the process once.
+// startExpiryTimer starts the timer of Producer.expire, unless it runs. The timer fires at the next multiple of its
+// period, so that the timers of all producers wake the process once.
 func (p *Producer) startExpiryTimer() {
 	if !p.expiry.set.Load() && !p.expiry.set.Swap(true) {
 		now := time.Now()

@@ -9,11 +9,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
-// This file decides what a partition does about each error in a produce response: refresh the leader, start a new
-// sequence, split the batch, or fail it. sent[i] is the batch concerned, among those that were sent and are unfinished.
-// A batch that an earlier attempt may have written is not split, and if it fails its error has ErrUnknownOutcome.
+// This file has a partition's remedies for the errors in a produce response: refresh the leader, start a new sequence,
+// split the batch, or fail it. producer_recovery.go chooses among them. sent[i] is the batch concerned, among those
+// that were sent and are unfinished.
 //
-// Most decisions only set flags. While a partition is "recovering" it sends nothing, until no request is in flight. It
+// A batch that an earlier attempt may have written (maybeWritten) is not split, and if it fails its error has
+// ErrUnknownOutcome.
+//
+// Most remedies only set flags. While a partition is "recovering" it sends nothing, until no request is in flight. It
 // then resends its unfinished batches. needsEpochBump makes it start a new sequence under a higher producer epoch, once
 // none of those batches can be in the log.
 
@@ -37,8 +40,8 @@ func (pp *producerPartition) unknownForLongLocked(r producerResult) bool {
 	tv := pp.p.c.cluster.View().Topics.Get(pp.topic.name)
 	exists := tv != nil && tv.ErrorCode == 0 && int(pp.number) < len(tv.Partitions)
 	// Delayed messages wait in delay.Topic. There, an error with a text means that a message's destination is missing.
-	aboutTarget := pp.topic.name == delay.Topic && r.message != ""
-	if pp.unknownSince.IsZero() || (exists && !aboutTarget) {
+	destinationMissing := pp.topic.name == delay.Topic && r.message != ""
+	if pp.unknownSince.IsZero() || (exists && !destinationMissing) { // the timeout starts, or starts over
 		pp.unknownSince = pp.p.c.running().Now()
 	}
 	return pp.p.c.running().Since(pp.unknownSince) > pp.p.cfg.UnknownTopicTimeout
@@ -46,26 +49,30 @@ func (pp *producerPartition) unknownForLongLocked(r producerResult) bool {
 
 // outOfSequenceLocked handles a broker that rejects the sequence number of sent[i].
 //
-// That is expected if an earlier batch is unfinished. It is also expected if an earlier one was rejected permanently,
-// and then this batch is not in the log. Otherwise the broker has lost its state of this producer, through deletion of
-// its records or an unclean election. If no attempt can have written the batch, it is safe to continue under a higher
-// epoch (KIP-360); if one can have, the outcome is unknown.
+//  1. An earlier batch is unfinished, so the error is expected. This batch is resent after that one.
+//  2. The producer is transactional, and only its coordinator may bump the epoch. The batch fails, and needsEpochBump
+//     here only makes the queued batches fail too.
+//  3. An earlier batch has failed for good and left a gap. This batch is resent under the next epoch.
+//  4. The broker has lost its state of this producer, through deletion of its records or an unclean election. The batch
+//     is resent under the next epoch (KIP-360), unless an earlier attempt may have written it.
 func (pp *producerPartition) outOfSequenceLocked(i int, r producerResult) {
 	b := pp.sent[i]
 	pp.recovering = true
-	if i > 0 { // an earlier batch is unfinished, and this one is resent after it
+	if i > 0 { // case 1
 		return
 	}
-	if pp.p.transactor != nil { // only the coordinator may bump the epoch
+	if pp.p.transactor != nil { // case 2
 		pp.needsEpochBump = true
 		pp.failSentLocked(i, pp.errorOf(r))
 		return
 	}
 
-	if pp.needsEpochBump && r.code == ErrOutOfOrderSequenceNumber { // an earlier batch has left a gap
+	if pp.needsEpochBump && r.code == ErrOutOfOrderSequenceNumber { // case 3
 		b.maybeWritten = false // the broker appends nothing behind a gap
 		return
 	}
+
+	// Case 4.
 	if r.code == ErrInvalidProducerIDMapping {
 		pp.needsNewID = true
 	}

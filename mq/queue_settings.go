@@ -22,8 +22,12 @@ import (
 // to the controller, and then polls the brokers until they all report those settings.
 //
 // A broker describes every key that it knows, so a group's configuration also shows the broker's features. An entry
-// without a Name is a key that the broker lacks. configs.vivarium() is false on Apache Kafka. configs.hasRegistry()
-// means that the coordinator combines the receivers' configurations, which earlier releases do not.
+// without a Name is a key that the broker lacks. There are three kinds of brokers:
+//
+//	broker              vivarium()  hasRegistry()  who sets the filter and the guarantees
+//	Apache Kafka        false       false          nobody: asking for them is an error
+//	an earlier release  true        false          this client (selectionSettings)
+//	this release        true        true           the coordinator, from the configurations of all receivers
 
 // groupSettings returns the group's configuration. It first checks that a broker supports ShareFetch.
 func (q *Queue) groupSettings(ctx context.Context) (configsByName, error) {
@@ -80,7 +84,9 @@ func (q *Queue) letterSettings(configs configsByName) []queueSetting {
 		return append(out, queueSetting{share.KeyLettersFrom, own, optionalKey})
 	}
 	listed := configs[share.KeyLettersFrom].Value
-	if joined := share.JoinSources(listed, own); listed != "" && joined != share.JoinSources(listed) {
+	joined := share.JoinSources(listed, own) // the sorted union
+	addsTopics := listed != "" && joined != share.JoinSources(listed)
+	if addsTopics {
 		return append(out, queueSetting{share.KeyLettersFrom, joined, optionalKey})
 	}
 	return out
@@ -143,22 +149,28 @@ func (q *Queue) declare(ctx context.Context, configs configsByName) (_ configsBy
 	if len(missing) == 0 && len(q.c.cluster.View().Brokers) == 1 { // configs came from the only broker
 		return configs, nil
 	}
+	return q.settleSettings(ctx, configs, missing)
+}
 
-	// Other brokers may not know the missing keys, unless every queue needs those.
-	allKnowKeys := configs.hasRegistry() && !slices.ContainsFunc(missing, func(c ConfigChange) bool { return !everyQueueSets(c.Name) })
-	askFirst := len(missing) == 0 || !allKnowKeys
-	skipNonLeaders := configs.hasRegistry() // otherwise every broker must respond, however slow it is
+// settleSettings returns the group's configuration once the brokers report all wanted settings. A leader without them
+// would start at the topic's end, or not filter. configs is what one broker has reported, and missing is what it lacks.
+//
+// Each attempt asks all brokers what they lack, which fails if one does not know a required key, and then stores that.
+// The first attempt stores without asking if only the keys that every queue sets are missing.
+func (q *Queue) settleSettings(ctx context.Context, configs configsByName, missing []ConfigChange) (configsByName, error) {
+	needsOtherKeys := slices.ContainsFunc(missing, func(c ConfigChange) bool { return !everyQueueSets(c.Name) })
+	storeAtOnce := configs.hasRegistry() && len(missing) > 0 && !needsOtherKeys
+	skipNonLeaders := configs.hasRegistry() // then a broker reads the settings before it can lead
 
-	// Every broker must have the settings before the first fetch, or it would start at the topic's end or not filter.
-	err = q.c.retry(ctx, func() (err error) {
-		if askFirst {
+	err := q.c.retry(ctx, func() (err error) {
+		if !storeAtOnce {
 			const asks = 1
 			configs, missing, err = q.missingSettings(ctx, asks, skipNonLeaders)
 			if err != nil || len(missing) == 0 {
 				return err
 			}
 		}
-		askFirst = true // in any further attempt
+		storeAtOnce = false
 		configs, err = q.storeSettings(ctx, missing, skipNonLeaders)
 		return err
 	})
@@ -204,16 +216,18 @@ func (q *Queue) missingSettings(ctx context.Context, asks int, skipNonLeaders bo
 	skipper := q.c.newBrokerSkipper(ctx, q.topics, skipNonLeaders)
 	for i, id := range brokers {
 		asking.Go(func() (err error) {
-			ctx, end := skipper.ask(ctx, id)
+			ctx, end := skipper.ask(ctx, id) // ctx ends early if the broker may be skipped
 			configsByBroker[i], missingByBroker[i], err = q.missingSettingsAt(ctx, id, asks)
 			responded := configsByBroker[i] != nil
-			return end(err, responded)
+			return end(err, responded) // nil if the broker is skipped, and otherwise err
 		})
 	}
 
 	if err := asking.Wait(); err != nil {
 		return nil, nil, err
 	}
+
+	// Any broker's configuration will do, and the changes of any broker that lacks some.
 	allKnowLettersFrom := true // a broker of an earlier release would refuse the key
 	for i := range configsByBroker {
 		if configsByBroker[i] == nil { // the broker was skipped
@@ -226,7 +240,8 @@ func (q *Queue) missingSettings(ctx context.Context, asks int, skipNonLeaders bo
 		allKnowLettersFrom = allKnowLettersFrom && configs[share.KeyLettersFrom].Name != ""
 	}
 
-	if skippedErr := skipper.skipped.Load(); skippedErr != nil && !configs.hasRegistry() { // the skipped broker may run an earlier release
+	// Skipping is safe only with the registry. If a broker lacks that after all, so may the skipped one.
+	if skippedErr := skipper.skipped.Load(); skippedErr != nil && !configs.hasRegistry() {
 		return nil, nil, *skippedErr
 	}
 	return configs, slices.DeleteFunc(missing, func(c ConfigChange) bool { return c.Name == share.KeyLettersFrom && !allKnowLettersFrom }), nil
@@ -269,12 +284,13 @@ func (q *Queue) configsAt(ctx context.Context, broker int32, kind kmsg.ConfigRes
 // other under wideKey.
 type queueLimit struct {
 	field, kafkaKey, wideKey string
-	value, least, most       int64
+	value, least, most       int64 // least and most are Kafka's default bounds
 }
 
 // wide reports whether the value is outside Kafka's default bounds.
 func (l queueLimit) wide() bool { return l.value < l.least || l.value > l.most }
 
+// limits returns the numeric fields that the QueueConfig sets.
 func (q *Queue) limits() []queueLimit {
 	deliveries := int64(q.cfg.DeliveriesMax)
 	if deliveries < 0 {

@@ -51,8 +51,11 @@ type transactor struct {
 	busy        atomic.Bool // a transaction is in progress
 	renewable   atomic.Bool // the coordinator can tell this producer's InitProducerID from a new producer's
 
-	// These fields need no lock. They belong to the goroutine that set busy. renewID may use them from another
-	// goroutine, but the transaction waits for renewID before it ends.
+	// These fields need no lock. They belong to the goroutine that set busy. Transaction.renewID, which renews an
+	// expired TransactionalID, may use them from another goroutine, but the transaction waits for it.
+	//
+	// A failed commit may set maybeCommitted, and an abort sets endUnconfirmed (transaction.go). endTxn and abortOpen
+	// clear both once the coordinator has no open transaction.
 	fenced          bool // a newer producer has taken over the TransactionalID, for good
 	endUnconfirmed  bool // the coordinator has not confirmed the end of the last transaction
 	maybeCommitted  bool // a commit of that transaction may have been executed
@@ -88,7 +91,7 @@ func (t *transactor) begin(ctx context.Context) (*Transaction, error) {
 		return nil, err
 	}
 	tx := &Transaction{transactor: t, joinsImplicitly: implicit, joinLock: make(chan struct{}, 1)}
-	tx.joinLock <- struct{}{}
+	tx.joinLock <- struct{}{} // a mutex, which a send unlocks and a receive locks
 	tx.ctx, tx.cancel = context.WithCancel(ctx)
 	tx.detachCtx = context.AfterFunc(t.p.ctx, tx.cancel)
 	tx.mu.joined = make(map[*producerPartition]bool)
@@ -313,7 +316,8 @@ func (t *transactor) abortOpen(ctx context.Context) (txnOutcome, error) {
 }
 
 // join adds partitions to the transaction before their records are sent, and returns the identity for those records.
-// One request adds all partitions that have records by then.
+// One request adds all partitions that have records by then. Those are the keys of tx.mu.joined: notePartition
+// enters them as false, and join makes them true.
 func (tx *Transaction) join(ready []*producerPartition) (id int64, epoch int16, err error) {
 	id, epoch = tx.transactor.identity()
 	tx.mu.Lock()
@@ -323,8 +327,9 @@ func (tx *Transaction) join(ready []*producerPartition) (id int64, epoch int16, 
 	if allJoined {
 		return id, epoch, nil
 	}
+
 	select {
-	case <-tx.joinLock:
+	case <-tx.joinLock: // one sink at a time adds partitions
 	case <-tx.ctx.Done():
 		return id, epoch, tx.ctx.Err()
 	}
@@ -353,7 +358,6 @@ func (tx *Transaction) join(ready []*producerPartition) (id int64, epoch int16, 
 	}
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-
 	for _, pp := range unjoined {
 		tx.mu.joined[pp] = true
 	}
@@ -377,7 +381,7 @@ func (tx *Transaction) joinedOf(s *producerSink, ready []*producerPartition) []*
 	}
 	tx.mu.Unlock()
 	for _, pp := range others {
-		pp.unschedule(s)
+		pp.unschedule(s) // puts it back on the sink's list if it has something to send
 	}
 	return joined
 }

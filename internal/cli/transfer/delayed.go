@@ -18,12 +18,12 @@ import (
 // The copier hands a waiting message over: it sends the message to the target with the remaining delay. Both clusters
 // then deliver the message, so the source's delivery must not be copied as well.
 //
+// The journal, which is the copy's durable state, therefore has a table with a handover for each such message. A
+// handover's Source and Target are the offsets at which the two clusters have delivered the message, or undelivered.
+//
 // The invariant is that the journal has a handover before the target has its message. handOver journals the handovers,
 // sends the messages, and then journals which ones the target has acknowledged. After a crash between these steps,
 // the next run finds out which of the unacknowledged messages have arrived (delayed_recovery.go).
-//
-// The journal is the copy's durable state, and its handover table has an entry for each such message. A handover's
-// Source and Target are the offsets at which the two clusters have delivered the message, or undelivered.
 
 const (
 	// With Config.Follow, a message that is due within followHorizon is not handed over. The source delivers it, and it
@@ -59,23 +59,41 @@ func (c *copier) handoverOf(m *mq.DelayedMessage, id string) handover {
 	}
 }
 
-// waitingInTarget returns the messages that a copy from the source has handed over and that still wait, by their IDs.
-func (c *copier) waitingInTarget(ctx context.Context, topics func(string) bool) (map[string]*mq.DelayedMessage, error) {
-	c.beginStep("reading the target's delayed messages")
-	all, err := c.Target.DelayedMessages(ctx, topics)
-	c.targetLacksDelays = errors.Is(err, errors.ErrUnsupported)
-	if err != nil && !c.targetLacksDelays {
-		return nil, inTarget(err)
+// copyDelayed hands the source's waiting messages over. The caller copies records before and after: before, so that the
+// handover table knows which handovers the source has delivered, and after, for the messages that have left meanwhile.
+func (c *copier) copyDelayed(ctx context.Context) error {
+	began := time.Now()
+	if began.Before(c.nextDelayScan) {
+		return nil
 	}
 
-	waiting := map[string]*mq.DelayedMessage{}
-	for i := range all {
-		origin, _ := all[i].Header(headerOrigin)
-		if id, ok := strings.CutPrefix(string(origin), c.journal.clusters.Source+"/"); ok {
-			waiting[id] = &all[i]
+	messages, err := c.notHandedOver(ctx)
+	c.nextDelayScan = began.Add(scanShare * time.Since(began))
+	if err != nil {
+		return err
+	}
+
+	var toSend []*mq.DelayedMessage
+	for _, m := range messages {
+		switch {
+		case c.targetLacksDelays:
+			c.reportDelayedLeft(m, whyNoDelays)
+		case c.Follow && time.Until(m.Due) < followHorizon:
+			c.reportDelayedLeft(m, "they were about to be due; the next copy takes them")
+		default:
+			toSend = append(toSend, m)
 		}
 	}
-	return waiting, nil
+
+	for chunk := range slices.Chunk(toSend, handoverChunk) {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		if err := c.handOver(chunk); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // notHandedOver returns the source's waiting messages that the handover table lacks, the earliest due first.
@@ -125,6 +143,8 @@ func (c *copier) withoutMoved(messages []*mq.DelayedMessage, stillWaiting map[st
 	for _, h := range vanished {
 		unmatchedDue[keyOf(h)] = append(unmatchedDue[keyOf(h)], h.Due)
 	}
+
+	// Both lists are sorted by due time, so each moved message uses up the earliest handover that is left for its key.
 	return slices.DeleteFunc(messages, func(m *mq.DelayedMessage) bool {
 		if !m.Moved {
 			return false
@@ -145,43 +165,6 @@ func (c *copier) reportDelayedLeft(m *mq.DelayedMessage, why string) {
 }
 
 const whyNoDelays = "the target has no delayed messages; a copy after they are due takes them as records"
-
-// copyDelayed hands the source's waiting messages over. The caller copies records before and after: before, so that the
-// handover table knows which handovers the source has delivered, and after, for the messages that have left meanwhile.
-func (c *copier) copyDelayed(ctx context.Context) error {
-	began := time.Now()
-	if began.Before(c.nextDelayScan) {
-		return nil
-	}
-
-	messages, err := c.notHandedOver(ctx)
-	c.nextDelayScan = began.Add(scanShare * time.Since(began))
-	if err != nil {
-		return err
-	}
-
-	var toSend []*mq.DelayedMessage
-	for _, m := range messages {
-		switch {
-		case c.targetLacksDelays:
-			c.reportDelayedLeft(m, whyNoDelays)
-		case c.Follow && time.Until(m.Due) < followHorizon:
-			c.reportDelayedLeft(m, "they were about to be due; the next copy takes them")
-		default:
-			toSend = append(toSend, m)
-		}
-	}
-
-	for chunk := range slices.Chunk(toSend, handoverChunk) {
-		if err := ctx.Err(); err != nil {
-			return err
-		}
-		if err := c.handOver(chunk); err != nil {
-			return err
-		}
-	}
-	return nil
-}
 
 // handOver writes messages to the handover table, and then to the target.
 func (c *copier) handOver(messages []*mq.DelayedMessage) error {
@@ -281,4 +264,23 @@ func (c *copier) awaitDeliveries(ctx context.Context) error {
 			return err
 		}
 	}
+}
+
+// waitingInTarget returns the messages that a copy from the source has handed over and that still wait, by their IDs.
+func (c *copier) waitingInTarget(ctx context.Context, topics func(string) bool) (map[string]*mq.DelayedMessage, error) {
+	c.beginStep("reading the target's delayed messages")
+	all, err := c.Target.DelayedMessages(ctx, topics)
+	c.targetLacksDelays = errors.Is(err, errors.ErrUnsupported)
+	if err != nil && !c.targetLacksDelays {
+		return nil, inTarget(err)
+	}
+
+	waiting := map[string]*mq.DelayedMessage{}
+	for i := range all {
+		origin, _ := all[i].Header(headerOrigin)
+		if id, ok := strings.CutPrefix(string(origin), c.journal.clusters.Source+"/"); ok {
+			waiting[id] = &all[i]
+		}
+	}
+	return waiting, nil
 }

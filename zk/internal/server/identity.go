@@ -13,38 +13,42 @@ import (
 
 // A server that synchronized with the leader of another ensemble would lose its own data. So each history has an
 // ensemble id, and servers whose committed ids differ refuse each other. This file keeps that id, in loop.identity, in
-// step with the log and the tree.
+// step with the log and the tree, and announces it to the peers.
 //
 // The id comes from a property, a named value that the tree holds beside its znodes. That is EnsembleProperty if it is
-// set, and otherwise the secret for session passwords, which the first leader proposes. loop.identity has these states:
+// set, and otherwise the secret for session passwords, which the first leader proposes. A server gets the id in steps:
 //
-//	zero        no entry has set an id yet
-//	SetAt != 0  the entry at that zxid sets the id, but until Committed a truncation may remove it
-//	Committed   the id is certain
-//	Imported    an old release imported the tree without either property; a hash of the tree stands in
+//  1. The entry that sets the property is written (updateIdentityAfterWrite). identity.SetAt is its zxid. A truncation
+//     may still remove the entry, and the id with it.
+//  2. The entry is applied (noteProperty), or a later entry proves it committed. identity.Committed is then set.
+//
+// Before step 1 a server has no id, unless an old release imported its tree without either property. Then
+// identity.Imported is set, and a hash of the tree serves as the id.
 //
 // Only a "move" replaces a committed id: an ensemble that starts at new addresses may be a copy, and so takes a new id
-// (relocate.go). Relocation is InPlace once no move can happen.
-//
-// The server announces its id, and how much of the history it holds, in a peer.Info. From those announcements a peer
-// without data decides whether it may vote (voting.go). They include the "voters", the servers whose votes have counted
-// for this history. The "voter mark", on disk, says that this server has forgotten nothing that it acknowledged.
+// by an entry that sets MovesProperty (relocate.go).
 
-// recoverIdentity determines which ensemble the stored history belongs to.
+// recoverIdentity determines which ensemble the stored history belongs to. It also loads the voters: the servers whose
+// votes have ever counted for that history.
 func (s *loop) recoverIdentity(rec *zab.Recovered) (err error) {
 	s.peerInfos = make(map[zab.ServerID]*peer.Info)
-	// A vote that rests only on Config.Bootstrap is revoked if a peer turns out to have data.
+
+	// A server votes if its disk has the voter mark, which says that it has forgotten nothing that it acknowledged.
+	// Config.Bootstrap lets a new server vote without the mark, until a peer turns out to have data. A server that is
+	// repairing has set damaged files aside, and so is not new.
 	s.bootstrapVote = rec.Bootstrap && !rec.HasVoterMark && !rec.Repairing
+
 	s.identity = identity.OfTree(s.tree.Load())
 	s.identity.FindID(rec.Entries)
 	s.identity.FindMoves(rec.Entries)
+
 	s.voters, s.votersKnown, err = txnlog.Voters(s.cfg.FS, s.cfg.DataDir)
 	if d, ok := errors.AsType[*txnlog.Damage](err); ok {
 		s.onDamage(d)
 		return nil // the server learns the voters again from its next leader
 	}
 	if !s.votersKnown && s.identity.Imported && len(rec.Entries) == 0 {
-		s.votersKnown = true // there has been no leader since the import
+		s.votersKnown = true // the list is empty: there has been no leader since the import
 	}
 	if s.votersKnown && len(s.voters) == 0 && s.cfg.OthersVote() {
 		s.log.Info("this server holds what was imported, restored or recovered (vivarium zk -import, -restore, -survivor), and no ensemble has voted on it yet: servers that start without data take it over")
@@ -52,7 +56,58 @@ func (s *loop) recoverIdentity(rec *zab.Recovered) (err error) {
 	return err
 }
 
-// announceInfo rebuilds this server's peer.Info, and sends it to all peers if it has changed.
+// updateIdentityAfterWrite updates the identity after a durable write, while the ensemble id is uncertain or may still
+// move.
+func (s *loop) updateIdentityAfterWrite(w *zab.Write) {
+	if s.identity.Committed && !s.mayStillMove() {
+		return
+	}
+	switch w.Kind {
+	case zab.WriteEntries:
+		s.identity.FindID(w.Entries)
+		s.identity.FindMoves(w.Entries)
+	case zab.WriteTruncate: // the entries after the zxid w.Truncate are removed
+		if !s.identity.Committed && s.identity.SetAt > w.Truncate { // the entry that set the id is gone
+			s.identity = identity.OfTree(s.tree.Load())
+		}
+		if s.identity.PendingMovesAt > w.Truncate { // the entry of an uncommitted move is gone
+			s.identity.PendingMoves = nil
+		}
+	}
+	s.announceInfo()
+}
+
+// mayStillMove reports whether a move can still replace this server's id.
+func (s *loop) mayStillMove() bool { return s.members.Relocation.Load() != membership.InPlace }
+
+// noteProperty updates the identity after a property has been applied.
+func (s *loop) noteProperty(name string, value []byte) {
+	if id, ok := identity.PropertyID(name, value); ok && !s.identity.Committed {
+		s.identity.ID = id
+		s.identity.SetAt = 0
+		s.identity.Committed = true
+		s.identity.Imported = false
+		s.announceInfo()
+	}
+	if name == identity.MovesProperty {
+		s.identity.ApplyMoves(value)
+		s.announceInfo()
+		s.publishStatus()
+	}
+}
+
+// ensureIdentity proposes to store the id of an imported tree, so that the session secret does not replace that id. A
+// new leader calls it.
+func (s *loop) ensureIdentity() {
+	t := s.tree.Load()
+	if s.identity.Imported && t.Property(identity.EnsembleProperty) == nil && t.Property(identity.SecretProperty) == nil {
+		s.proposeInternal(&tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: identity.EnsembleProperty, Value: s.identity.ID[:]})
+	}
+}
+
+// announceInfo rebuilds this server's peer.Info, and sends it to all peers if it has changed. The Info has the id,
+// and says how much of the history the server holds. From that, a peer without data decides whether it may vote
+// (voting.go).
 func (s *loop) announceInfo() {
 	st := s.zab.Status()
 	info := &peer.Info{
@@ -60,7 +115,7 @@ func (s *loop) announceInfo() {
 		Accepted: max(st.AcceptedEpoch, s.acceptingEpoch), Current: st.CurrentEpoch, Last: st.LastZxid, Directory: s.cfg.DataDir,
 		Moves: s.identity.Moves, Features: peer.FeatureClocks,
 	}
-	s.updateMoveEpoch(st.CurrentEpoch)
+	s.updateMoveEpoch(st.CurrentEpoch) // tells the transport which moves of its peers this server may still join
 
 	set := func(flag byte, on bool) {
 		if on {
@@ -70,17 +125,20 @@ func (s *loop) announceInfo() {
 	// An imported history without later entries has a certain id, although no entry has committed that id.
 	untouched := s.identity.Imported && s.identity.SetAt == 0 && st.LastZxid == s.applied
 	set(peer.InfoCommitted, s.identity.Committed || untouched)
+
 	repairing := s.repairing.Load() // it had data, so nobody may take the ensemble for new
 	set(peer.InfoRepairing, repairing)
 	set(peer.InfoEmpty, st.LastZxid == 0 && !repairing)
 	set(peer.InfoVoters, s.votersKnown)
-	set(peer.InfoMoving, s.members.Relocation.Load() != membership.InPlace)
+	set(peer.InfoMoving, s.mayStillMove())
 	set(peer.InfoJoinSecret, len(s.cfg.PeerJoinSecret) > 0)
-	rec, _ := s.zab.Recovered()
+
+	rec, _ := s.zab.Recovered() // what a restart would find on the disk
 	// Entries without the voter mark are an unfinished copy of another server's history.
 	set(peer.InfoPartial, (st.LastZxid != 0 && !rec.HasVoterMark) || repairing)
 	ms := s.zab.Memberships()
-	set(peer.InfoConfigured, ms.Active.Version != 0 || ms.Pending != nil)
+	historyHasMembership := ms.Active.Version != 0 || ms.Pending != nil // version 0 comes from Config
+	set(peer.InfoConfigured, historyHasMembership)
 
 	// Incarnation identifies this process, and Serial orders its announcements.
 	if old := s.peers.Info(); old != nil {
@@ -122,49 +180,4 @@ func (s *loop) onPeerInfo(from zab.ServerID, info *peer.Info) {
 		s.mustDiscardHistory = true
 	}
 	s.reviewVote()
-}
-
-// updateIdentityAfterWrite updates the identity after a durable write, while the ensemble id is uncertain or may still
-// move.
-func (s *loop) updateIdentityAfterWrite(w *zab.Write) {
-	if s.identity.Committed && s.members.Relocation.Load() == membership.InPlace {
-		return
-	}
-	switch w.Kind {
-	case zab.WriteEntries:
-		s.identity.FindID(w.Entries)
-		s.identity.FindMoves(w.Entries)
-	case zab.WriteTruncate:
-		if !s.identity.Committed && s.identity.SetAt > w.Truncate { // the entry that set the id is gone
-			s.identity = identity.OfTree(s.tree.Load())
-		}
-		if s.identity.PendingMovesAt > w.Truncate {
-			s.identity.PendingMoves = nil
-		}
-	}
-	s.announceInfo()
-}
-
-// noteProperty updates the identity after a property has been applied.
-func (s *loop) noteProperty(name string, value []byte) {
-	if id, ok := identity.PropertyID(name, value); ok && !s.identity.Committed {
-		s.identity.ID = id
-		s.identity.SetAt = 0
-		s.identity.Committed = true
-		s.identity.Imported = false
-		s.announceInfo()
-	}
-	if name == identity.MovesProperty {
-		s.identity.ApplyMoves(value)
-		s.announceInfo()
-		s.publishStatus()
-	}
-}
-
-// ensureIdentity proposes to store the id of an imported tree, so that the session secret does not replace that id.
-func (s *loop) ensureIdentity() {
-	t := s.tree.Load()
-	if s.identity.Imported && t.Property(identity.EnsembleProperty) == nil && t.Property(identity.SecretProperty) == nil {
-		s.proposeInternal(&tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: identity.EnsembleProperty, Value: s.identity.ID[:]})
-	}
 }

@@ -125,7 +125,8 @@ func (g *Host) Delete(ctx context.Context, name string, partitions []classicgrou
 func (g *Host) Positions(topics map[string]int32, exceptQueue string, keep func(topic string, index int32, offset int64)) (covered []int32) {
 	for _, s := range g.Shards() {
 		code := s.Do(func(groups *consumergroup.Groups, _ int64) {
-			// EachPosition does not say whose position it reports, so any one is skipped for that of the redrive group.
+			// EachPosition reports a partition once for each group that reads it, but does not name the group. So for
+			// each partition of the redrive group the first report is skipped. A second one proves another reader.
 			skipOne := map[classicgroup.TopicPartition]bool{}
 			if exceptQueue != "" {
 				const requireStable = false

@@ -23,16 +23,6 @@ import (
 //	forward to 13:00                       12:10            at once
 //	back to 11:00                          12:10            at 11:10 (dueOf)
 //	to 13:00, which corrects a slow clock  13:10            at 13:10 (correctWait)
-//
-// The next leader has not seen the step. So if the clock may be wrong, the wait is stored with a date that the same
-// clock showed during the wait: entry.asOf and Run.AsOf, here 12:00. At most Due minus AsOf is then left to wait.
-//
-// An entry is an unfinished record in memory, and a Run is the stored form of entries. entry.due is the end of its lock
-// or of its wait, or noDue. Partition.clockLevel is the sum of all steps. entry.since has two meanings: in a
-// locked entry the date when the lock began, and in a waiting one the clockLevel when the wait began.
-
-// AheadMax is by how many milliseconds a stored date may lie in the future before the clock counts as set back.
-const AheadMax = 2000
 
 // Date is a reading of the wall clock in milliseconds, with what is known of slow clocks at that moment.
 type Date struct {
@@ -43,8 +33,9 @@ type Date struct {
 // Correct returns a stored date as this clock would have written it.
 func (d Date) Correct(stored int64) int64 { return d.History.Correct(stored, d.Now) }
 
-// asOf returns Run.AsOf for a due time that is chosen now: the present date if the clock may be slow, and otherwise 0.
-// A clock that was reset to 1970 may itself show 0, so the date is at least 1.
+// asOf returns the date to store beside a due time that is chosen now: the present date if the clock may be slow, and
+// otherwise 0 for none. With due 12:10 and asOf 12:00, any later clock can tell that at most 10 minutes are left. A
+// clock that was reset to 1970 may itself show 0, so the date is at least 1.
 func (d Date) asOf() int64 {
 	if !d.History.Suspect() {
 		return 0
@@ -52,32 +43,33 @@ func (d Date) asOf() int64 {
 	return max(d.Now, 1)
 }
 
-// correctWait returns Run.Due and Run.AsOf by this clock. If a slow clock has chosen them, the wait keeps its length,
-// due minus asOf, and counts from the corrected asOf, or from now if that is earlier. Otherwise both stay as they are.
+// correctWait returns a wait's due time and asOf by this clock. They change only if a slow clock has chosen them. The
+// wait then keeps its length, and counts from the corrected asOf, or from now if that is earlier.
 func (d Date) correctWait(due, asOf int64) (newDue, newAsOf int64) {
 	corrected := d.Correct(asOf)
 	if asOf == 0 || corrected == asOf {
 		return due, asOf
 	}
-	return due + min(corrected, d.Now) - asOf, d.asOf()
+	length := due - asOf
+	return min(corrected, d.Now) + length, d.asOf()
 }
 
 // Step tells the partition that the date has stepped by the given number of milliseconds. The caller sets Date, and
 // calls Step before it passes the new date to any other method.
 func (p *Partition) Step(by int64) {
-	p.clockLevel += by
+	p.clockLevel += by // the sum of all steps
 	// Two other things hold dates: the time until which members may reclaim an earlier leader's locks, and the message
 	// ids that are kept to detect duplicates.
 	p.stepWindow(by)
 	p.recentIDs.step(by, p.Date)
+
 	for i := range p.entries {
-		e := &p.entries[i]
-		// An entry whose fate is not Open is finished or given up, and waits for nothing.
-		if e.fate != Open || e.due == noDue {
+		e := &p.entries[i]                    // the state of one record
+		if e.fate != Open || e.due == noDue { // the record is finished or given up, or has neither a lock nor a wait
 			continue
 		}
 
-		if e.phase == locked {
+		if e.phase == locked { // the lock lasts from e.since until e.due
 			e.due += by
 			e.since += by
 		} else {
@@ -86,6 +78,69 @@ func (p *Partition) Step(by int64) {
 		p.wakeAt = min(p.wakeAt, p.dueOf(e))
 		p.saveEntry(e)
 	}
+}
+
+// stepWait adjusts the wait of an entry that is not locked, after a step.
+func (p *Partition) stepWait(e *entry) {
+	if due, asOf := p.Date.correctWait(e.due, e.asOf); due != e.due { // a slow clock was corrected
+		e.due = due
+		e.asOf = asOf
+		e.since = p.clockLevel // for setBackDuringWait, the wait begins anew
+	}
+
+	// The next leader will not have seen a backward step. So store what the clock would show now without the step:
+	// 12:00 in the example above. A leader that loads this asOf at 11:00 finds the step from it (setBackSince).
+	if setBack := p.setBackDuringWait(e); setBack > 0 && e.asOf == 0 {
+		e.asOf = p.Date.Now + setBack
+	}
+}
+
+// setBackDuringWait returns by how much the clock was set back, in sum, since an entry began to wait. In a waiting
+// entry, since is not a date but the clockLevel at that time.
+func (p *Partition) setBackDuringWait(e *entry) int64 { return max(e.since-p.clockLevel, 0) }
+
+// dueOf returns an entry's due time, made earlier by as much as the clock was set back since that time was chosen. The
+// entry keeps its original due time, which applies again if the clock is set forward to where it was.
+func (p *Partition) dueOf(e *entry) int64 {
+	if e.phase == locked || e.fate != Open || e.due == noDue {
+		return e.due
+	}
+	return max(e.due-p.setBackDuringWait(e), noDue+1) // noDue itself would mean that there is no wait
+}
+
+// AheadMax is by how many milliseconds a stored date may lie in the future before the clock counts as set back.
+const AheadMax = 2000
+
+// setBackSince returns by how much the clock was set back since it showed a stored date, at least.
+func setBackSince(stored, now int64) int64 {
+	if stored <= now+AheadMax {
+		return 0
+	}
+	return stored - now
+}
+
+// Corrected returns the stored state with the waits that a slow clock has dated moved to the present clock.
+func (s *State) Corrected(now Date) State {
+	return s.withWaits(func(r *Run) { r.Due, r.AsOf = now.correctWait(r.Due, r.AsOf) })
+}
+
+// savedAt returns the state with date, that of its last write, as the AsOf of each wait that has none. The Store calls
+// it on finding that date in the future, so that the backward step does not lengthen the waits.
+func (s *State) savedAt(date int64) State {
+	return s.withWaits(func(r *Run) { r.AsOf = cmp.Or(r.AsOf, date) })
+}
+
+// withWaits returns a copy of the state, with change applied to each run that waits for a retry or a lock's end. A Run
+// is the stored form of adjacent entries.
+func (s *State) withWaits(change func(*Run)) State {
+	out := *s
+	out.Runs = slices.Clone(s.Runs)
+	for i := range out.Runs {
+		if r := &out.Runs[i]; r.waits() {
+			change(r)
+		}
+	}
+	return out
 }
 
 // InProcess is set in a Holder, the id under which a member locks records, if the member runs in the broker's process.
@@ -106,57 +161,4 @@ func (p *Partition) Paused(millis int64) {
 			p.saveEntry(e)
 		}
 	}
-}
-
-// stepWait adjusts the wait of an entry that is not locked.
-func (p *Partition) stepWait(e *entry) {
-	if due, asOf := p.Date.correctWait(e.due, e.asOf); due != e.due {
-		e.due = due
-		e.asOf = asOf
-		e.since = p.clockLevel
-	}
-	// If the clock was set back during the wait, note what it would show now without that step.
-	if setBack := e.since - p.clockLevel; setBack > 0 && e.asOf == 0 {
-		e.asOf = p.Date.Now + setBack
-	}
-}
-
-// dueOf returns an entry's due time, made earlier by as much as the clock was set back since that time was chosen. The
-// entry keeps its original due time, which applies again if the clock is set forward to where it was.
-func (p *Partition) dueOf(e *entry) int64 {
-	if e.phase == locked || e.fate != Open || e.due == noDue {
-		return e.due
-	}
-	setBack := max(e.since-p.clockLevel, 0)
-	return max(e.due-setBack, noDue+1)
-}
-
-// setBackSince returns by how much the clock was set back since it showed a stored date, at least.
-func setBackSince(stored, now int64) int64 {
-	if stored <= now+AheadMax {
-		return 0
-	}
-	return stored - now
-}
-
-// Corrected returns the state with the waits that a slow clock has dated moved to the present clock.
-func (s *State) Corrected(now Date) State {
-	return s.withWaits(func(r *Run) { r.Due, r.AsOf = now.correctWait(r.Due, r.AsOf) })
-}
-
-// savedAt returns the state with an AsOf in all its waits, given the date of its last write.
-func (s *State) savedAt(date int64) State {
-	return s.withWaits(func(r *Run) { r.AsOf = cmp.Or(r.AsOf, date) })
-}
-
-// withWaits returns a copy of the state, with change applied to each run that waits for a retry or a lock's end.
-func (s *State) withWaits(change func(*Run)) State {
-	out := *s
-	out.Runs = slices.Clone(s.Runs)
-	for i := range out.Runs {
-		if r := &out.Runs[i]; r.waits() {
-			change(r)
-		}
-	}
-	return out
 }

@@ -14,9 +14,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
-// A letter is a message that the gateway publishes by itself: a dead letter, or a delayed message that is due. Its
-// envelope says at which exchange routing begins, and with whose rights. "The mutex" is that of the session, which all
-// parts of the gateway's backend share.
+// This file delays letters. A letter is a message that the gateway publishes by itself, such as a dead letter or the
+// message of a delayed exchange. Its envelope says at which exchange routing begins, and with whose rights.
+//
+//  1. store writes the letter and its envelope to the brokers' delaysTopic.
+//  2. When the letter is due, the brokers move it to delayStore.topic, which all gateways read.
+//  3. The gateway that receives it there routes it (takeDelayedLocked).
 
 // The brokers keep a record of delaysTopic for as long as its headers say, and then move it to the topic that they
 // name. Queue.Send does the same, but waits for each message and takes only 1 MB.
@@ -31,7 +34,7 @@ const (
 const headerEnvelope = headerPrefix + "envelope"
 
 // delayStore has the brokers keep letters until they are due: the messages of delayed exchanges, and the letters that
-// wait for another attempt. The brokers then move each letter to the store's topic, which all gateways read.
+// wait for another attempt. "The mutex" is that of the session, which all parts of the gateway's backend share.
 type delayStore struct {
 	*session
 	topic    string
@@ -69,7 +72,7 @@ func (d *delayStore) store(ctx context.Context, env envelope, m *Message, wait t
 	report := func(_ *mq.Record, err error) {
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		d.reader.startLocked()
+		d.reader.startLocked() // for step 3; it does nothing if the reader runs already
 		done(err)
 	}
 	if err := d.ensureTopic(ctx); err != nil {
@@ -91,7 +94,8 @@ func (d *delayStore) store(ctx context.Context, env envelope, m *Message, wait t
 	}
 }
 
-// ensureTopic sets the topic up at its first use. The topic is intact if it exists and has the setting deleteFinished.
+// ensureTopic sets the topic up at its first use. The topic is intact if it exists and has the setting deleteFinished,
+// by which the brokers delete acknowledged records.
 func (d *delayStore) ensureTopic(ctx context.Context) error {
 	d.creating.Lock()
 	defer d.creating.Unlock()
@@ -122,7 +126,7 @@ func (d *delayStore) checkTopic(ctx context.Context) {
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		d.reader.startLocked()
-	case err == nil && d.created.Load():
+	case err == nil && d.created.Load(): // the topic was intact once, and is no longer
 		d.warnOfCluster("cannot set up the topic of the delayed messages", d.topics.ensure(ctx, d.own, d.topic))
 	}
 }

@@ -26,8 +26,7 @@ import (
 //	a connection's unacknowledged deliveries          1/2    deliveries pause; sooner if memory is tight
 //	the catalog                                       1/2    the declaration is refused
 //
-// The catalog is the gateway's copy of the znodes that describe exchanges, queues, bindings and consumers. A receiver
-// is the member of a share group by which the gateway fetches a queue's messages.
+// The catalog is the gateway's copy of the znodes that describe exchanges, queues, bindings and consumers.
 
 // These are estimates of what one object makes a gateway hold, with the stacks of its goroutines.
 const (
@@ -35,7 +34,7 @@ const (
 	// ChannelBytes is for a Channel, which its caller counts.
 	ChannelBytes  = 1 << 10
 	consumerBytes = 512
-	receiverBytes = 32 << 10 // for each level of priority
+	receiverBytes = 32 << 10 // a share group's member that fetches a queue's messages, for each level of priority
 	znodeBytes    = 1536     // an entry of the catalog, without its data
 	// selectorByteBytes is the size of a parsed selector for each byte of its text.
 	selectorByteBytes = 40
@@ -114,6 +113,7 @@ func (h *Holding) reserve(bytes int) error {
 	return h.add(bytes, h.account.Reserve)
 }
 
+// add counts bytes if take, a method of the account, admits them. Up to SmallBytes it does not ask.
 func (h *Holding) add(bytes int, take func(bytes int) error) error {
 	if h.bytes+bytes <= SmallBytes {
 		h.account.Charge(bytes)
@@ -238,6 +238,8 @@ func (m *catalogMemory) replace(before, after *entry) {
 	}
 }
 
+// charge counts bytes, or releases them if they are negative. It does not close the account that it uses, since that
+// would give the bytes back to the budget.
 func (m *catalogMemory) charge(user string, bytes int) {
 	accountOf(m.budget, user).ForObjects().Charge(bytes)
 	m.bytes += bytes

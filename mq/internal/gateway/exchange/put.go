@@ -10,8 +10,7 @@ import (
 )
 
 // This file adds a routed message to one queue. A shared queue stores it in a topic. An exclusive queue lives in the
-// memory of its owner's gateway, to which other gateways forward the message. There, the queue's source holds the ready
-// messages and hands them to consumers. A source has credit if a consumer can take a message now.
+// memory of its owner's gateway, to which other gateways forward the message.
 
 var (
 	// errOverflow is a queue's refusal under x-overflow.
@@ -47,7 +46,7 @@ func (q *queue) putSpecially(p put) bool {
 	defer b.mu.Unlock()
 	switch {
 	case b.mu.closed:
-		p.done(errLeft)
+		p.done(errLeft) // the gateway has left its cluster
 	case q.gone:
 		p.done(nil)
 	case q.exclusive() && q.def.Gateway != b.id:
@@ -55,7 +54,8 @@ func (q *queue) putSpecially(p put) bool {
 	case q.exclusive():
 		p.done(q.appendInMemoryLocked(p.encodedMessage))
 	case p.ttlIn(q) == 0 && q.consumersLocked() == 0 && !p.dead:
-		// The message expires at once. A dead letter is stored all the same, or it could multiply in memory.
+		// The message expires at once, and the put is done when its dead letter is routed. A message that is a dead
+		// letter already (p.dead) is stored instead, or it could multiply in memory.
 		q.deadLetterLocked(p.Message, topology.Expired, origin{done: func() { p.done(nil) }})
 	case q.options().Limited(): // by its length or its bytes
 		q.putLimitedLocked(p)
@@ -88,17 +88,19 @@ func (q *queue) reportWithheldLocked() {
 	}
 }
 
-// appendInMemoryLocked appends a message to an exclusive queue of this gateway.
+// appendInMemoryLocked appends a message to an exclusive queue of this gateway. The queue's source holds the ready
+// messages and hands them to consumers. It has credit if a consumer can take a message now.
 func (q *queue) appendInMemoryLocked(m *encodedMessage) error {
 	s := q.exclusiveSourceLocked()
 	o := q.options()
-	if s == nil {
+	if s == nil { // the source has ended
 		return nil
 	}
 
 	s.expireLocked()
+	// Under DropHead the queue is never full: dispatchLocked trims it afterwards.
 	full := o.Overflow != topology.DropHead && o.Exceeded(int64(len(s.ready)+1), s.readyBodyBytes+int64(len(m.Body)))
-	if full && (len(s.ready) > 0 || !s.hasCreditLocked()) {
+	if full && (len(s.ready) > 0 || !s.hasCreditLocked()) { // the limit applies only to a message that has to wait
 		q.deadLetterRefusedLocked(m)
 		return errOverflow
 	}
@@ -146,7 +148,7 @@ func (q *queue) store(ctx context.Context, p put) {
 	done := func(_ *mq.Record, err error) {
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		if q.deletedLocked() {
+		if q.deletedLocked() { // a deleted queue drops the message, which is no failure
 			err = nil
 		}
 		if errors.Is(err, mq.ErrUnknownTopicOrPartition) || errors.Is(err, mq.ErrMessageTooLarge) {
@@ -166,6 +168,7 @@ func (q *queue) store(ctx context.Context, p put) {
 		p.done(nil)
 	}
 
+	// If Send itself finds the record too large, the topic is not at fault. errOversized keeps done from blaming it.
 	if err := p.user.producer.Send(ctx, r, done); errors.Is(err, mq.ErrMessageTooLarge) {
 		done(r, errOversized)
 	} else if err != nil {

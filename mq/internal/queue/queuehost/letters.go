@@ -17,16 +17,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// A dead letter and its record's state are in different partitions, and a leader may fail between the two writes. A
-// record is finished only after its letter is written, and a batch id lets the topic drop a repeated batch.
+// When a group gives a record up, the broker writes a dead letter, or letter, to the group's dead-letter topic. With
+// Settings.LetterCopies the letter includes the record's key, value and headers.
+//
+// The record is finished only after its letter is written. A leader may fail in between, and the next one then writes
+// the letter again. So each batch of letters has a batch id, which travels as the id and epoch of an idempotent
+// producer, and lets the topic drop the repetition. A batch thus passes through writeLetters twice:
 //
 //  1. writeLetters counts how many pending letters fit into a batch, and gives them a batch id.
-//  2. The partition saves the batch id with its state.
-//  3. writeLetters appends the batch, and finishes the records.
-//
-// A dead letter, or letter, tells of a record that the group has given up. With Settings.LetterCopies it includes that
-// record's key, value and headers. A batch id travels as the id and epoch of an idempotent producer. The core is the
-// share.Partition, which holds the records' states.
+//  2. The partition saves the batch id. Meanwhile its state machine, the core, offers no letters.
+//  3. The core offers the same letters with their batch id. writeLetters appends them, and finishes the records.
 
 const (
 	// lettersMax bounds the dead letters in one batch. bufferedBytesMax bounds their memory, and that of delayed
@@ -46,9 +46,9 @@ func (p *partition) writeLetters() {
 	for p.alive() {
 		set := p.lock()
 		letters, batchID := p.mu.core.Letters(lettersMax)
-		p.mu.writingLetters = len(letters) > 0
+		p.mu.writingLetters = len(letters) > 0 // once false, the partition starts writeLetters again for new letters
 		p.mu.Unlock()
-		p.noLetterTopic.Store(false)
+		p.noLetterTopic.Store(false) // each attempt finds out anew
 		if len(letters) == 0 {
 			return
 		}
@@ -71,18 +71,22 @@ func (p *partition) noteLetterOutcome(letters int, batchID share.BatchID, err er
 	p.lock()
 	defer p.unlock()
 	core := p.mu.core
-	switch outcome := outcomeOf(err); {
-	case err == nil && batchID == noBatchID: // counted
+	outcome := outcomeOf(err)
+	rejected := outcome == delay.Refused || outcome == delay.Fenced // package delay names the outcomes of any append
+	switch {
+	case err == nil && batchID == noBatchID: // step 1 is done
 		core.AssignBatchID(letters, p.nextBatchID)
 		p.nextBatchID++
-	case err == nil: // written
+	case err == nil: // step 3 is done
 		core.LettersWritten()
 		p.letterFailures = 0
-	case batchID == noBatchID || outcome == delay.Refused || outcome == delay.Fenced: // not sent, or rejected
-		core.PostponeLetters()
+	case batchID == noBatchID || rejected: // step 1 has failed, or the topic has rejected the batch
+		core.PostponeLetters()               // back to step 1, behind the other letters
 		p.nextBatchID = p.nextBatchID.Skip() // a new producer id, in case the topic has fenced this one
 	}
-	core.ForceChange() // also after a failure: the group may have been deleted
+
+	// Save even if nothing has changed. The response shows whether the group has been deleted meanwhile.
+	core.ForceChange()
 }
 
 // pauseAfterLetterFailure backs off, and logs a failure that lasts. It returns false if the service ends.
@@ -98,11 +102,12 @@ func (p *partition) pauseAfterLetterFailure(set *share.Settings, err error) bool
 
 // countOrWriteLetters returns how many letters fit into a batch (step 1). With a batch id it writes them (step 3).
 func (p *partition) countOrWriteLetters(set *share.Settings, letters []share.Letter, batchID share.BatchID) (int, error) {
-	if set.DeadLetters == "" { // the group no longer has a dead-letter topic
+	if set.DeadLetters == "" { // the group no longer has a dead-letter topic, so both steps succeed without a write
 		return len(letters), nil
 	}
-	// LettersFrom lists the topics whose records may go to the dead-letter topic.
-	if set.LettersFrom != "" && !p.isAdmittedLetterSource(set) { // the records were locked before the list was set
+	// LettersFrom lists the topics whose records may go to the dead-letter topic. Another topic can have letters if its
+	// records were locked before the list was set.
+	if set.LettersFrom != "" && !p.isAdmittedLetterSource(set) {
 		return 0, fmt.Errorf("the topic of the records is not in %s", share.KeyLettersFrom)
 	}
 
@@ -145,7 +150,7 @@ func (p *partition) countOrWriteLetters(set *share.Settings, letters []share.Let
 // buildLetters builds a batch of as many letters as fit into bytesMax, and at least one.
 func (p *partition) buildLetters(set *share.Settings, letters []share.Letter, source string, bytesMax int) (*batch.Builder, error) {
 	var b batch.Builder
-	var pg *page
+	var pg *page // the records last read from the log; nil includes no offset
 	now := p.s.now()
 	for _, l := range letters {
 		if set.LetterCopies && !pg.includes(l.Offset) {
@@ -164,7 +169,7 @@ func (p *partition) buildLetters(set *share.Settings, letters []share.Letter, so
 			}
 		}
 
-		l.Headers(p.group, source, p.Index, m.add)
+		l.Headers(p.group, source, p.Index, m.add) // adds the letter's own headers to m
 		if b.Count() > 0 && b.Size()+batch.SizeOf(m.key, m.value, m.headers) > bytesMax {
 			break
 		}
@@ -180,10 +185,12 @@ func (p *partition) buildLetters(set *share.Settings, letters []share.Letter, so
 // to fit the letter and the source topic's limit.
 func (p *partition) sendLetters(set *share.Settings, b *batch.Builder, batchID share.BatchID, from, to *metadata.Topic) (err error) {
 	img := p.s.cfg.Cluster.Image()
-	records := b.Build(batchID.Spec(0))
+	const letterStream = 0 // only delayed messages divide their batch ids into several streams
+	spec := batchID.Spec(letterStream)
+	records := b.Build(spec)
 	topicBytesMax := p.s.cfg.Cluster.Rules(img, to).BatchBytesMax
 	if len(records) > min(topicBytesMax, bufferedBytesMax) {
-		records, err = b.BuildCompressed(batchID.Spec(0), batch.Zstd, func(dst, src []byte) ([]byte, error) { return codec.Compress(dst, src, batch.Zstd, 0) })
+		records, err = b.BuildCompressed(spec, batch.Zstd, func(dst, src []byte) ([]byte, error) { return codec.Compress(dst, src, batch.Zstd, 0) })
 		if err != nil {
 			return err
 		}

@@ -9,14 +9,14 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// A disk that hangs returns no error, so the directory measures for how long its calls are outstanding. Calls that
-// appends, reads and test writes wait for are "vital"; others may be slow on a healthy disk too. Invariant: only a
-// vital call proves a stall, and only a quick test write ends it. So a slow disk does not count as recovered merely
-// because its partitions have moved away.
+// A disk that hangs returns no error, so the directory counts for how many ticks its calls are outstanding. A call is
+// hung at a limit, and slow at half of it. Calls that appends, reads and test writes wait for are "vital". The others
+// may take long on a healthy disk too, and so prove nothing.
 //
-//  1. Any other slow call, or an error, makes Tick ask for a test write.
-//  2. The directory has stalled once a vital call has been outstanding for the limit.
-//  3. Test writes repeat until no call during one of them has taken half the limit.
+//  1. A slow call that is not vital, or an error, makes Tick ask for a test write.
+//  2. The directory has stalled once a vital call is hung, whether that of a test write or any other.
+//  3. Test writes then repeat, and the stall ends with one during which no vital call was slow. So a slow disk does not
+//     count as recovered merely because its partitions have moved away.
 
 // The pauses between two test writes, in ticks: after a sign of a fault, and for Dir.TestSoon.
 const (
@@ -71,14 +71,14 @@ func (d *Dir) Tick(limit int) (test bool) {
 	c.fastSinceTest = c.fastSinceTest && vitalAge < slowAge
 	c.callSlow.Store(vitalAge >= slowAge)
 	c.callHung.Store(vitalAge >= limit)
-	if vitalAge >= limit {
+	if vitalAge >= limit { // step 2
 		c.stalled.Store(true)
 	}
 
-	if c.testRunning.Load() || d.Failure() != nil {
+	if c.testRunning.Load() || d.Failure() != nil { // a failure takes the directory offline
 		return false
 	}
-	if c.fastSinceTest { // the last test write has ended, and was quick
+	if c.fastSinceTest { // step 3: the last test write has ended, and was quick
 		c.stalled.Store(false)
 	}
 	if !c.testDue(nonVitalAge >= slowAge) {

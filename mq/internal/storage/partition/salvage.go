@@ -21,12 +21,12 @@ import (
 // which offsets are lost. Invariant: every batch keeps its offset, and no offset that is known to have been used is
 // used again.
 //
-//  1. PlanSalvage reads all files. salvage_scan.go finds the gaps, and salvage_txns.go the lost markers.
-//  2. Apply carries the plan out (salvage_apply.go).
+// This file makes the plan, which Apply carries out (salvage_apply.go). PlanSalvage reads three kinds of files:
 //
-// Beside the log lie the meta file and the checkpoints. The meta file has the log start offset, and the log end offset
-// unless it is dirty, which means that the log was not closed cleanly. The manifest is the wal's list of its segments.
-// A marker is the commit or abort record of a transaction.
+//  1. readMeta reads the meta file. It has the log start offset, and also the log end offset unless it is dirty, which
+//     means that the log was not closed cleanly.
+//  2. readSideFiles reads the other files beside the log, such as checkpoints. A damaged one is simply removed.
+//  3. readLog scans the log for gaps (salvage_scan.go) and for lost transaction markers (salvage_txns.go).
 
 // salvagedText is what a salvage writes into the DamagedFile of a log that lacks records.
 const salvagedText = "salvaged by vivarium repair: the log is readable, and lacks records"
@@ -118,12 +118,15 @@ func (s *Salvage) readMeta() (closedCleanly bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	// A crash may tear a new partition's meta file, which is no damage: readMetaFile then derives the initial content.
-	// But no crash leaves just one wrong byte, so such a file does count as damaged.
-	initial, derived, _ := readMetaFile(s.cfg.FS, s.cfg.Dir, s.cfg.TopicID) // errors show below
-	if tornByCrash := derived && correctOneByte(b) == nil; tornByCrash {
+
+	// A crash may tear a new partition's meta file, which is no damage. readMetaFile then sets looksTorn, and returns
+	// what the file was to hold. But no crash leaves just one wrong byte, so such a file does count as damaged.
+	initial, looksTorn, _ := readMetaFile(s.cfg.FS, s.cfg.Dir, s.cfg.TopicID) // errors show below
+	if tornByCrash := looksTorn && correctOneByte(b) == nil; tornByCrash {
 		b = initial
 	}
+
+	// While Apply runs, the meta file has another format, from which resume restores s.meta, s.End and the losses.
 	resumed := s.resume(b)
 	if resumed {
 		s.noteDamage(metaFile, "an earlier repair was interrupted")
@@ -135,9 +138,9 @@ func (s *Salvage) readMeta() (closedCleanly bool, err error) {
 	case err == nil && m.topicID == s.cfg.TopicID:
 		s.meta = m
 		return !m.dirty, nil
-	case err == nil:
+	case err == nil: // intact, but with another topic id
 		return false, fmt.Errorf("%s: %w: it is in the directory of another topic", s.path(metaFile), ErrTopicID)
-	case !errors.Is(err, ErrCorrupt):
+	case !errors.Is(err, ErrCorrupt): // not damage: a later release may have written the file
 		return false, fmt.Errorf("%s: %w", s.path(metaFile), err)
 	case !exists:
 		err = errors.New("it is missing")
@@ -193,7 +196,7 @@ func (s *Salvage) readSideFiles() (checkpoint *state, _ error) {
 	}{
 		{stateFile, decodeCheckpoint},
 		{oldStateFile, decodeCheckpoint},
-		{agesFile, errorOf(decodeAges)},
+		{agesFile, errorOf(decodeAges)}, // errorOf keeps only the decoder's error
 		{inheritedFile, errorOf(decodeInherited)},
 	} {
 		b, exists, err := s.read(f.name)
@@ -211,10 +214,11 @@ func (s *Salvage) readSideFiles() (checkpoint *state, _ error) {
 	if s.meta.logStart == logStartUnknown {
 		s.meta.logStart = 0
 		if checkpoint != nil && len(checkpoint.epochs) > 0 {
-			s.meta.logStart = checkpoint.epochs[0].Start
+			s.meta.logStart = checkpoint.epochs[0].Start // the first offset of the oldest leader epoch
 		}
 	}
 
+	// DamagedFile has the cause of damage that the broker has met, or else the text of an earlier salvage.
 	cause, recorded, err := s.read(DamagedFile)
 	if recorded && string(cause) != salvagedText {
 		s.noteDamage(DamagedFile, fmt.Sprintf("the broker has found damage: %q", cause))
@@ -223,7 +227,9 @@ func (s *Salvage) readSideFiles() (checkpoint *state, _ error) {
 	return checkpoint, err
 }
 
-// readLog finds the log's damage, and plans the batches that take the place of lost ones.
+// readLog finds the log's damage, and plans the batches that take the place of lost ones. It compares
+// where the intact batches end (intactEnd) with how far the log is known to have reached (knownEnd). If they end at 90
+// and the high watermark was 100, offsets 90 to 99 are lost, and the salvaged log still ends at 100.
 func (s *Salvage) readLog(checkpoint *state, closedCleanly bool) error {
 	scan := newSalvageScan(s.meta.logStart, checkpoint)
 	found, err := wal.Salvage(s.cfg.FS, s.path(logDir), scan.addIntact, scan.addLost)
@@ -232,14 +238,14 @@ func (s *Salvage) readLog(checkpoint *state, closedCleanly bool) error {
 	}
 
 	intactEnd := scan.intactEnd(int64(found.Next))
-	// The log is known to have had records up to knownEnd. s.End is set only if an interrupted salvage is resumed.
-	knownEnd := max(s.cfg.Replicated, s.End)
+	knownEnd := max(s.cfg.Replicated, s.End) // s.End is 0, unless an interrupted salvage has been resumed
 	if closedCleanly {
 		knownEnd = max(knownEnd, s.meta.end)
 	}
-	// What looks like a torn tail is damage if acknowledged records lie behind it.
-	gapBelowEnd := len(scan.closedGaps) > 0 && scan.closedGaps[0].From < knownEnd
-	manifestLost := found.Guessed
+
+	// The wal may take damage for a tail that a crash has torn. It is damage if acknowledged records may lie behind it.
+	gapBelowEnd := len(scan.closedGaps) > 0 && scan.closedGaps[0].From < knownEnd // closed: an intact batch follows
+	manifestLost := found.Guessed                                                 // the wal's list of its segments
 	tornIsDamage := gapBelowEnd || (manifestLost && knownEnd > 0)
 	s.noteFindings(append(found.Findings, scan.findings...), tornIsDamage)
 
@@ -254,12 +260,14 @@ func (s *Salvage) readLog(checkpoint *state, closedCleanly bool) error {
 		return nil
 	}
 
+	// The log needs a repair. The rest decides where it will end.
 	if checkpoint != nil {
 		knownEnd = max(knownEnd, checkpoint.end)
 	}
-	endUnknown := !closedCleanly && (manifestLost || scan.openGap.unbounded)
+	tailOfUnknownLength := scan.openGap.unbounded // openGap is the damage after the last intact batch
+	endUnknown := !closedCleanly && (manifestLost || tailOfUnknownLength)
 	s.Unbounded = s.Unbounded || s.cfg.MayLackTail || endUnknown
-	scan.finish(s, intactEnd, knownEnd)
+	scan.finish(s, intactEnd, knownEnd) // fills in s.End, s.Lost, s.Aborted and s.newBatches
 	s.meta.end = s.End
 	if manifestLost { // segments that compaction had replaced may be back
 		s.contentMayDiffer = true

@@ -129,8 +129,8 @@ func (ls *logStore) createDir(size int) error {
 	}
 	ls.needsReset = true
 
-	// A first meta file that has only a new partition's default values needs no sync, since Open can derive them if a
-	// crash tears the file. beginMeta writes such a file. In all other cases prepareWrite writes and syncs it.
+	// The rest is a shortcut that saves prepareWrite's sync of the meta file's content. If the file has only a new
+	// partition's default values, beginMeta writes them unsynced, since Open can derive them after a crash.
 	isFirstAppend := size > 0 && ls.live.leo.Load() == 0
 	derivable := ls.meta == meta{topicID: ls.cfg.TopicID} // false if a follower has copied meta.erased from its leader
 	if packed != nil || !isFirstAppend || !derivable {
@@ -169,7 +169,7 @@ func (ls *logStore) prepareWrite(size int) (*wal.Log, error) {
 		ls.dirty.Store(true)
 	}
 
-	if packed := ls.packed.Load(); packed.Outgrows(size) {
+	if packed := ls.packed.Load(); packed.Outgrows(size) { // false if packed is nil
 		if err := packed.Unpack(); err != nil {
 			return nil, err
 		}
@@ -229,14 +229,14 @@ func (ls *logStore) openLog(at *Config) (*wal.Log, error) {
 	return l, nil
 }
 
-// verify compares a newly opened log with the state that was loaded from a checkpoint. During recover there is no such
-// state yet.
+// verify compares a newly opened log with the state that was loaded from a checkpoint. Both must have the same last
+// batch.
 func (ls *logStore) verify(l *wal.Log) error {
 	ls.live.mu.Lock()
 	st := ls.live.state
 	base, end := st.lastBatchOffset, st.end
 	ls.live.mu.Unlock()
-	if base < 0 {
+	if base < 0 { // the log is empty, or is being recovered and has no state yet
 		return nil
 	}
 	if last, ok := l.Last(); !ok || last != uint64(base) {
@@ -307,7 +307,7 @@ func (ls *logStore) failUnlessExhausted(err error) error {
 }
 
 // fail poisons the partition: after a failed write or sync the log's end is not
-// known, so nothing may be appended to it until it is opened anew (K15).
+// known, so nothing may be appended to it until it is opened anew.
 func (ls *logStore) fail(err error) error {
 	ls.mu.Lock()
 	if ls.mu.closed || ls.mu.err != nil {
@@ -350,8 +350,10 @@ func (ls *logStore) markClosed() bool {
 // waits for the move to end.
 func (ls *logStore) interrupted(err error) bool {
 	if !errors.Is(err, wal.ErrClosed) {
-		return errors.Is(err, wal.ErrGone)
+		return errors.Is(err, wal.ErrGone) // truncated
 	}
+
+	// A move closes the wal while it holds openMu. If the partition is usable afterwards, that was the cause.
 	ls.openMu.lock()
 	defer ls.openMu.unlock()
 	return ls.usable() == nil
