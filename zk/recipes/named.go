@@ -11,7 +11,11 @@ import (
 )
 
 // namedEphemerals creates ephemerals with names that the caller chooses. Such a name may still belong to another
-// client, or to an earlier session of this program.
+// client, or to an earlier session of this program. So if a create finds the znode present, there are three cases:
+//
+//  1. Another session owns it: wait for its deletion.
+//  2. This session has released it, and its deletion is under way: wait too.
+//  3. This session has created it since, as by a request whose response was lost: "adopt" it.
 type namedEphemerals struct {
 	c    *zk.Client
 	log  *slog.Logger // nil: the client's
@@ -27,7 +31,7 @@ type namedEphemerals struct {
 type createAttempts struct {
 	busy    bool            // an attempt is in progress; namedEphemerals.mu guards it
 	cleaned <-chan struct{} // closed when the last attempt's leftover znode is gone
-	grant   *Grant          // of the last successful attempt
+	grant   *Grant          // the caller's hold on the znode of the last successful attempt
 }
 
 // obsolete reports whether the attempts have left no znode that a later attempt could mistake for its own.
@@ -161,11 +165,12 @@ func (n *namedEphemerals) adoptOrWait(ctx context.Context, own ownZnode, data []
 		return 0, false, err
 	case stat.EphemeralOwner == 0:
 		return 0, false, &zk.OpError{Op: "create", Path: own.path, Err: zk.ErrNodeExists} // a persistent znode does not go with a session
-	case !own.matches(n.c, stat):
+	case !own.matches(n.c, stat): // cases 1 and 2
 		defer n.warnOfOwner(own.path, stat.EphemeralOwner)() // logs if the wait is long
 		return 0, false, w.wait(ctx)
 	}
 
+	// Case 3. The znode may have been created with other data.
 	_, err = n.c.Set(ctx, own.path, data, zk.AnyVersion)
 	if errors.Is(err, zk.ErrNoNode) || lostResponse(ctx, err) {
 		return 0, false, nil

@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// This file finds out which dates a slow clock has put on data. For example:
+// This file finds out which dates a slow clock has put on data. A clock is "suspect" of being slow while it shows an
+// earlier date than it has reached before. For example:
 //
 //	event                           clock  the Tracker's record
 //	retention runs                  12:00  Reached is 12:00
@@ -50,6 +51,9 @@ type Record struct {
 	CorrectedAt int64    `json:"correctedAt,omitempty"`
 }
 
+// behindUntil returns the date below which the clock is behind what it has reached.
+func (r Record) behindUntil() int64 { return r.Reached - tolerance }
+
 // Observation is the state of a clock at one moment.
 type Observation struct {
 	Now int64
@@ -65,17 +69,10 @@ type Observation struct {
 	Alone bool
 }
 
+func (o Observation) dateBeforeStep() int64 { return o.Now - o.Step }
+
 // Tracker records the periods in which one clock may have been slow, so that the data which the clock has dated then
 // does not expire early after a correction. Times are in milliseconds. It is not safe for concurrent use.
-//
-// The clock is suspect while it shows an earlier date than it has reached before, or while the vote is tied.
-//
-//  1. When the clock becomes suspect, a running Period begins in Record.Open.
-//  2. A jump of a suspect clock counts as a correction. It ends the running period, and is added to the lag of every
-//     open period. If the clock is still suspect, a new period begins.
-//  3. When the suspicion ends, the open periods whose lag shows that the clock was slow move to Record.Closed.
-//  4. If the suspicion ends without a correction, it has "lapsed": the clock may still be slow, so its periods are also
-//     kept in memory until the next large jump.
 type Tracker struct {
 	record      Record
 	since       int64 // the date since which a suspect clock has run without a jump
@@ -102,39 +99,57 @@ func Resume(saved Record, o Observation) *Tracker {
 	return t
 }
 
-// Observe takes the clock's present state, and carries out the four steps that Tracker lists. Package clock calls it
-// when it has counted the votes.
+// Observe takes the clock's present state. Package clock calls it when it has counted the votes.
 func (t *Tracker) Observe(o Observation) {
 	r := &t.record
-	behindUntil := t.BehindUntil()
-	wasBehind := r.Date < behindUntil
+	before := *r
 	t.correctLapsed(o)
-
 	r.Date = o.Now
 	r.Reached = max(r.Reached, o.Trusted)
-	suspect := o.Tied || o.Now < t.BehindUntil()
-	if len(r.Open) == 0 && !suspect {
+
+	suspect := o.Tied || o.Now < r.behindUntil()
+	wasSuspect := len(r.Open) > 0
+	if suspect {
+		t.observeSuspect(o)
+	} else if wasSuspect {
+		t.observeNoLongerSuspect(o, before)
+	}
+}
+
+// observeSuspect makes sure that a period is running. A period has only one lag, so each jump begins a new period.
+func (t *Tracker) observeSuspect(o Observation) {
+	if t.continuesPeriod(o) {
 		return
 	}
-	// Nothing was corrected if this clock has not jumped and, in a tie, is as far ahead of the slower half as before.
-	sameLead := slices.ContainsFunc(r.Open, func(p Period) bool { return p.Running && p.Lag == o.Lead })
-	uncorrected := sameLead && o.Step == 0
-	dateBeforeStep := o.Now - o.Step
+	t.endPeriod(o.dateBeforeStep(), o.Step)
+	t.beginPeriod(o)
+	t.publish()
+}
+
+// observeNoLongerSuspect ends the suspicion, by a lapse or by a correction. before is the record as of the previous
+// observation.
+func (t *Tracker) observeNoLongerSuspect(o Observation, before Record) {
+	uncorrected := t.continuesPeriod(o)
+	wasBehind := before.Date < before.behindUntil()
 	switch {
-	case suspect && uncorrected:
-		return // the running period continues
-	case suspect: // steps 1 and 2
-		t.endPeriod(dateBeforeStep, o.Step)
-		t.beginPeriod(o)
-	case uncorrected && wasBehind: // step 4: the clock has merely run past behindUntil
-		t.lapse(behindUntil)
-	case uncorrected && o.Alone: // step 4: the other side of the tie has fallen silent
+	case uncorrected && wasBehind: // the clock has passed the date that it had reached, merely by running
+		t.lapse(before.behindUntil())
+	case uncorrected && o.Alone: // the tie has ended only because the other side has fallen silent
 		t.lapse(o.Now)
-	default: // step 3
-		t.endPeriod(dateBeforeStep, o.Step)
+	default: // this clock was corrected, or the tie has been resolved
+		t.endPeriod(o.dateBeforeStep(), o.Step)
 		t.endSuspicion(o.Now)
 	}
 	t.publish()
+}
+
+// continuesPeriod reports whether a period is running, and no clock has been set since it began. A jump of this clock
+// shows in Step, and a jump of the slower half of a tie changes Lead.
+func (t *Tracker) continuesPeriod(o Observation) bool {
+	return o.Step == 0 && slices.ContainsFunc(t.record.Open, func(p Period) bool {
+		leadAtBegin := p.Lag // as beginPeriod has set it
+		return p.Running && leadAtBegin == o.Lead
+	})
 }
 
 // lapse ends the suspicion of a clock that has not jumped, and keeps its periods for a later jump.
@@ -144,6 +159,7 @@ func (t *Tracker) lapse(date int64) {
 	t.endSuspicion(date)
 }
 
+// endSuspicion closes the open periods that have a lag, and drops the others.
 func (t *Tracker) endSuspicion(date int64) {
 	t.addClosed(t.record.Open)
 	t.record.Open = nil
@@ -167,7 +183,7 @@ func (t *Tracker) correctLapsed(o Observation) {
 }
 
 // BehindUntil returns the date below which the clock is suspect.
-func (t *Tracker) BehindUntil() int64 { return t.record.Reached - tolerance }
+func (t *Tracker) BehindUntil() int64 { return t.record.behindUntil() }
 
 // beginPeriod opens a running period at the present date. If this clock is the faster one in a tie, the period begins
 // at the slower clock's date instead, since this process may take over data which that clock has dated.

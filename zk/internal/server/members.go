@@ -80,7 +80,7 @@ func (s *loop) connectMembers() {
 	}
 	for _, m := range newestFirst {
 		for _, spec := range m.Servers {
-			newest, _ := s.members.Member(spec.ID)
+			newest, _ := s.members.Member(spec.ID) // spec itself may have an outdated address
 			const isMember = true
 			s.peers.Connect(newest, isMember)
 		}
@@ -94,13 +94,13 @@ func (s *loop) sendMembers(m *zab.Message) {
 	if m.Type != zab.MsgNotification || m.State != zab.Looking {
 		return
 	}
-	if active := s.members.Active.Load(); int64(m.Commit) < active.Version { // Commit is the sender's version here
+	if active := s.members.Active.Load(); int64(m.Commit) < active.Version { // in a notification, Commit is the configuration's version
 		s.peers.SendWork(m.From, &peer.Work{Kind: peer.WorkMembers, Data: []byte(active.String())})
 	}
 }
 
-// onMembers takes newer server addresses from a voter. It uses them only for dialing, since the history alone decides
-// who is a member.
+// onMembers takes newer server addresses from a voter. It uses them only for dialing, since the history (the
+// replicated log) alone decides who is a member. A server with an established leader ignores them.
 func (s *loop) onMembers(from zab.ServerID, w *peer.Work) {
 	if !s.cfg.ReconfigEnabled || s.role.Established || !s.zab.Votes(from) {
 		return
@@ -141,8 +141,9 @@ func (s *loop) warnOfIgnoredConfig(rec *zab.Recovered) {
 // initialMembership returns the configuration at the start of the history. A server that joined later has no vote in
 // it, and gets one by a reconfiguration.
 func (s *loop) initialMembership(rec *zab.Recovered) membership.Membership {
-	// The voter mark says that the disk has all that the server has acknowledged. A founder of a new ensemble
-	// (Bootstrap) and a server that joins a single one (Newcomer) need no mark.
+	// A server may vote if its disk has the voter mark, which says that it has lost nothing that it acknowledged.
+	// A founder of a new ensemble (Bootstrap) and a server that joins a single one (Newcomer) had nothing to lose,
+	// unless they have set damaged files aside (Repairing).
 	needsNoMark := (rec.Bootstrap || rec.Newcomer) && !rec.Repairing
 	lacksVote := !rec.HasVoterMark && !needsNoMark
 

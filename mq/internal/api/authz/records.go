@@ -13,6 +13,9 @@ import (
 )
 
 // This file has the authorization rules of the requests that read or write records.
+//
+// A rule returns true if the handler is to run, and otherwise the client gets the response denied. To refuse only some
+// items, removeDenied takes them out of the request, and mergeDenied has their errors added to the handler's response.
 
 func (a *Access) produce(req *kmsg.ProduceRequest, denied *kmsg.ProduceResponse) bool {
 	txnCode := kerr.None

@@ -12,7 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// The rules for share groups, on which queues are built.
+// The rules for share groups, on which queues are built. A rule returns false to send the response denied instead of
+// running the handler. With amend and mergeDenied it edits the response that the handler will produce.
 
 func (a *Access) shareGroupHeartbeat(req *kmsg.ShareGroupHeartbeatRequest, denied *kmsg.ShareGroupHeartbeatResponse) bool {
 	if wire.Tagged(&req.UnknownTags, wire.MemberRenewalTag) != nil { // it stands for many members, and the handler checks each

@@ -11,9 +11,8 @@ import (
 )
 
 // Three kinds of groups share one namespace: classic groups (the embedded Groups), groups of the consumer protocol
-// (KIP-848, byName) and share groups (shares). The classic groups know a group of the other kinds as a Keeper. A
-// consumer protocol group is stored as several records, and exists while the log has its keyGroup record. A deleted
-// group stays in byName until its tombstones are replicated.
+// (KIP-848, byName) and share groups (shares). A consumer protocol group is stored as several records, and exists while
+// the log has the main one, of the kind keyGroup. A deleted group stays in byName until its tombstones are replicated.
 
 // Groups is the fsm.Machine for all groups of one partition of __consumer_offsets. A group is classic while all its
 // members are (migrate.go). The embedded classic groups store all offsets, and provide the methods not declared here.
@@ -54,6 +53,7 @@ func NewGroups(cfg Config, classic classicgroup.Config) *Groups {
 	cfg.classic = classic
 	g := &Groups{Groups: classicgroup.NewGroups(classic), cfg: cfg, byName: map[string]*entry{}, loading: true}
 	g.cfg.calendar = &g.Calendar
+	// All offset commits go to the classic groups, which ask a group of another kind (a Keeper) if they are valid.
 	g.SetKeepers(func(name string) classicgroup.Keeper {
 		if s := g.shares.byName[name]; s != nil {
 			return s
@@ -111,13 +111,13 @@ func (g *Groups) loadConsumerRecord(offset int64, key, value []byte) error {
 	return e.load(k, value)
 }
 
-// finishLoading builds the groups once all records are loaded. A group without a group record was deleted or
-// downgraded, so its remaining records are deleted.
+// finishLoading builds the groups once all records are loaded. A group that was deleted, or replaced by a classic one,
+// may have left records behind. It is kept so that markDeleted and save write their tombstones.
 func (g *Groups) finishLoading() {
 	g.loading = false
 	for name, e := range g.byName {
 		if e.deleted && !e.hasGroupRecord && len(e.members)+len(e.patterns) == 0 {
-			delete(g.byName, name)
+			delete(g.byName, name) // nothing was left behind
 		} else {
 			g.sortedGroups = append(g.sortedGroups, e)
 		}

@@ -25,7 +25,9 @@ type Waiting struct {
 }
 
 // Backlog computes the waiting messages from the batches of a partition of Topic, for readers other than its leader.
-// A staged message (one of a transaction) counts from its commit, even before the leader has appended it again.
+//
+// A message of a transaction is "staged": after the commit, the leader replaces it by appending an ordinary copy.
+// Between the commit and that append, Backlog lists the staged message.
 type Backlog struct {
 	// Wanted selects messages by their target topic.
 	Wanted func(topic string) bool

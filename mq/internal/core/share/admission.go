@@ -8,21 +8,20 @@ import (
 // Several queues may read one topic, and each takes only some of its records. When a group first reads a record, it
 // admits the record or passes over it for good:
 //
-//   - A record with a HeaderQueue, such as a redriven dead letter, is admitted by the named group only.
-//   - Any other record must match the group's KeyPattern and some receiver's filter, must have no HeaderSkip for the
-//     group, and must not be a duplicate.
-//
-// queueHeaders.onlyForGroup is the value of HeaderQueue. A HeaderSkip names a group that was purged or deleted while
-// the record was delayed. The duplicate window (recentIDs) holds the message ids that the group has seen lately.
-// Guarantees are what receivers ask for, such as order by key and the length of that window.
+//   - A record may be addressed to one group, like a dead letter that is sent back to its queue. Only the group that
+//     its HeaderQueue names (queueHeaders.onlyForGroup) admits it.
+//   - Any other record must match the group's KeyPattern and the filter of some receiver (a consumer of the queue).
+//     It must not be hidden from the group (Skips), nor repeat a message id that the group has seen lately.
 
-// admit decides whether a record is for this group, and adds its id to the duplicate window. key is the hash that
-// orders the record, or 0. knownToMatch says that a running receiver's filter has already matched the record.
+// admit decides whether a record is for this group, and adds its id to recentIDs, the "duplicate window". key is the
+// hash that orders the record, or 0. knownToMatch says that a running receiver's filter has already matched the record.
 func (p *Partition) admit(now int64, r *Record, headers queueHeaders, knownToMatch bool) (key uint64, ok bool) {
 	if headers.onlyForGroup == nil && !p.settings.KeyPattern.matches(r) {
 		return 0, false
 	}
 
+	// The receivers that want the record also decide its guarantees: order by key, and the duplicate window's length.
+	// An addressed record need not be wanted, but gets the same order.
 	g := p.settings.guarantees()
 	wanted := knownToMatch
 	if !wanted {
@@ -70,31 +69,34 @@ func keyOf(r *Record) uint64 {
 	return max(h.Sum64(), 1)
 }
 
-// rebuildIDs rebuilds the previous leader's duplicate window from a page of the log, by admitting its records again.
+// rebuildIDs refills the duplicate window by admitting a page of records again. Each call moves idsReadTo towards
+// firstUnread, the offset up to which the group had read already. There are two occasions:
 //
-// The records from provisional.From on were read without a fetch, for example to expire one, perhaps before any
-// receiver had asked for guarantees. provisional.Under identifies the guarantees of that time, or is 0 without such
-// records. If the present ones (currentRules) differ, rebuildIDs judges those records again.
+//  1. A new leader starts with an empty window, since the ids are not saved.
+//  2. The leader has read ahead of the fetches, from provisional.From on, and a receiver has since asked for other
+//     guarantees. Some of those records may now be duplicates, or have to wait for an earlier one of their key.
 func (p *Partition) rebuildIDs(now int64, page *Page) {
 	records := page.Since(p.idsReadTo)
-	rejudges := p.provisional.Under != 0 && p.provisional.Under != p.currentRules
+	// Under and currentRules encode the guarantees at the time of the reading ahead, and now.
+	hasReadAhead := p.provisional.Under != 0
+	rulesChanged := hasReadAhead && p.provisional.Under != p.currentRules // occasion 2
 	for i := 0; i < len(records) && records[i].Offset < p.firstUnread; i++ {
 		r := &records[i]
 		const knownToMatch = false
 		key, admitted := p.admit(now, r, queueHeadersOf(r, p.Topic), knownToMatch)
-		if rejudges && r.Offset >= p.provisional.From {
-			p.rejudge(r, key, admitted)
+		if rulesChanged && r.Offset >= p.provisional.From {
+			p.rejudge(r, key, admitted) // cancels a duplicate, or blocks the record behind its key
 		}
 	}
 	p.idsReadTo = min(page.To, p.firstUnread)
-	if !rejudges {
+	if !rulesChanged {
 		return
 	}
 
-	p.pruneFree()
-	if p.idsReadTo == p.firstUnread {
+	p.pruneFree()                     // takes the cancelled and blocked records off the lists of deliverable ones
+	if p.idsReadTo == p.firstUnread { // this was the last page
 		p.provisional.Under = p.currentRules
-		// Deliveries wait for this change: after a crash, the next leader must agree on which entries were free.
+		// Hold back deliveries until the result is saved: the next leader must agree on which records were deliverable.
 		p.requeueChange = p.ForceChange()
 	}
 }
@@ -118,9 +120,11 @@ func (s *Settings) Selection() string {
 	return strconv.FormatUint(s.configsHash, 36) + strconv.FormatBool(s.Committed) + filter + string(s.KeyPattern)
 }
 
-// Skips reports whether a record of a topic has a HeaderSkip that counts for the group.
+// Skips reports whether a record of a topic is hidden from the group. A delayed record gets a HeaderSkip for each group
+// that was purged or deleted during the delay.
+//
 // Records get copied with their headers, so a HeaderSkip is void if a later header shows that the record is a dead
-// letter, or was written for another topic.
+// letter (LetterGroup), or was written for another topic.
 func Skips(r *Record, group, topic string) (skips bool) {
 	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
 		switch key := string(k); {

@@ -2,23 +2,26 @@ package share
 
 import "slices"
 
-// The members of a group may have different filters. A record that the fetching member does not want stays free if
-// another receiver wants it, even one that is "away": it has left, and its grace period still runs.
+// The members of a group may have different filters, so a fetch passes over the records that wait for other members.
+// Each unfinished record that the group has read has an entry, which is "free" while any member may lock it.
 //
-// Settings.receiverConfigs lists what the receivers ask for: a filter, and guarantees such as order by key. An entry is
-// an unfinished record that the group has read. It is "free" while any member may lock it.
+// Say A fetches only invoices, B only orders, and A's fetch comes to the free entry of an order:
+//
+//  1. memberWants finds that A's filter excludes the record.
+//  2. leaveOrDrop leaves the entry free, since B wants it, and marks the entry with the bit of A's filter.
+//  3. At A's next fetch, firstFree skips the marked entry without reading the record again.
 
-// ReasonUnwanted is the LetterReason of a record that was being retried or redriven when its filter ended.
+// ReasonUnwanted is the LetterReason of a record that awaited another delivery when the last matching filter went away.
 const ReasonUnwanted = "no receiver's filter matches the message any more"
 
-// selection remembers which filters exclude which entries, so that a member does not read the records that wait for
-// other members again at every fetch.
+// selection assigns the bits to the filters.
 type selection struct {
 	settingsHash uint64    // Settings.configsHash when filters was last emptied
 	filters      []*Filter // bit i of entry.excludingFilters stands for filters[i]
 	anyExcluded  bool      // a bit has been set since then
 }
 
+// guarantees returns what holds for every record. Settings.For has merged in what the present receivers ask for.
 func (s *Settings) guarantees() Guarantees {
 	return Guarantees{s.Ordered, s.DurableLocks, s.DuplicateWindow, s.FixedWindow}
 }
@@ -32,8 +35,9 @@ func (s *Settings) longestWindow() int64 {
 	return window
 }
 
-// anyReceiverWants reports whether any receiver wants a record, and returns the guarantees for it. Those of a receiver
-// that is away hold only for the records that wait for it.
+// anyReceiverWants reports whether any receiver (a consumer of the queue) wants a record, and returns the record's
+// guarantees. receiverConfigs has each receiver's filter and guarantees, and keeps them for a grace period after the
+// receiver has left. The guarantees of such an absent receiver apply only to records that no present receiver wants.
 func (s *Settings) anyReceiverWants(r *Record, headers queueHeaders) (g Guarantees, wanted bool) {
 	g = s.guarantees()
 	if s.receiverConfigs == nil {
@@ -45,7 +49,7 @@ func (s *Settings) anyReceiverWants(r *Record, headers queueHeaders) (g Guarante
 			continue
 		}
 		if config.present() {
-			return s.guarantees(), true
+			return s.guarantees(), true // not g: the record waits for no absent receiver
 		}
 		g = g.with(config.Guarantees)
 		wanted = true
@@ -65,6 +69,30 @@ func (p *Partition) filterOf(f *Fetch) *Filter {
 // one filter, which the record has passed when it got its entry.
 func (p *Partition) memberWants(f *Fetch, r *Record, headers queueHeaders) bool {
 	return (f.Filter == nil && p.settings.receiverConfigs == nil) || p.filterOf(f).Matches(headers.subject, r.Headers)
+}
+
+// leaveOrDrop handles a free entry that a fetch does not take, and reports whether it stays free for another member. If
+// no receiver wants the record any more, it is finished silently. But if it has been delivered before, it is Rejected,
+// and so becomes a dead letter.
+func (p *Partition) leaveOrDrop(f *Fetch, e *entry, r *Record, headers queueHeaders) bool {
+	switch _, wanted := p.settings.anyReceiverWants(r, headers); {
+	case wanted:
+		p.exclude(f, e)
+		return true
+	case e.deliveries > 0 || headers.onlyForGroup != nil: // a dead letter that is sent back names its group
+		p.reasons[e.offset] = ReasonUnwanted
+		p.setFate(e, Rejected, noDue)
+	default:
+		p.setFate(e, Done, noDue)
+	}
+	return false
+}
+
+// exclude notes that a fetch's filter excludes a free entry.
+func (p *Partition) exclude(f *Fetch, e *entry) {
+	bit := p.assignBit(f)
+	e.excludingFilters |= bit
+	p.selection.anyExcluded = true
 }
 
 // assignBit returns the bit of entry.excludingFilters for a fetch's filter. A new filter gets the next free bit.
@@ -92,13 +120,6 @@ func (p *Partition) forgetExclusions() {
 	}
 }
 
-// exclude notes that a fetch's filter excludes a free entry.
-func (p *Partition) exclude(f *Fetch, e *entry) {
-	bit := p.assignBit(f)
-	e.excludingFilters |= bit
-	p.selection.anyExcluded = true
-}
-
 // exclusionBit returns the bit that marks the entries which a fetch's filter excludes, or 0 if no entry is marked.
 func (p *Partition) exclusionBit(f *Fetch) uint64 {
 	if !p.selection.anyExcluded {
@@ -113,8 +134,8 @@ func (p *Partition) firstFree(f *Fetch) (offset int64, ok bool) {
 	return p.firstWanted(f, p.freeOffsets[i:])
 }
 
-// firstWanted returns the first of some entries, given by ascending offsets, that neither the fetch's mode nor a known
-// exclusion rules out.
+// firstWanted returns the first of some entries, given by ascending offsets, that lacks the bit of the fetch's filter
+// and suits the fetch's Mode. A Mode may ask for only the records that must run alone after a crash, or for none such.
 func (p *Partition) firstWanted(f *Fetch, offsets []int64) (offset int64, ok bool) {
 	if len(offsets) == 0 {
 		return 0, false
@@ -132,23 +153,6 @@ func (p *Partition) firstWanted(f *Fetch, offsets []int64) (offset int64, ok boo
 		guess = i + 1
 	}
 	return 0, false
-}
-
-// leaveOrDrop handles a free entry that a fetch does not take, and reports whether it stays free for another member. If
-// no receiver wants the record any more it is skipped, but one that was delivered before or redriven becomes a dead
-// letter.
-func (p *Partition) leaveOrDrop(f *Fetch, e *entry, r *Record, headers queueHeaders) bool {
-	switch _, wanted := p.settings.anyReceiverWants(r, headers); {
-	case wanted:
-		p.exclude(f, e)
-		return true
-	case e.deliveries > 0 || headers.onlyForGroup != nil: // a redriven record is addressed to one group
-		p.reasons[e.offset] = ReasonUnwanted
-		p.setFate(e, Rejected, noDue)
-	default:
-		p.setFate(e, Done, noDue)
-	}
-	return false
 }
 
 // Selective reports whether some record has been left for another member. Then each waiting fetch has to be woken for

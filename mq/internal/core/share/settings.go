@@ -66,39 +66,43 @@ const KeyLetterPrefix = "errors.deadletterqueue.topic.name.prefix"
 
 // Settings is a group's parsed configuration. Times are in milliseconds.
 type Settings struct {
-	Start           Start
-	Committed       bool // read_committed
-	DeliveriesMax   int16
-	LockDuration    int64
-	LocksMax        int
-	Renew           bool // members may renew their locks
-	DurableLocks    bool
-	DeadLetters     string   // the topic; empty: records are given up without a letter
-	LetterCopies    bool     // a letter has the record's key, value and headers
-	LetterPrefix    string   // what the topic's name must begin with
-	LetterCreates   bool     // the topic is created if it is missing
-	LettersFrom     string   // the topics that members may consume without the right to write to DeadLetters
-	LetterTopics    []string // every dead-letter topic that the configuration names, even an overridden one
-	Filter          Filter
-	KeyPattern      KeyPattern
-	Ordered         bool
-	DuplicateWindow int64
-	FixedWindow     bool // the window counts from the copy that was taken
-	Paused          bool
+	Start         Start
+	Committed     bool // read_committed
+	DeliveriesMax int16
+	LockDuration  int64
+	LocksMax      int
+	Renew         bool // members may renew their locks
+	DurableLocks  bool // locks are saved, and so outlast a change of leader
+
+	// A record that the group gives up is reported in another topic, as a dead letter.
+	DeadLetters   string   // the topic; empty: records are given up without a letter
+	LetterCopies  bool     // a letter has the record's key, value and headers
+	LetterPrefix  string   // what the topic's name must begin with
+	LetterCreates bool     // the topic is created if it is missing
+	LettersFrom   string   // the topics that members may consume without the right to write to DeadLetters
+	LetterTopics  []string // every dead-letter topic that the configuration names, even an overridden one
 	// LetterTopicGrows lets the broker raise max.message.bytes of DeadLetters for a letter that does not fit.
 	LetterTopicGrows bool
-	// Registry is nil for a group whose members have sent no ReceiverConfig. Grace is how long a receiver config
-	// outlasts its receivers.
+
+	// These decide which records are delivered, and when.
+	Filter          Filter
+	KeyPattern      KeyPattern
+	Ordered         bool // the records of one key are delivered one at a time
+	DuplicateWindow int64
+	FixedWindow     bool // DuplicateWindow counts from a message's first copy, and duplicates do not extend it
+	Paused          bool
+
+	// Registry lists the filters and guarantees that the queue's consumers ("receivers") have asked for, or is nil if
+	// none has. Grace is how long such a ReceiverConfig outlasts its receivers.
 	Registry *Registry
 	Grace    int64
 
-	// Backlogs reports that every broker can read a state in which the records of a busy key have no entries
-	// (Run.HasBacklog). In tests, an EntriesMax other than 0 replaces PendingMax as the bound on entries.
-	Backlogs   bool
+	// These features change what is saved, so each is on only once every broker's release has it.
+	Backlogs bool // the records that wait behind a busy key need not be listed (Run.HasBacklog)
+	LongJobs bool // larger states, with Run.Claimant, Cancelled, LastError and Renewal
+
+	// EntriesMax replaces PendingMax in tests, unless it is 0.
 	EntriesMax int
-	// LongJobs reports that every broker has that feature: large states, reclaimed locks, cancellations, saved errors
-	// and unwritten renewals.
-	LongJobs bool
 
 	// The method For sets these: the receiver configs for one topic, and their hash.
 	receiverConfigs []Listed

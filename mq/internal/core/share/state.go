@@ -67,15 +67,16 @@ type Run struct {
 	Claimant    Claimant // who may reclaim the lock; see reclaim.go
 	Fate        Fate
 	Count       int16   // deliveries that have ended
-	Due         int64   // no delivery before this time, in milliseconds; a dead letter stores its BatchID here
+	Due         int64   // no delivery before this time, in milliseconds; if Fate.givesUp, the dead letter's BatchID
 	Key         uint64  // hash of the key in a group that keeps order, else 0
 	Crashes     Crashes // counts the crashes during which the record may have been in flight
 	HasBacklog  bool    // every later record of the key below State.Next is unfinished too, and in no Run
 	Cancelled   bool    // the record is not to be delivered again; see cancel.go
 	// AsOf is 0 unless the clock that chose Due may be wrong. Then it is a date that the same clock showed during the
-	// wait.
+	// wait, so that the next leader knows that at most Due minus AsOf is left.
 	AsOf int64
-	// Renewal is 0, or the duration of a durable lock that may have been renewed beyond Due. See durable_locks.go.
+	// Renewal is 0, or the duration of a lock that outlasts its leader and whose renewals are not saved. The next
+	// leader holds the record back for that long.
 	Renewal   int64
 	LastError string // why the last delivery failed
 }
@@ -100,8 +101,8 @@ type State struct {
 	// Dropped counts the records that were given up without a dead letter, or left the log unfinished. A purge
 	// resets it.
 	Dropped int64
-	// Provisional says from which offset on, and under which settings, the leader has read records of its own accord
-	// since the last delivery, and not for a fetch.
+	// Provisional describes the records that the leader has read ahead of the fetches. They are checked again if the
+	// settings for order or duplicates change before the next delivery.
 	Provisional Provisional
 }
 

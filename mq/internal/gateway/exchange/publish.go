@@ -20,9 +20,8 @@ import (
 //  3. put passes each copy to a topic, to a local exclusive queue, or to another gateway (put.go).
 //  4. confirmLocked confirms the finished publications at the head of Channel.pending.
 //
-// A shared queue is a topic, while an exclusive queue lives in one gateway's memory. A "hop" is a step of routing, to
-// an exchange or a queue. Connection.account charges memory to the gateway's budget, and is "tight" when three quarters
-// of that budget or of its own share are in use. Even then a connection may use SmallBytes. The mutex is backend.mu.
+// In a transaction, steps 2 to 4 wait for the commit. A shared queue is a topic, while an exclusive queue lives in one
+// gateway's memory. The mutex is backend.mu.
 
 // encodedMessage is a message with its record headers, size and expiration, which are computed once for all its queues.
 type encodedMessage struct {
@@ -88,6 +87,7 @@ func (ch *Channel) Publish(ctx context.Context, m *Message, mandatory bool) erro
 		return c.reply(ch.send(ctx, p))
 	}
 
+	// Keep the publication until the commit, if the gateway's memory budget allows that.
 	c.b.mu.Lock()
 	defer c.b.mu.Unlock()
 	const destinationBytes = 16 // the memory of one element of targets or delaying, at most
@@ -136,7 +136,8 @@ func (ch *Channel) prepare(m *Message) (err error) {
 	return nil
 }
 
-// newPublication routes a client's message. If the user may not take some hops, it routes again without them.
+// newPublication routes a client's message. Routing holds the mutex, and so cannot ask the brokers for rights. So its
+// steps ("hops") to exchanges and queues are checked afterwards. If some are closed, it routes again without them.
 func (c *Connection) newPublication(ctx context.Context, m *Message) (*publication, error) {
 	if err := c.b.catalog.ensureFresh(ctx); err != nil {
 		return nil, err
@@ -164,7 +165,7 @@ func (c *Connection) newPublication(ctx context.Context, m *Message) (*publicati
 }
 
 // route returns the named exchange, or nil, and the queues and delaying exchanges that a message reaches from there. It
-// calls open under the mutex.
+// takes only the hops that open allows, and calls open under the mutex.
 func (b *backend) route(vhost, name string, m *Message, open func(topology.Hop) bool) (x *topology.Exchange, targets []*queue, delaying []*topology.Exchange) {
 	keys := append(m.visibleKeys(), m.bcc...)
 	b.mu.Lock()
@@ -199,7 +200,7 @@ func (b *backend) route(vhost, name string, m *Message, open func(topology.Hop) 
 // send puts a publication into its queues.
 func (ch *Channel) send(ctx context.Context, p *publication) error {
 	c, b := ch.c, ch.c.b
-	c.account.Charge(p.size) // the Intake or the transaction has admitted it
+	c.account.Charge(p.size) // cannot fail: the memory budget was checked when the message arrived
 	if err := ch.awaitFlowControl(ctx, p); err != nil {
 		c.account.Release(p.size)
 		return err
@@ -233,6 +234,8 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 }
 
 // awaitFlowControl waits until the connection may have another publication in flight, and the user's quota allows it.
+// Memory is "tight" when three quarters of the gateway's budget, or of the connection's share, are in use. Even then a
+// connection may have SmallBytes in flight.
 func (ch *Channel) awaitFlowControl(ctx context.Context, p *publication) error {
 	c := ch.c
 	// If the user's right to a queue has changed, another producer writes to it now. Two producers keep no order.
@@ -289,7 +292,7 @@ func (c *Connection) awaitCopies(ctx context.Context, p *publication) {
 	ctx, cancel := context.WithTimeout(ctx, copyWaitMax)
 	defer cancel()
 	err := c.await(ctx, func() bool { return p.bufferedBytes-p.stalledBytes < SmallBytes || !c.account.Tight() })
-	if err != nil {
+	if err != nil { // the buffered copies are stuck, so the next call does not wait for them again
 		c.b.mu.Lock()
 		p.stalledBytes = p.bufferedBytes
 		c.b.mu.Unlock()

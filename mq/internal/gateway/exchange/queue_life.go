@@ -21,92 +21,17 @@ import (
 //  3. Deleting: deleteShared removes the bindings, the topics, the group and the znode (queue_delete.go).
 //  4. Deleted: the topics are gone, but the group still has members. A client may declare the name again.
 //
-// A queue has one topic for each level of priority. If it is Marked, each topic has the queue's id in its
-// configuration. To adopt a topic is to use one that existed before the queue. The catalog is this gateway's copy of
-// the znodes.
+// This file has the creation, a fast path for it, and the sweeper's part. Each gateway reads the znodes from its
+// catalog, a local copy that sync brings up to date.
 
 // isTransient reports whether an error is a failure that may pass. Any other error is a refusal.
 func isTransient(err error) bool { return AsError(err).Code == InternalError }
-
-// createSharedQuickly is a fast path for createShared, with only two writes to ZooKeeper. It applies if the queue has
-// one topic, all releases read its znode, and nothing of it exists. Otherwise it returns false and no error.
-func (c *Connection) createSharedQuickly(ctx context.Context, def topology.Queue) (created bool, _ error) {
-	b := c.b
-	def.State = topology.Creating
-	def.Marked = true
-	def.Topic = b.queueTopic(def.VirtualHost, def.Name)
-	q := b.newQueue(&def, nil)
-	z := topology.Znode{Queue: &def}
-	if q.options().Levels() > 1 || z.LaterFeature() != "" {
-		return false, nil
-	}
-	if !b.rights.allowsEverything(ctx) { // an earlier release's sweeper would adopt an existing topic, whatever the user's rights are
-		if exists, err := b.topics.exists(ctx, def.Topic); exists || err != nil {
-			return false, err
-		}
-	}
-
-	lock := b.znodes.lockOf(topology.QueuesDir, q.znode())
-	// The first write takes the lock, creates the queue's znode, and lists the topic as one of the gateways'.
-	if err := lock.tryAcquire(b.znodes.createOp(topology.QueuesDir, q.znode(), z, zk.Persistent), b.znodes.NoteOp(def.Topic)); err != nil {
-		return false, gateway.Ignore(err, zk.ErrNodeExists)
-	}
-	defer lock.unlock()
-	if err := b.catalog.sync(ctx); err != nil {
-		return false, err
-	}
-	q.applyPolicies(b.catalog.host(def.VirtualHost)) // a later change of the policies finds the znode, and prepares the queue
-
-	err := q.writeMarked(func(settings []mq.ConfigChange) error {
-		return c.user.kafka.CreateTopic(ctx, newTopic(def.Topic, settings))
-	})
-	if errors.Is(err, mq.ErrTopicAlreadyExists) { // createShared decides whether the queue may adopt the topic
-		return false, q.removeZnodes(ctx)
-	}
-	if err != nil {
-		// The brokers refuse a name that differs from another topic's only in dots and underscores. The slow path can
-		// then choose another name.
-		return false, gateway.Ignore(q.undoCreation(ctx, nil, err), mq.ErrInvalidTopicException)
-	}
-	if err := q.declareGroup(ctx); err != nil {
-		return false, q.undoCreation(ctx, q.topics(), err)
-	}
-
-	if err := lock.release(b.znodes.stateOp(def, topology.Ready)); err != nil {
-		return false, err
-	}
-	return true, b.peers.announce(ctx) // waits until every gateway routes to the queue
-}
-
-// undoCreation deletes a queue that the brokers have refused, and returns the refusal. After any other failure a
-// sweeper finishes the creation. created has the topics that this declaration has created. Any other topic stays, even
-// if it was missing a moment ago.
-func (q *queue) undoCreation(ctx context.Context, created []string, cause error) error {
-	b := q.b
-	if isTransient(cause) {
-		return cause
-	}
-	if len(created) == len(q.topics()) {
-		q.def.State = topology.Deleting
-		return errors.Join(cause, b.znodes.setState(*q.def, topology.Deleting), b.finishDeletion(ctx, q.def))
-	}
-	// The state Deleting would let a sweeper delete all the topics.
-	return errors.Join(cause, b.deleteTopics(ctx, created), q.removeZnodes(ctx))
-}
-
-// removeZnodes removes the znode of a queue that never was Ready, and the znodes that list its topics for
-// gateway.Znodes.WidenTopics.
-func (q *queue) removeZnodes(ctx context.Context) error {
-	b := q.b
-	notes, err := b.znodes.RemoveNoteOps(ctx, q.topics())
-	return errors.Join(err, b.znodes.writeEach(notes), b.znodes.remove(topology.QueuesDir, q.znode()))
-}
 
 // createShared creates a shared queue. The caller holds the lock of its znode, which is missing or Deleted. If the
 // gateway ends halfway, a sweeper goes on.
 func (c *Connection) createShared(ctx context.Context, def topology.Queue) error {
 	def.State = topology.Creating
-	def.Marked = true
+	def.Marked = true // each topic gets the queue's id in its configuration
 	b := c.b
 	q := b.newQueue(&def, nil)
 	existing, err := c.checkExistingTopics(ctx, q)
@@ -150,8 +75,9 @@ func (q *queue) writeCreating(ctx context.Context) (err error) {
 	return b.catalog.sync(ctx)
 }
 
-// checkExistingTopics returns the topics of a new queue that exist already, and checks the rights to adopt them. The
-// right to create each topic is checked here too, because a sweeper may finish the creation with the gateway's login.
+// checkExistingTopics returns the topics of a new queue that exist already; a queue has one for each level of priority.
+// It checks the user's rights to "adopt" those, that is, to use them for the queue. The right to create each topic is
+// checked here too, because a sweeper may finish the creation with the gateway's login.
 func (c *Connection) checkExistingTopics(ctx context.Context, q *queue) (existing []string, _ error) {
 	for _, topic := range q.topics() {
 		exists, err := c.b.topics.exists(ctx, topic)
@@ -202,6 +128,84 @@ func (c *Connection) createTopics(ctx context.Context, q *queue, existing []stri
 	return created, nil
 }
 
+// undoCreation deletes a queue that the brokers have refused, and returns the refusal. After any other failure a
+// sweeper finishes the creation. created has the topics that this declaration has created. Any other topic stays, even
+// if it was missing a moment ago.
+func (q *queue) undoCreation(ctx context.Context, created []string, cause error) error {
+	b := q.b
+	if isTransient(cause) {
+		return cause
+	}
+	if len(created) == len(q.topics()) { // all topics are new, so an ordinary deletion is safe
+		q.def.State = topology.Deleting
+		return errors.Join(cause, b.znodes.setState(*q.def, topology.Deleting), b.finishDeletion(ctx, q.def))
+	}
+	// The state Deleting would let a sweeper delete all the topics.
+	return errors.Join(cause, b.deleteTopics(ctx, created), q.removeZnodes(ctx))
+}
+
+// removeZnodes removes the znode of a queue that never was Ready, and its topics' notes. A note is a znode that reminds
+// the gateways to give a new topic more replicas, should the cluster have been short of brokers.
+func (q *queue) removeZnodes(ctx context.Context) error {
+	b := q.b
+	notes, err := b.znodes.RemoveNoteOps(ctx, q.topics())
+	return errors.Join(err, b.znodes.writeEach(notes), b.znodes.remove(topology.QueuesDir, q.znode()))
+}
+
+// createSharedQuickly is a fast path for createShared, with only two writes to ZooKeeper. It applies if the queue has
+// one topic, all releases read its znode, and nothing of it exists. Otherwise it returns false and no error.
+func (c *Connection) createSharedQuickly(ctx context.Context, def topology.Queue) (created bool, _ error) {
+	b := c.b
+	def.State = topology.Creating
+	def.Marked = true
+	def.Topic = b.queueTopic(def.VirtualHost, def.Name)
+	q := b.newQueue(&def, nil)
+	z := topology.Znode{Queue: &def}
+	needsNewRelease := z.LaterFeature() != ""
+	if q.options().Levels() > 1 || needsNewRelease {
+		return false, nil
+	}
+	// CreateTopic below detects an existing topic. With ACLs that is too late: if this gateway stopped halfway, an
+	// earlier release's sweeper would adopt the topic, whatever the user's rights are.
+	if !b.rights.allowsEverything(ctx) {
+		if exists, err := b.topics.exists(ctx, def.Topic); exists || err != nil {
+			return false, err
+		}
+	}
+
+	lock := b.znodes.lockOf(topology.QueuesDir, q.znode())
+	// The first write takes the lock, and creates the queue's znode and the topic's note.
+	if err := lock.tryAcquire(b.znodes.createOp(topology.QueuesDir, q.znode(), z, zk.Persistent), b.znodes.NoteOp(def.Topic)); err != nil {
+		return false, gateway.Ignore(err, zk.ErrNodeExists)
+	}
+	defer lock.unlock()
+	if err := b.catalog.sync(ctx); err != nil {
+		return false, err
+	}
+	q.applyPolicies(b.catalog.host(def.VirtualHost)) // a later change of the policies finds the znode, and prepares the queue
+
+	err := q.writeMarked(func(settings []mq.ConfigChange) error {
+		return c.user.kafka.CreateTopic(ctx, newTopic(def.Topic, settings))
+	})
+	if errors.Is(err, mq.ErrTopicAlreadyExists) { // createShared decides whether the queue may adopt the topic
+		return false, q.removeZnodes(ctx)
+	}
+	if err != nil {
+		// The brokers refuse a name that differs from another topic's only in dots and underscores. The slow path can
+		// then choose another name.
+		return false, gateway.Ignore(q.undoCreation(ctx, nil, err), mq.ErrInvalidTopicException)
+	}
+	if err := q.declareGroup(ctx); err != nil {
+		return false, q.undoCreation(ctx, q.topics(), err)
+	}
+
+	// The second write sets the state, and releases the lock.
+	if err := lock.release(b.znodes.stateOp(def, topology.Ready)); err != nil {
+		return false, err
+	}
+	return true, b.peers.announce(ctx) // waits until every gateway routes to the queue
+}
+
 // maintainQueue finishes a half-done change of the shared queue with the znode key, applies auto-delete and x-expires,
 // or repairs the queue's topics. The caller may have taken the lock already.
 func (b *backend) maintainQueue(ctx context.Context, lock *znodeLock, key string) error {
@@ -213,7 +217,7 @@ func (b *backend) maintainQueue(ctx context.Context, lock *znodeLock, key string
 		if def.State != topology.Ready {
 			return b.finishStateChange(ctx, &def)
 		}
-		if def.Closing { // a deletion with if-empty lost the lock while it counted the messages
+		if def.Closing { // a deletion with if-empty has suspended the confirms, and was interrupted: resume them
 			def.Closing = false
 			return b.znodes.setState(def, topology.Ready)
 		}
@@ -226,7 +230,7 @@ func (b *backend) maintainQueue(ctx context.Context, lock *znodeLock, key string
 		switch {
 		case lostConsumers && def.AutoDelete, expired:
 			return b.deleteShared(ctx, lock, q)
-		case lostConsumers: // x-expires begins to count
+		case lostConsumers: // record that the queue is unused, from which moment x-expires counts
 			def.Consumed = false
 			return b.znodes.setState(def, topology.Ready)
 		case broken:
@@ -238,14 +242,14 @@ func (b *backend) maintainQueue(ctx context.Context, lock *znodeLock, key string
 
 // finishStateChange finishes the creation or the deletion of a shared queue. The caller holds the lock of its znode.
 func (b *backend) finishStateChange(ctx context.Context, def *topology.Queue) error {
-	if def.State != topology.Creating {
+	if def.State != topology.Creating { // Deleting or Deleted: first all gateways must stop routing to the queue
 		if err := b.peers.announce(ctx); err != nil {
 			return err
 		}
 		return b.finishDeletion(ctx, def)
 	}
 
-	def = new(*def) // provision may change it
+	def = new(*def) // a copy, which provision may change while it creates the topics and the group
 	switch err := b.newQueue(def, b.catalog.host(def.VirtualHost)).provision(ctx); {
 	case err == nil:
 		return b.znodes.setState(*def, topology.Ready)

@@ -21,9 +21,7 @@ import (
 //     and notes that it can skip 50 to 79. A change of the group's settings wakes it too.
 //  3. endSleep moves the group past those offsets, without reading them.
 //
-// The type partition is one group's state in one log, so many partitions share a dispatcher. A page is a range of
-// decoded records. An image is a snapshot of the cluster's metadata, which includes the groups' settings. A key pattern
-// is an MQTT topic filter, by which a group selects the keys of records.
+// The type partition is one group's state in one log, so many partitions share a dispatcher.
 
 // dispatchGroupsMin is the number of groups on a log from which a dispatcher saves more than its extra hop costs.
 const dispatchGroupsMin = 8
@@ -38,18 +36,19 @@ type dispatcher struct {
 	dispatcherKey
 	s     *Service
 	topic string
-	work  *backend.Waiter
-	users atomic.Int32 // running partitions; changed under Service.mu
-	// sharedPage is the last long page that one of many groups has read. Groups that start together need the same one.
+	work  *backend.Waiter // wakes run
+	users atomic.Int32    // running partitions; changed under Service.mu
+	// sharedPage is a cache for the groups that are awake (page.go). It has no part in the sleep.
 	sharedPage atomic.Pointer[page]
 
 	mu struct {
 		sync.Mutex
 		running  bool
 		next     int64           // the first offset that is not dispatched
-		img      *metadata.Image // the image in which the sleepers' settings were last checked
+		img      *metadata.Image // the cluster's metadata in which the sleepers' settings were last checked
 		sleepers map[string]*sleeper
-		// bySubject, byFilter and byKey index the sleepers by their share.Interest.
+		// The sleepers again, by what they want: a literal subject, a filter that must be tried on each record, or a
+		// key pattern, which is an MQTT topic filter for the records' keys.
 		bySubject map[string]map[*sleeper]struct{}
 		byFilter  map[*sleeper]struct{}
 		byKey     filter.Filters[[]*sleeper]
@@ -78,39 +77,10 @@ func (s *Service) dispatcherLocked(p *partition) *dispatcher {
 	return d
 }
 
-// sharedPageRecordsMin is the number of records from which a page is worth keeping for other groups.
-const sharedPageRecordsMin = 64
-
-// read returns a page with the offset from: the shared page if that is recent, or else one from the log. now is the
-// monotonic time.
-func (d *dispatcher) read(now, from int64, committed bool) (*page, kerr.Code) {
-	last := d.sharedPage.Load()
-	if last.includes(from) && last.committed == committed && last.readAt > now-pageAgeMax {
-		return last, kerr.None
-	}
-	pg, code := readPage(d.log, d.epoch, from, pageBytes, committed)
-	if pg == nil {
-		return nil, code
-	}
-	if !pg.belowLogStart {
-		pg.readAt = now
-	}
-	if len(pg.Records) < sharedPageRecordsMin || d.users.Load() < dispatchGroupsMin {
-		return pg, code
-	}
-
-	d.sharedPage.Store(pg)
-	continuesSmallPage := last != nil && last.To == from && last.bytes < 4*pageBytes // bytes includes decoded records
-	if continuesSmallPage {
-		d.sharedPage.Store(nil) // so that the next group reads both as one page
-	}
-	return pg, code
-}
-
 // sleep makes the dispatcher watch the log in place of a partition, if that is worthwhile. The partition's fetch has
 // found nothing below the offset from.
 func (d *dispatcher) sleep(p *partition, f *share.Fetch, from int64) {
-	// A group with a key pattern shares its log with all other MQTT topics, so it wants few of the records.
+	// All MQTT topics share one log. So a group with a key pattern wants few records, and gains even if it is alone.
 	worthwhile := d.users.Load() >= dispatchGroupsMin || p.settings.get(d.s.cfg.Cluster, p.group).KeyPattern != ""
 	if !worthwhile || d.topic == "" { // "": the image lacked the topic, whose name is needed to match records
 		return
@@ -233,9 +203,12 @@ func (d *dispatcher) run() {
 			return
 		}
 		d.mu.Unlock()
-		if end := logEnd(d.log, d.epoch); end.Code != kerr.None || end.Offset != from {
+
+		end := logEnd(d.log, d.epoch)
+		caughtUp := end.Code == kerr.None && end.Offset == from
+		if !caughtUp {
 			if pg, code := readPage(d.log, d.epoch, from, pageBytes, readCommitted); pg != nil || code != kerr.None {
-				d.dispatch(pg)
+				d.dispatch(pg) // nil after an error
 				continue
 			}
 		}
@@ -247,8 +220,8 @@ func (d *dispatcher) run() {
 	}
 }
 
-// dispatch wakes the sleepers that may want a record of a page. If the log could not be read, pg is nil, and all wake
-// to find out why.
+// dispatch wakes the sleepers that may want a record of pg, a decoded piece of the log. If the log could not be read,
+// pg is nil, and all wake to find out why.
 func (d *dispatcher) dispatch(pg *page) {
 	img := d.s.cfg.Cluster.Image() // it has every change of settings that came before the page's records
 	d.mu.Lock()
@@ -295,7 +268,7 @@ func (d *dispatcher) dispatchLocked(r *share.Record) {
 		offer(sl)
 	}
 	for _, sl := range d.matchKeyLocked(r.Key) {
-		offer(d.mu.sleepers[sl.p.group]) // nil the second time, if a key with a wildcard has matched twice
+		offer(d.mu.sleepers[sl.p.group]) // not sl, which may be awake by now: a key with a wildcard can match twice
 	}
 
 	for sl := range d.mu.byFilter {
@@ -322,10 +295,11 @@ func (d *dispatcher) matchKeyLocked(key []byte) (matched []*sleeper) {
 // unsavedMax is how many records a group with a key pattern passes over before a fetch saves that progress.
 const unsavedMax = 100_000
 
-// sleepsThrough reports whether a fetch can leave a sleeping group with a key pattern asleep. It can if the next offset
-// that it would read is not below the range that the dispatcher has skipped, and that range is within unsavedMax.
+// sleepsThrough reports whether a fetch can return empty and leave its group asleep, instead of calling endSleep.
 //
-// Waking the group would save its progress, and the save would wake the fetch again, for as long as the log grows.
+// After endSleep the group's new position is saved. That save wakes the waiting fetch, which ends the next sleep, and
+// so on for as long as the log grows. A group with a key pattern avoids that cycle: it stays asleep until it has a
+// record to deliver, or has skipped more than unsavedMax.
 func (p *partition) sleepsThrough(f *share.Fetch) bool {
 	if !p.asleep.Load() {
 		return false
@@ -340,7 +314,8 @@ func (p *partition) sleepsThrough(f *share.Fetch) bool {
 	}
 	offset, wants := p.mu.core.NextReadOffset(f)
 	stillAsleep := skipped != (skippedRange{})
-	return stillAsleep && wants && offset >= skipped.from
+	nothingEarlier := wants && offset >= skipped.from // a due retry, for example, would lie below
+	return stillAsleep && nothingEarlier
 }
 
 // endSleep ends the partition's sleep, and moves the group past the records that the dispatcher has skipped for it.

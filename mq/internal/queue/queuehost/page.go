@@ -259,3 +259,32 @@ func (p *partition) keepPagesLocked(n int) {
 		p.mu.pages = slices.Delete(p.mu.pages, 0, 1)
 	}
 }
+
+// sharedPageRecordsMin is the number of records from which a page is worth keeping for other groups.
+const sharedPageRecordsMin = 64
+
+// read returns a page with the offset from: the shared page if that is recent, or else one from the log. now is the
+// monotonic time. The shared page is the last long one that was read, since groups that start together all need it.
+func (d *dispatcher) read(now, from int64, committed bool) (*page, kerr.Code) {
+	last := d.sharedPage.Load()
+	if last.includes(from) && last.committed == committed && last.readAt > now-pageAgeMax {
+		return last, kerr.None
+	}
+	pg, code := readPage(d.log, d.epoch, from, pageBytes, committed)
+	if pg == nil {
+		return nil, code
+	}
+	if !pg.belowLogStart {
+		pg.readAt = now
+	}
+	if len(pg.Records) < sharedPageRecordsMin || d.users.Load() < dispatchGroupsMin {
+		return pg, code
+	}
+
+	d.sharedPage.Store(pg)
+	continuesSmallPage := last != nil && last.To == from && last.bytes < 4*pageBytes // bytes includes decoded records
+	if continuesSmallPage {
+		d.sharedPage.Store(nil) // so that the next group reads both as one page
+	}
+	return pg, code
+}

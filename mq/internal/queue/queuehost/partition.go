@@ -26,11 +26,6 @@ import (
 //     until change 8 is saved (saveOutcome).
 //  4. When the leader epoch ends, it tries to save that the end was orderly. Otherwise the next leader treats the
 //     records in flight as suspects: records that may have caused a crash.
-//
-// Many groups with filters may read one log, and each wants few of its records. So such a group "sleeps" at the log's
-// end. The log's dispatcher reads new records once for all sleepers, and notes the range that each can skip.
-//
-// A share.Holder identifies a member's session. Letters are dead letters, and a page is a piece of the log in memory.
 
 type partitionKey struct {
 	group string
@@ -48,44 +43,48 @@ type partition struct {
 	waitQueue       waitQueue
 	work            *backend.Waiter // wakes run
 	ended           atomic.Bool
-	sweeperNotified atomic.Bool // the next sweep will look at this partition
-	// asleep is set while the dispatcher watches the log for the group, and skipped is the result of the last sleep.
-	dispatcher *dispatcher
-	asleep     atomic.Bool
-	skipped    atomic.Pointer[skippedRange]
-	// admittedUnder holds the settings under which a member last admitted the topic as a source of dead letters.
-	// letterSourceDenied is set if the partition ended because nobody did. See letter_sources.go.
-	admittedUnder      atomic.Pointer[share.Settings]
-	letterSourceDenied atomic.Bool
-	// noLetterTopic is set while dead letters wait for their topic. Responses report it, so that members declare the
-	// topic.
-	noLetterTopic atomic.Bool
+	sweeperNotified atomic.Bool // the service's next periodic sweep will look at this partition
 	// hasCancelledLocks follows the core's method of that name, so that a response need not lock every partition.
 	hasCancelledLocks atomic.Bool
-	// writeLetters owns these: the next batch id, the consecutive failures, and what protectLetters has confirmed.
+
+	// A group that wants few records may "sleep" at the log's end, while one dispatcher reads the log for all such
+	// groups (dispatch.go).
+	dispatcher *dispatcher
+	asleep     atomic.Bool
+	skipped    atomic.Pointer[skippedRange] // the offsets of the last sleep, in which the group wants nothing
+
+	// Consuming a topic can fill the dead-letter topic, and so needs a permission (letter_sources.go).
+	admittedUnder      atomic.Pointer[share.Settings] // the settings under which a member last had that permission
+	letterSourceDenied atomic.Bool                    // the partition has ended for lack of it
+
+	// The writing of dead letters (letters.go). Only writeLetters uses the last three.
+	noLetterTopic    atomic.Bool // their topic is missing, so responses ask the members to declare it
 	nextBatchID      share.BatchID
-	letterFailures   int
-	confirmedSources sourceList
+	letterFailures   int        // in a row
+	confirmedSources sourceList // caches the check of protectLetters
 
 	mu struct {
 		sync.Mutex
-		core     *share.Partition // nil until the state is claimed
-		sessions map[share.Holder]bool
-		// confirmingChange is the change that has to be saved before records are handed out.
-		confirmingChange int64
+		core           *share.Partition      // nil until the state is claimed
+		sessions       map[share.Holder]bool // of the members; a Holder identifies one
+		pages          []*page               // decoded pieces of the log, least recently used first
+		writingLetters bool
+
+		// Step 3.
 		change           share.Call        // the latest change
 		changeSentAt     time.Time         // when change was made
+		nothingToStore   bool              // change only has to confirm that this broker still leads
+		mustResend       bool              // change has failed
 		saveTook         time.Duration     // of the last change that was saved
-		nothingToStore   bool              // in change
-		mustResend       bool              // change must be sent again
 		saveWaiters      []*backend.Waiter // requests that wait for the change in flight, or the next
-		wakeAt           int64             // when run wakes by itself
-		forgetNotBefore  int64             // when the sweeper may next drop old message ids
-		clockLevel       int64             // the sum of the clock's steps that the core knows of
-		paused           int64             // the sum of the process's pauses that the core knows of
-		checkLocksAt     int64             // by the steady clock; see limitReportDueLocked
-		writingLetters   bool
-		pages            []*page // least recently used first
+		confirmingChange int64             // no record is handed out until the change of this number is saved
+
+		// Times, in milliseconds.
+		wakeAt          int64 // when run wakes by itself
+		forgetNotBefore int64 // when the sweeper may next drop old message ids
+		checkLocksAt    int64 // when limitReportDueLocked may next look at the locks, by the monotonic clock
+		clockLevel      int64 // the sum of the clock's jumps that nowLocked has told the core
+		paused          int64 // likewise, the sum of the process's pauses
 	}
 }
 
@@ -119,7 +118,7 @@ func (p *partition) lock() *share.Settings {
 }
 
 // unlock unlocks the mutex, and wakes run if it has something new to do: to save a change or write dead letters, to set
-// its timer earlier, or to end a partition that no session uses.
+// its timer earlier, or to end a partition that no session uses. Code that has made no such work calls p.mu.Unlock.
 func (p *partition) unlock() {
 	c := p.mu.core
 	if c == nil {
@@ -160,8 +159,8 @@ func (p *partition) stateConfirmedLocked() bool {
 	return p.mu.core != nil && p.mu.core.IsSaved(p.mu.confirmingChange)
 }
 
-// leave removes a session, which its member has closed, or else has lost. It returns the number of a change to wait
-// for, or 0.
+// leave removes a session. closed is false if the session was lost rather than closed by its member. leave returns the
+// number of a change to wait for, or 0.
 //
 // The saved progress has a "window": how many more records the leader may hand out before its next save. After a crash,
 // all of those are suspects. The change closes the window, so that the next leader suspects only the locked records.
@@ -195,7 +194,8 @@ func (p *partition) acknowledge(h share.Holder, acks []share.Ack, direct bool) (
 	}
 
 	now := p.nowLocked()
-	if now >= p.mu.core.WakeAt() { // Acknowledge ends the due backoffs, so run would not wake the fetches
+	// Normally run wakes the fetches when a retry is due. But Acknowledge handles due timers too, unseen by run.
+	if now >= p.mu.core.WakeAt() {
 		p.waitQueue.Wake()
 	}
 	change, code, why = p.mu.core.Acknowledge(now, h, acks)
@@ -246,7 +246,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 		set := p.lock()
 		if !p.stateConfirmedLocked() || !p.mu.sessions[f.Holder] || p.ended.Load() {
 			p.mu.Unlock()
-			if p.ended.Load() {
+			if p.ended.Load() { // if the state is merely unconfirmed, the store's response wakes w
 				w.Wake()
 			}
 			return false, kerr.None
@@ -271,7 +271,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 
 			p.notifySweeper()
 			out.add(pg, f.Got)
-			if pg.endsMidBatch && len(f.Got) > 0 { // a response must not contain a batch twice
+			if pg.endsMidBatch && len(f.Got) > 0 { // the next page would add the same batch to the response again
 				return true, kerr.None
 			}
 			continue
@@ -293,7 +293,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 			return true, code
 		}
 		if justRead.belowLogStart {
-			p.finishRemoved(justRead.To)
+			p.finishRemoved(justRead.To) // the log no longer has these records, so the group moves past them
 		}
 	}
 	w.Wake()
@@ -311,7 +311,7 @@ func (p *partition) endFetchAndUnlock(w *backend.Waiter) (sure bool) {
 	p.mu.Unlock()
 
 	if reportDue {
-		p.reportLimits()
+		p.reportLimits() // the group has reached its limit of locks or of unfinished records
 	}
 	return !requeuing
 }

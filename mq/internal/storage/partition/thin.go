@@ -100,7 +100,7 @@ func (p *ThinPass) AsLeader(unneeded intervals.Set) (rewritten bool, err error) 
 		if newLeader := p.th.gaps.Load() == nil; newLeader {
 			p.th.measured = nil // as a follower, the log may have copied gaps since it was measured
 		}
-		segments, err := p.measure(roughly)
+		segments, err := p.measure(roughly) // may underestimate the segments that are less than half removable
 		if err != nil {
 			return nil, err
 		}
@@ -116,7 +116,7 @@ func (p *ThinPass) AsLeader(unneeded intervals.Set) (rewritten bool, err error) 
 // that the callback finished also returns as unneeded. It calls finished only if it has found such a segment. If
 // AsFollower returns true, more may be left.
 func (p *ThinPass) AsFollower(gaps intervals.Set, finished func() intervals.Set) (rewritten bool, err error) {
-	p.th.gaps.Store(nil)
+	p.th.gaps.Store(nil) // only a leader reports gaps
 	hasRemovable := func(s thinSegment) bool { return s.freed > 0 }
 
 	return p.removeOffsets(gaps, func() ([]thinSegment, error) {
@@ -125,6 +125,7 @@ func (p *ThinPass) AsFollower(gaps intervals.Set, finished func() intervals.Set)
 			return nil, err
 		}
 
+		// Apply the safeguard, and measure what is left. A later pass tries again what is not finished yet.
 		p.th.passRequested.Store(true)
 		p.removable = intersect(p.removable, finished())
 		segments, err = p.measure(exactly)
@@ -180,7 +181,7 @@ func (p *ThinPass) setRemovable(offsets intervals.Set) (err error) {
 	if p.log, err = p.th.store.wal(); err != nil || len(offsets) == 0 {
 		return err
 	}
-	lastStable, found, err := p.log.Floor(uint64(p.stableEnd - 1))
+	lastStable, found, err := p.log.Floor(uint64(p.stableEnd - 1)) // where that batch begins
 	if err != nil || !found {
 		return err
 	}
@@ -273,7 +274,7 @@ func (p *ThinPass) rewrite(run []thinSegment) error {
 	}
 	if !c.removedAny { // the measurements are out of date
 		p.th.measured = nil
-		return wal.ErrGone
+		return wal.ErrGone // ends the pass without an error; see failure
 	}
 	return p.commit(r, c)
 }
@@ -303,8 +304,8 @@ func (p *ThinPass) commit(r *wal.Replacement, c *thinCopy) error {
 		return wal.ErrGone
 	}
 
-	// The last checkpoint may end with a batch that is removed now, which would make it unusable.
 	th.pruneTimeIndex(c.batches, c.written)
+	// The last checkpoint may end with a batch that is removed now, which would make it unusable.
 	if err := th.checkpoints.writeNow(); err != nil {
 		return err
 	}
