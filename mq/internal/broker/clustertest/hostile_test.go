@@ -170,6 +170,22 @@ func TestValidatingManyTopics(t *testing.T) {
 	})
 }
 
+// A broker that forwards a validation does not wait for topics that nobody creates.
+func TestValidatingAtEveryBroker(t *testing.T) {
+	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
+		c := startTestCluster(ctx, t, localcluster.Config{Brokers: 2, Servers: 1})
+		r := newRawClient(ctx, t, c)
+		defer r.close()
+		req := &kmsg.CreateTopicsRequest{Version: 7, TimeoutMillis: 600_000, ValidateOnly: true}
+		for i := range 100 {
+			req.Topics = append(req.Topics, kmsg.CreateTopicsRequestTopic{Topic: strconv.Itoa(i), NumPartitions: 1, ReplicationFactor: 1})
+		}
+		require.Zero(t, r.do(1, req).(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode)
+		require.Zero(t, r.do(2, req).(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode)
+		require.NoError(t, ctx.Err())
+	})
+}
+
 // Unusual but legal requests get a response, and the connection stays open.
 func TestUnusualFrames(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {

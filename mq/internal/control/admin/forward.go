@@ -82,6 +82,9 @@ func (a *Admin) forwardOnce(ctx context.Context, req kmsg.Request) (kmsg.Respons
 			return nil, err
 		}
 	}
+	if create, ok := req.(*kmsg.CreateTopicsRequest); ok && create.ValidateOnly {
+		return resp, nil // no change will come
+	}
 	a.awaitChange(ctx, resp)
 	return resp, nil
 }
