@@ -19,6 +19,9 @@ import (
 
 // This file handles the membership of share groups (KIP-932), and the brokers' requests about the groups' state.
 //
+// Our own client extends heartbeats by two tagged fields. A receiver config has the filters and guarantees that a
+// member asks for (heartbeatAndAgree). A list of renewals replaces many idle members' heartbeats (renewMembers).
+//
 // A handler clears call.inline before it lets another goroutine reply, because only the connection's own goroutines may
 // block on the socket.
 
@@ -89,8 +92,8 @@ func shareHeartbeatResponse(cl *call, r consumergroup.HeartbeatReply) *kmsg.Shar
 	return resp
 }
 
-// heartbeatAndAgree handles a heartbeat in a group whose members send receiver configs: the filters and guarantees that
-// our client asks for. The coordinator combines them into the group's settings, and returns the result as an Agreement.
+// heartbeatAndAgree handles a heartbeat in a group whose members send receiver configs. The coordinator combines them
+// into the group's settings, and returns the result as an Agreement.
 // A member gets no assignment until its receiver config is stored.
 func (s *Server) heartbeatAndAgree(group string, hb consumergroup.Heartbeat, receiverConfig *share.ReceiverConfig) (consumergroup.HeartbeatReply, *share.Agreement) {
 	if hb.Epoch == consumergroup.LeaveEpoch {

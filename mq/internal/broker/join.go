@@ -27,8 +27,8 @@ import (
 
 // firstSession connects to the ensemble and registers. If the session or the connection is lost meanwhile, as happens
 // on a machine that is busy starting, it tries again until ctx ends. zookeeper.connection.timeout.ms ends the start
-// only if the ensemble has never responded. A node has already reached its own server, so the timeout never ends its
-// start.
+// only if the ensemble has never responded. In an mq.Node, the ZooKeeper server of the same process (OwnServer) counts
+// as having responded.
 func (b *Broker) firstSession(ctx context.Context) (*zksession.Session, error) {
 	var streak retry.Lasting
 	reachedEnsemble := slices.Contains(b.cfg.Zookeeper.Servers, brokercfg.OwnServer)
@@ -83,7 +83,7 @@ func (b *Broker) joinFirst(ctx context.Context, s *zksession.Session) error {
 	}
 	b.replicas.ResumeMoves()
 	b.onRegistered()
-	s.AwaitRegistrations(ctx)
+	s.AwaitRegistrations(ctx)         // or, as the controller, it would drop unseen brokers from their ISRs
 	b.clockWatch.AwaitComparison(ctx) // with the brokers that start at the same time
 	s.Start()
 	return nil
@@ -156,6 +156,8 @@ func (b *Broker) tryRejoin() (*zksession.Session, error) {
 // replicas whose data cannot be trusted leave their ISRs.
 func (b *Broker) registerFirst(ctx context.Context, s *zksession.Session) error {
 	own := zksession.Registration{Endpoints: b.listeners.Endpoints(), Lock: b.dirs.Lock()}
+	// CheckCluster refuses a cluster of Apache Kafka, and the id of a live broker. Lock, a fingerprint of the directory
+	// locks, and Among let it tell this broker's former process from another broker.
 	if err := s.CheckCluster(ctx, &own, b.dirs.Among); err != nil {
 		return err
 	}
@@ -164,7 +166,8 @@ func (b *Broker) registerFirst(ctx context.Context, s *zksession.Session) error 
 		return err
 	}
 
-	// The replicas date their appends, so the broker first finds out whether its clock is slow.
+	// The replicas date their appends, so the broker first finds out whether its clock is slow. It compares the clock
+	// with the other brokers' clocks, and then with the times saved in ZooKeeper.
 	b.clockWatch.AwaitComparison(ctx)
 	if err := b.clockWatch.Join(ctx, s.ZK, former.beganAt); err != nil {
 		return err
@@ -173,7 +176,7 @@ func (b *Broker) registerFirst(ctx context.Context, s *zksession.Session) error 
 	if err := b.recoverTopics(ctx, s); err != nil {
 		return err
 	}
-	nextIncarnation := int64(former.fenceVersion) + 1
+	nextIncarnation := int64(former.fenceVersion) + 1 // the registration raises the znode's version once more
 	if err := b.replicas.Recover(ctx, s, former.directories, nextIncarnation); err != nil {
 		return err
 	}

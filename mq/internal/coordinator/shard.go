@@ -12,14 +12,15 @@ import (
 
 // A machine is a coordinator's state for one partition of an internal topic, and does no I/O. After each call its Ready
 // method returns writes to append to the partition, replies to the requests that tokens identify, and effects, which
-// are any other work and go to Config.Effect. A Shard carries all these out.
+// are any other work and go to Config.Effect. A Shard carries all these out. Its goroutine, run in log.go, loads the
+// machine from the partition, and then appends the writes.
 
 // Shard is one machine, on one partition, for one leader epoch. All methods are safe for concurrent use.
 //
 // Its mutex guards the machine and is never held during an append or a reply: one goroutine at a time appends the
 // queued writes in order, and the goroutine that called the machine delivers the replies after unlocking.
 type Shard[M fsm.Machine] struct {
-	role
+	role            // the partition's log and leader epoch
 	cfg             *Config[M]
 	alarm           *wake.Alarm // brings the coordinator's next tick forward
 	partition       int32
@@ -113,8 +114,8 @@ func (s *Shard[M]) readClock(m M) (now int64) {
 	s.pausedMillis = paused
 
 	now = r.Steady - paused
-	// Each lead is what the machine adds to its time to get a date: the present one, or the one up to which old data
-	// may safely be deleted.
+	// The machine's time plus DateLead is the date. Its time plus SafeLead is the date by which old data may safely be
+	// deleted. History has the periods in which the wall clock was behind.
 	m.SetCalendar(fsm.Calendar{DateLead: r.Now - now, SafeLead: r.Safe - now, History: r.History, ReadAt: r.Now})
 	return now
 }
@@ -193,7 +194,7 @@ func (s *Shard[M]) unlockAndDeliver() {
 		}
 	}
 	if len(s.mu.waiting) > 0 {
-		s.alarm.Ring()
+		s.alarm.Ring() // a waiting request may depend on a timeout, so the machine needs a tick soon
 	}
 	s.mu.Unlock()
 

@@ -11,14 +11,15 @@ import (
 
 // A read is served from this server's tree, and its reply is built directly in the connection's output buffer.
 //
-//  1. serveRead takes the publication lock, so the read sees one zxid and its watch misses no change.
-//  2. readOp.reply appends the header, and a method for each operation appends the body and arms the watch.
-//  3. A large reply reserves its memory in the server's output budget (reserveOutput).
+//  1. serveRead locks out changes of the tree (publishMu), so the read sees one zxid and its watch misses no change.
+//  2. readOp.reply appends the header, and a method for each operation appends the body and arms the watch. A reply
+//     that exceeds a limit by itself is replaced with an error.
+//  3. reserveOutput charges a large reply to the output budget, which bounds all connections' buffers together. If the
+//     budget is short, the reply is discarded, and the caller waits and repeats the read.
 //
-// The output budget bounds the output buffers of all connections together. A buffer may have a capacity of
-// outputFreeBytes without a reservation, and allowedCap is that plus what its connection has reserved.
+// A discarded reply should leave no watch behind, so getData and children do step 3 early, in watchIfReplyFits.
 
-const noZxid = -1 // the zxid of a missed event, which the server no longer knows
+const noZxid = -1 // for a header whose zxid is unknown or meaningless, such as that of an event that a client missed
 
 // readOp is a read in progress: its connection, the tree, and the reply so far. Its user holds frontend.publishMu for
 // reading, and the connection's output lock.
@@ -82,10 +83,9 @@ const (
 	cannotWait       = false
 )
 
-// serveRead executes a read at the published zxid and queues the reply, while it excludes publishing (R4). full
-// reports that the client's next request must wait for the output to drain. If canWait is set and a large reply does
-// not fit the output budget, serveRead queues nothing and returns the missing bytes. The caller then retries after
-// waitForGrant.
+// serveRead executes a read and queues the reply. full reports that the client's next request must wait for the output
+// to drain. If canWait is set and a large reply does not fit the output budget, serveRead queues nothing and returns
+// the missing bytes. The caller then retries after waitForGrant.
 func (c *conn) serveRead(xid int32, op jute.OpCode, body *jute.Reader, canWait bool) (full bool, missing int64) {
 	c.front.publishMu.RLock()
 	defer c.front.publishMu.RUnlock()
@@ -96,7 +96,7 @@ func (c *conn) serveRead(xid int32, op jute.OpCode, body *jute.Reader, canWait b
 	}
 	r := readOp{c: c, tree: c.front.tree.Load(), out: c.output.buf, canWait: canWait}
 	bytes := r.reply(xid, op, body)
-	if c.output.closed || !r.reserveOutput() {
+	if c.output.closed || !r.reserveOutput() { // setWatches closes a connection with too many watches
 		return true, r.missing
 	}
 	c.output.buf = r.out
@@ -106,17 +106,18 @@ func (c *conn) serveRead(xid int32, op jute.OpCode, body *jute.Reader, canWait b
 	return c.outputFullLocked(), 0
 }
 
-// reserveOutput reserves output budget for a large reply that can wait, and reports whether the reply may be sent.
+// reserveOutput reports whether the reply may be sent. If the reply is large and can wait, it first reserves output
+// budget for it, and sets r.missing if that fails. It may be called twice for one reply.
 func (r *readOp) reserveOutput() bool {
 	if r.exceededLimit() != nil {
 		return false
 	}
-	covered := cap(r.out) <= r.c.output.allowedCap
+	covered := cap(r.out) <= r.c.output.allowedCap // the buffer needs no more budget than it has
 	small := len(r.out)-len(r.c.output.buf) <= smallReplyBytes
 	if !r.canWait || covered || small {
 		return true
 	}
-	if r.missing != 0 { // watchIfReplyFits has tried already
+	if r.missing != 0 { // watchIfReplyFits has tried already, and has armed no watch
 		return false
 	}
 	r.missing = r.c.tryReserveLocked(r.out)
@@ -127,7 +128,7 @@ func (r *readOp) reserveOutput() bool {
 // cannot be sent arms no watch, since its read is refused or repeated.
 func (r *readOp) watchIfReplyFits(path string, kind watch.Kind) jute.Code {
 	if !r.reserveOutput() {
-		return jute.CodeOK
+		return jute.CodeOK // never reaches the client
 	}
 	if !r.armOrWarn(path, kind) {
 		return jute.CodeQuotaExceeded
@@ -150,7 +151,7 @@ func (r *readOp) reply(xid int32, op jute.OpCode, body *jute.Reader) (bytes int)
 	}
 	if limit := r.exceededLimit(); limit != nil {
 		r.logRefusal(op, limit)
-		header.Err = jute.CodeBadArguments     // a disconnected client would only repeat the read
+		header.Err = jute.CodeBadArguments     // no disconnect: the client would only repeat the read
 		earlier := slices.Clone(r.out[:start]) // lets go of the oversized buffer
 		r.out = limit.Append(header.Append(jute.BeginFrame(earlier)))
 	} else if code != jute.CodeOK {
@@ -170,7 +171,7 @@ func (r *readOp) exceededLimit() *jute.TooLarge {
 		return nil
 	case bytes > f.cfg.OutputBytesMax:
 		return &jute.TooLarge{Limit: "OutputBytesMax", Bytes: int64(f.cfg.OutputBytesMax)}
-	case int64(cap(r.out)-outputFreeBytes) > f.outputBudget.Max:
+	case int64(cap(r.out)-outputFreeBytes) > f.outputBudget.Max: // a buffer's first outputFreeBytes are not charged
 		return &jute.TooLarge{Limit: "OutputBytesTotalMax", Bytes: f.outputBudget.Max}
 	}
 	return nil
@@ -354,7 +355,7 @@ func (r *readOp) readOne(op *jute.Op) {
 		r.out = (&jute.OpResult{Type: jute.OpError, Err: code}).Append(r.out)
 	case op.Type == jute.OpGetChildren:
 		r.out = (&jute.OpResult{Type: op.Type}).Append(r.out)
-		r.out = n.AppendChildrenRecord(r.out[:len(r.out)-4]) // in the place of an empty list
+		r.out = n.AppendChildrenRecord(r.out[:len(r.out)-4]) // overwrites the length of the result's empty list
 	default:
 		r.out = (&jute.OpResult{Type: op.Type, Data: n.Data(), Stat: r.dataStat(n)}).Append(r.out)
 	}

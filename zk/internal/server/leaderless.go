@@ -17,9 +17,7 @@ import (
 // An ensemble without a leader usually needs an operator. This file explains what is missing, in the log and in Health,
 // from what the peers have announced about their data and their configuration (peer.Info).
 //
-// Times are durations since the server's start. A leader is established once a quorum has synchronized with it. A voter
-// that has lost its data must not vote until it has a copy again, since it may have acknowledged writes that it no
-// longer has.
+// Times are durations since the server's start.
 
 // noLeaderLogTicks is how many ticks a server looks for a leader before Health says what may be wrong. The log also
 // waits for retry.LastingAfter, since an election on a slow disk takes many ticks. It repeats the same message after
@@ -41,7 +39,7 @@ func (s *loop) logAwaitedVoters() {
 	s.awaited = awaited
 }
 
-// synchronizationLogDelay is how long the log waits for a leader that is elected but not established. Healthy servers
+// synchronizationLogDelay is how long the log waits for a leader to synchronize a quorum. Healthy servers
 // need about twenty syncs in a row for that at their first start.
 const synchronizationLogDelay = 3 * retry.LastingAfter
 
@@ -49,7 +47,7 @@ const synchronizationLogDelay = 3 * retry.LastingAfter
 func (s *loop) reportNoLeader(now time.Duration) {
 	firstTick := s.lookingSince == 0 // until now the server has been opening its directory
 	if firstTick || s.role.State != zab.Looking {
-		s.lookingSince = now
+		s.lookingSince = now // stops advancing when an election begins
 	}
 
 	// A server that has stepped aside refuses clients because of its disk, which is reported elsewhere.
@@ -102,11 +100,11 @@ func (s *loop) missingPeerErrs() error {
 
 // peerFindings groups the other servers by what may keep them from electing a leader. The lists hold text for people.
 type peerFindings struct {
-	foreign     []string // belong to another ensemble
-	missing     []string // are not connected
-	otherConfig []string // were started with other voters
-	withoutData []string // are voters with no history, or an incomplete one
-	holders     int      // how many voters hold data that other servers may have voted on too
+	foreign        []string // belong to another ensemble
+	missing        []string // are not connected
+	otherConfig    []string // were started with other voters
+	withoutData    []string // are voters with no history, or an incomplete one
+	withSharedData int      // how many voters have data for which they may not have been the only voter
 }
 
 func (s *loop) classifyPeers() (found peerFindings) {
@@ -133,8 +131,8 @@ func (s *loop) classifyPeers() (found peerFindings) {
 		switch {
 		case info.Has(peer.InfoEmpty) || info.Has(peer.InfoPartial):
 			found.withoutData = append(found.withoutData, fmt.Sprint(spec.ID))
-		case !info.HoldsAll(spec.ID):
-			found.holders++
+		case !info.HoldsAll(spec.ID): // it may lack writes that other voters have acknowledged
+			found.withSharedData++
 		}
 	}
 	return found
@@ -142,7 +140,7 @@ func (s *loop) classifyPeers() (found peerFindings) {
 
 // whyNoLeader describes what is missing and, where only an operator can decide, the remedies.
 func (s *loop) whyNoLeader() string {
-	if s.role.Established {
+	if s.role.Established { // a quorum has synchronized with the leader
 		return fmt.Sprintf("server %d is elected but commits nothing, so a disk of its quorum may hang", s.role.Leader)
 	}
 
@@ -164,6 +162,8 @@ func (s *loop) whyNoLeader() string {
 		say("server %s was started with other servers in its configuration than this one", strings.Join(peers.otherConfig, ", "))
 	}
 
+	// A voter that has lost its data may have acknowledged writes that it no longer has. So it must not vote
+	// (Status().Voter is false) until it has a copy again.
 	lacksData := own.Has(peer.InfoEmpty) || own.Has(peer.InfoPartial)
 	switch damaged := s.underRepair(); {
 	case len(damaged) > 0:
@@ -171,7 +171,7 @@ func (s *loop) whyNoLeader() string {
 	case !lacksData && len(peers.withoutData) > 0:
 		say("server %s has no data, or not all yet, and may have had a vote in what this server holds. If its disk is lost for good, and this server has the newest of what is left, "+
 			"stop this server, make what it holds the whole truth by vivarium zk -survivor (zk.Recover), and start it again", strings.Join(peers.withoutData, ", "))
-	case lacksData && !s.zab.Status().Voter && peers.holders > 0:
+	case lacksData && !s.zab.Status().Voter && peers.withSharedData > 0:
 		say("this server has no data, or not all yet, and may have had a vote: it gets its state from the others before it votes again; they are no majority without it")
 	case own.Has(peer.InfoEmpty) && !s.zab.Status().Voter:
 		say("this server has no data: either the others give it theirs, or the ensemble begins as soon as all of its servers are there and none has any. " +

@@ -10,7 +10,11 @@ package zab
 //
 // If a message is missing, resync starts again at step 1. follower_write.go has the order of writes and ACKs.
 //
-// Positions, such as durablePos, count the entries of the history. The window is the part of the history in memory.
+// A Peer does no I/O. It hands its caller one write at a time (issueWrite), with the messages to send once that write
+// is durable. The caller writes, sends those, and then calls Persisted. So the leader's response may precede Persisted.
+//
+// p.window is the part of the history in memory. A position counts the history's entries: issuedPos those handed to a
+// write, durablePos those written, committedPos those committed, and deliveredPos those handed out to be applied.
 
 // followerPhase is how far a follower has come with its leader.
 type followerPhase uint8
@@ -30,8 +34,9 @@ type sessionPurpose uint8
 
 const (
 	sessionJoin sessionPurpose = iota
-	// sessionProbe is for a leader whose epoch is below this server's current epoch. The session writes nothing. It
-	// only finds out whether a quorum of others confirms the leader, and where the two histories diverge.
+	// sessionProbe is for a leader whose epoch is below this server's current epoch. Either that leader is deposed, or
+	// the ensemble has abandoned this server's history. The session writes nothing. If a quorum confirms the leader,
+	// its DIFF, TRUNC or SNAP shows where the histories diverge, and this server fails with a DivergedError.
 	sessionProbe
 )
 
@@ -46,7 +51,7 @@ type following struct {
 	resendAt   uint64 // tick at which the last handshake message is sent again
 
 	newLeaderPos     uint64    // followerNewLeader: position up to which NEWLEADER wants the history durable
-	newLeaderAcked   bool      // the ACK of NEWLEADER is in p.msgs or p.afterSync, or has left
+	newLeaderAcked   bool      // the ACK of NEWLEADER is queued, perhaps behind a write, or has left
 	earlyUpToDate    bool      // UPTODATE arrived before Persisted reported the write of the current epoch
 	commit           Zxid      // the highest commit that the leader has announced
 	leaderDurablePos uint64    // position up to which the leader's disk has the history
@@ -75,7 +80,8 @@ func (p *Peer) sendFollowerInfo() {
 	m := Message{Type: MsgFollowerInfo, To: p.leader, Session: p.following.session, Round: p.election.round}
 	// A probe omits FlagVoter, so that the leader has a quorum confirm its leadership before it responds.
 	if p.following.purpose == sessionJoin {
-		m.Epoch = max(p.epochs.Accepted, p.startup.claimedEpoch) // a new leader picks an epoch above this
+		// A new leader picks an epoch above this. A server that has just started may claim a higher one; see start.go.
+		m.Epoch = max(p.epochs.Accepted, p.startup.claimedEpoch)
 		if p.mayVote() {
 			m.Flags = FlagVoter
 		}
@@ -88,14 +94,15 @@ func (p *Peer) sendFollowerInfo() {
 func (p *Peer) resync() {
 	p.dropRoleState()
 	p.established = false
-	progress := p.following.progressAt
+	progress := p.following.progressAt // an unfinished synchronization keeps its deadline
 	if p.following.phase == followerActive {
 		progress = p.now
 	}
-	p.following = following{progressAt: progress, heardAt: p.now, purpose: p.following.purpose}
-	p.deferUntilWritten(afterWriteJoin)
+	p.following = following{phase: followerDrain, progressAt: progress, heardAt: p.now, purpose: p.following.purpose}
+	p.deferUntilWritten(afterWriteJoin) // calls openSession once no write is outstanding
 }
 
+// tickFollowing gives up a leader that is silent or too slow to synchronize, and repeats messages that may be lost.
 func (p *Peer) tickFollowing() {
 	silent := p.now - p.following.heardAt
 	if silent > uint64(p.cfg.SyncLimitTicks) {
@@ -104,10 +111,10 @@ func (p *Peer) tickFollowing() {
 	}
 
 	if p.following.phase == followerActive {
-		// Just after the caller has skipped ticks, the leader's ping is probably in flight.
+		// Ticks that this server has slept through do not count: the leader's ping is then probably in flight.
 		pingOverdue := min(silent, p.now-p.lastSkippedTick) > uint64(p.cfg.PingTicks)
 		if pingOverdue && silent%uint64(p.cfg.ResendTicks) == 0 {
-			p.pong(0) // a leader that has lost the session answers with RESET
+			p.pong(0) // unasked; a leader that has lost the session answers with RESET
 		}
 		return
 	}
@@ -194,12 +201,12 @@ func (p *Peer) onLeaderInfo(m Message) {
 	if p.following.phase != followerDiscovery {
 		return
 	}
-	stale := m.Epoch < p.epochs.Accepted
+	wrongEpoch := m.Epoch < p.epochs.Accepted
 	if p.following.purpose == sessionProbe {
-		stale = m.Epoch >= p.epochs.Current // another leadership than the one that was probed
+		wrongEpoch = m.Epoch >= p.epochs.Current // a probe expects an older epoch, so this is another leadership
 	}
 
-	if stale || m.Epoch == 0 {
+	if wrongEpoch || m.Epoch == 0 {
 		p.becomeLooking()
 		return
 	}
@@ -239,7 +246,8 @@ func validSnap(m *Message, epoch uint32) bool {
 	return hasSnapshot && m.Zxid >= m.Prev && m.Zxid.Epoch() <= epoch
 }
 
-// onSync handles DIFF, TRUNC or SNAP, which align this server's log with the leader's.
+// onSync handles DIFF, TRUNC or SNAP, which align this server's log with the leader's. m.Zxid is where the history
+// ends afterwards. A SNAP also removes the entries above m.Prev from the log.
 func (p *Peer) onSync(m Message) {
 	committed := p.window.zxid(p.committedPos)
 	if m.Type == MsgSnap && !validSnap(&m, p.following.epoch) {
@@ -286,7 +294,8 @@ func (p *Peer) onSync(m Message) {
 	p.following.progressAt = p.now
 }
 
-// onProposal appends the new entries of m to the window. The next Ready writes them.
+// onProposal appends the new entries of m to the window, from where the next write takes them. m.Prev is the zxid
+// before the first entry of m.
 func (p *Peer) onProposal(m Message) {
 	if p.following.phase < followerHistory || m.Prev > p.window.lastZxid() {
 		p.resync() // an earlier message was lost
@@ -308,7 +317,7 @@ func (p *Peer) onProposal(m Message) {
 
 	end := p.window.end()
 	p.window.append(es...)
-	p.noteConfigs(end, es)
+	p.noteConfigs(end, es) // entries may change the membership
 	if p.following.phase < followerActive {
 		p.following.progressAt = p.now
 	}
@@ -337,7 +346,7 @@ func (p *Peer) onUpToDate(m Message) {
 	}
 	p.following.commit = max(p.following.commit, m.Commit)
 	if p.writeOutstanding && p.write.Kind == WriteCurrentEpoch {
-		p.following.earlyUpToDate = true
+		p.following.earlyUpToDate = true // the follower activates after Persisted
 		return
 	}
 	p.activate()
@@ -345,7 +354,7 @@ func (p *Peer) onUpToDate(m Message) {
 
 // activate completes the synchronization. From now on the follower delivers committed entries.
 func (p *Peer) activate() {
-	p.startup = startup{}
+	p.startup = startup{} // ends the precautions of a server that has just started
 	p.following.phase = followerActive
 	p.established = true
 	p.onCommit(p.following.commit)
@@ -360,7 +369,7 @@ func (p *Peer) onCommit(z Zxid) {
 
 func (p *Peer) commitTo(pos uint64) {
 	p.committedPos = max(p.committedPos, pos)
-	if p.pendingConfigPos != 0 && p.committedPos >= p.pendingConfigPos {
+	if p.pendingConfigPos != 0 && p.committedPos >= p.pendingConfigPos { // a change of the membership is committed
 		p.updateQuorums()
 	}
 }

@@ -52,7 +52,8 @@ func (c *Config) reconcileNested() error {
 	o.Note("Broker.Network", nestedcfg.Differs(b.Network, c.Network))
 	o.Note("Broker.Zookeeper", !reflect.ValueOf(b.Zookeeper).IsZero())
 	o.Note("Broker.Seed", nestedcfg.Differs(b.Seed, c.Seed))
-	o.Note("Broker.Logger", nestedcfg.Differs(b.Logger, c.Logger) && reflect.ValueOf(b.File).IsZero())
+	fromFile := !reflect.ValueOf(b.File).IsZero() // reading a server.properties sets Logger too
+	o.Note("Broker.Logger", nestedcfg.Differs(b.Logger, c.Logger) && !fromFile)
 	o.Note("Broker.Listeners", c.Listen == nil && slices.ContainsFunc(b.Listeners, func(l brokercfg.Listener) bool {
 		return l.Address+l.Advertised != "" || l.Network != nil || l.TLS != nil || l.SASL != nil
 	}))
@@ -116,7 +117,7 @@ func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 			cfg.Zookeeper.Network = cfg.Network
 		}
 	}
-	if proxy, ok := c.network.(*faultproxy.Network); ok {
+	if proxy, ok := c.network.(*faultproxy.Network); ok { // the same over TCP, by proxying what the broker dials
 		cfg.Network = proxy.Through(datadir.BrokerName(m.id), proxy)
 		cfg.Zookeeper.Network = proxy.Through(datadir.BrokerName(m.id), cfg.Zookeeper.Network)
 	}

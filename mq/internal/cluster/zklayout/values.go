@@ -95,8 +95,9 @@ const (
 	PendingRecords Pending = "records"
 )
 
-// Tail says that the leader of LeaderEpoch committed a log that ends at End with a record of LastEpoch. Records of the
-// epochs in between were therefore never committed. The zero value says nothing.
+// Tail says that the leader of LeaderEpoch committed a log that ends at End with a record of LastEpoch. For example,
+// the leader of epoch 4 commits records of epoch 2 and writes none itself. Another replica's records of epoch 3 look
+// newer, but the Tail shows that they were never committed. The zero value says nothing.
 type Tail struct {
 	LeaderEpoch int32 `json:"leader_epoch"`
 	LastEpoch   int32 `json:"last_epoch"`

@@ -7,19 +7,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
-// A delayed message that was sent in a transaction must not be delivered unless the transaction commits.
+// A delayed message waits in a log until the Schedule finds it due. One that was sent in a transaction must also wait
+// for the commit, but the Schedule knows nothing of transactions. So such a message is appended twice:
 //
-//  1. Stage renames one of its headers before the append. The message is then "staged": the Schedule ignores it.
-//  2. Staging.Index notes the range of offsets that has staged messages.
-//  3. Staging.Adopt reads that range as far as it is committed. The Outbox appends those messages again, unstaged.
-//  4. Staging.Save returns the record that tells the next leader how far that has come.
-//
-// The Schedule tracks when the log's messages are due. The Outbox sends messages on, and a Plan is the record in which
-// the leader saves the progress of both. A message's Address says where it goes, and when. A page is a range of decoded
-// records of the log.
+//  1. Before the first append, Stage renames one of its headers. The message is now "staged": the Schedule ignores it.
+//  2. The log's leader passes what it reads to Staging.Index, which notes the range of offsets with staged messages.
+//  3. The leader reads that range again, committed records only. Staging.Adopt picks out the staged messages, and the
+//     leader appends them to the same log as ordinary delayed messages. They are now "adopted".
+//  4. Staging.Save returns a record that tells the next leader up to which offset messages are adopted.
 
 // HeaderStaged takes the place of HeaderWait in a message of a transaction. A Schedule, and a broker of an earlier
-// release, ignore a record without a HeaderWait. Both names have the same length.
+// release, ignore a record without a HeaderWait. Both names have the same length, so Stage can rename in place.
 const HeaderStaged = HeaderPrefix + "tx"
 
 // adoptedKey is the key of the record that saves a Staging. It has no headers, and its value is an offset, big-endian.
@@ -33,7 +31,7 @@ func adoptedOf(r *batch.Record) (next int64, ok bool) {
 	return int64(binary.BigEndian.Uint64(r.Value)), true
 }
 
-// Stage turns a message of a transaction into a staged one, in place, and reports whether the result is valid.
+// Stage turns a message of a transaction into a staged one, in place, and reports whether it has a valid address.
 func Stage(r *batch.Record) bool {
 	for k, _, rest, ok := r.Headers.Next(); ok; k, _, rest, ok = rest.Next() {
 		if string(k) == HeaderWait {
@@ -53,17 +51,16 @@ func DueOf(r *batch.Record) int64 {
 	return a.Due
 }
 
-// stagedAddressOf is AddressOf for a staged message.
+// stagedAddressOf returns where a staged message goes, and when. It returns false for any other record.
 func stagedAddressOf(r *batch.Record) (Address, bool) {
-	if _, plain := AddressOf(r); plain {
+	if _, plain := AddressOf(r); plain { // it has a HeaderWait, so the Schedule delivers it
 		return Address{}, false
 	}
 	return addressOf(r, HeaderStaged)
 }
 
-// Staging follows the staged messages of a log. To "adopt" one is to append it again as an ordinary message, once its
-// transaction has committed. So an open transaction holds up only the staged messages behind it, and the Schedule need
-// not know of transactions. The zero value is ready for the start of a log.
+// Staging tracks which staged messages of a log are still to be adopted. An open transaction holds up only the staged
+// messages behind it. The zero value is ready for the start of a log.
 type Staging struct {
 	// The staged messages that are neither adopted nor aborted lie in the offsets [adoptedTo, stagedEnd).
 	adoptedTo, stagedEnd int64
@@ -74,8 +71,8 @@ type Staging struct {
 // hasWaiting reports whether a staged message may still have to be adopted.
 func (s *Staging) hasWaiting() bool { return s.adoptedTo < s.stagedEnd }
 
-// Index takes note of a page, which may have uncommitted records. A new leader indexes its whole log before it calls
-// Adopt. Pages may be indexed again.
+// Index takes note of a page, a range of decoded records that may be uncommitted. A new leader indexes its whole log
+// before it calls Adopt, and so finds what earlier leaders have saved. Pages may be indexed again.
 func (s *Staging) Index(page *share.Page) {
 	for i := range page.Records {
 		r := &page.Records[i].Record
@@ -104,9 +101,10 @@ func (s *Staging) NextReadOffset() (int64, bool) { return s.adoptedTo, s.hasWait
 // Since returns a lower bound on the append times of the waiting staged messages.
 func (s *Staging) Since() int64 { return s.since }
 
-// Adopt takes a page of committed records, and appends its staged messages to out, for the Outbox.
+// Adopt takes a page of committed records, and adds its staged messages to out. The caller hands them to the Outbox,
+// which appends them to the log again.
 func (s *Staging) Adopt(out []Leaving, page *share.Page) []Leaving {
-	records := page.Since(s.adoptedTo)
+	records := page.Since(s.adoptedTo) // from that offset on
 	for i := range records {
 		r := &records[i]
 		if a, ok := stagedAddressOf(&r.Record); ok {
@@ -119,8 +117,9 @@ func (s *Staging) Adopt(out []Leaving, page *share.Page) []Leaving {
 	return out
 }
 
-// Save returns the record that has to be in one batch with the next Plan, or false if nothing was adopted since the
-// last call.
+// Save returns the record that stores adoptedTo, or false if nothing was adopted since the last call. It must share a
+// batch with the next Plan, the record of what the Outbox has yet to send. With only one of the two records, the next
+// leader would lose the adopted messages or adopt them twice.
 func (s *Staging) Save() (key, value []byte, ok bool) {
 	if !s.unsaved {
 		return nil, nil, false

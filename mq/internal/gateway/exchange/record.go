@@ -11,7 +11,7 @@ import (
 
 // This file converts between an AMQP message and a Kafka record. The header amqp.properties holds all properties in
 // AMQP's encoding, and gateways read those. For Kafka clients, further headers repeat some properties and the message's
-// own headers (its "table") as text. The entries CC and BCC of the table list additional routing keys.
+// own headers (its "table") as text.
 
 // The headers of a record.
 const (
@@ -20,7 +20,7 @@ const (
 	headerRoutingKey = headerPrefix + "routing-key"
 	headerProperties = headerPrefix + "properties"
 	headerBCC        = headerPrefix + "bcc"
-	headerDead       = headerPrefix + "dead" // a gateway has written the header x-death
+	headerDead       = headerPrefix + "dead" // the table's x-death, a dead letter's history, is from a gateway
 
 	// The brokers define these, for expiry and for dead letters.
 	brokersPrefix = "vivarium."
@@ -31,14 +31,8 @@ const (
 	letterCause   = letterPrefix + "errors.message"
 )
 
-const (
-	// textBytesMax bounds the headers that repeat a message's properties as text.
-	textBytesMax = 16 << 10
-	// overheadBytes is roughly the memory of a message beyond its body and its properties.
-	overheadBytes = 512
-	// entryBytes is roughly the memory of an entry of its table, which may have only two bytes on the wire.
-	entryBytes = 96
-)
+// textBytesMax bounds the headers that repeat a message's table as text.
+const textBytesMax = 16 << 10
 
 // textProperty is a property that has a header of its own.
 type textProperty struct {
@@ -58,6 +52,7 @@ func textProperties(p *amqpfield.Properties) [7]textProperty {
 	}
 }
 
+// reserved reports whether gateways or brokers define a header. Such a header is not copied to or from a table.
 func reserved(header string) bool {
 	return strings.HasPrefix(header, headerPrefix) || strings.HasPrefix(header, brokersPrefix) || strings.HasPrefix(header, letterPrefix)
 }
@@ -94,34 +89,7 @@ func (m *Message) recordHeaders() []mq.Header {
 	return append(headers, mq.Header{Key: headerProperties, Value: m.Properties.Append(nil)})
 }
 
-// Bytes returns roughly the memory of the message's parts, without the fixed overheadBytes.
-func (m *Message) Bytes() int {
-	return len(m.Exchange) + len(m.RoutingKey) + m.Properties.Size() + len(m.Body) + m.overhead() - overheadBytes
-}
-
-// overhead returns the message's memory beyond what its record has. Quotas do not count it.
-func (m *Message) overhead() int {
-	return overheadBytes + entryBytes*len(m.Properties.Headers) + m.retained
-}
-
-// Retain counts bytes that the caller keeps for as long as the publication has no outcome.
-func (m *Message) Retain(bytes int) { m.retained += bytes }
-
-// setHeaders replaces the table. The bytes of the former one stay in memory, since the other properties share them.
-func (m *Message) setHeaders(headers amqpfield.Table) {
-	m.retained += max(m.Properties.Headers.Size()-headers.Size(), 0)
-	m.Properties.Headers = headers
-}
-
-// sizeIn returns roughly the memory of the message in a record with some headers.
-func (m *Message) sizeIn(headers []mq.Header) int {
-	size := m.overhead() + len(m.Body)
-	for _, h := range headers {
-		size += len(h.Key) + len(h.Value)
-	}
-	return size
-}
-
+// withTTL returns a copy of headers with which the brokers let the record expire.
 func withTTL(headers []mq.Header, millis int64) []mq.Header {
 	return append(slices.Clip(headers), mq.Header{Key: headerTTL, Value: strconv.AppendInt(nil, millis, 10)}, mq.Header{Key: headerQuiet, Value: []byte("true")})
 }
@@ -158,6 +126,8 @@ func messageOf(queue string, headers []mq.Header, body []byte) *Message {
 	if decoded {
 		return m
 	}
+
+	// Without a valid amqp.properties, the properties and the table come from the text headers.
 	m.Properties.DeliveryMode = 2 // persistent
 	space := plainHeadersBytesMax
 	for _, h := range headers {
@@ -175,7 +145,8 @@ func messageOf(queue string, headers []mq.Header, body []byte) *Message {
 	return m
 }
 
-// copiesMax bounds the routing keys in CC, and those in BCC.
+// copiesMax bounds each of the table's entries CC and BCC. They list further routing keys, which get copies of the
+// message. As in mail, receivers see CC but not BCC.
 const copiesMax = 100
 
 // copyKeys returns the routing keys in the header CC or BCC.

@@ -74,7 +74,7 @@ type ledPartition struct {
 	log           backend.Partition
 	epoch         int32
 	start, end    int64
-	highWatermark int64 // the high watermark; end may be lower while a transaction is open
+	highWatermark int64 // end may be lower while a transaction is open
 	committed     bool  // read as read_committed
 }
 
@@ -95,8 +95,8 @@ func (l *ledPartition) scan(from int64, deadline time.Time, take func(*share.Pag
 
 // abortChecker returns a function that reports whether the record at an offset is known to be aborted.
 func (l *ledPartition) abortChecker() func(offset int64) bool {
-	stable := readableEnd(l.log, l.epoch, readCommitted).Offset
-	var pg *page
+	stable := readableEnd(l.log, l.epoch, readCommitted).Offset // all transactions below it have ended
+	var pg *page                                                // the last page read; nil includes no offset
 	return func(offset int64) bool {
 		if offset < stable && !pg.includes(offset) {
 			pg, _ = readPage(l.log, l.epoch, offset, smallPageBytes, readCommitted)
@@ -105,7 +105,7 @@ func (l *ledPartition) abortChecker() func(offset int64) bool {
 	}
 }
 
-// recordIndex is a bitmap of a log's selected records, from the offset from to before next.
+// recordIndex is a bitmap of a log's selected records in the offsets [from, next).
 type recordIndex struct {
 	epoch      int32
 	selection  string // identifies the filter by which the records were selected
@@ -113,7 +113,8 @@ type recordIndex struct {
 	words      []uint64 // bit 0 of the first is the offset from, rounded down to a multiple of 64
 }
 
-// update drops what lies below an offset, and marks new records.
+// update moves the index's start to from, and marks the new records that selects accepts. It begins anew if from lies
+// outside the index.
 func (x *recordIndex) update(l *ledPartition, selection string, from int64, deadline time.Time, selects func(*share.Record) bool) kerr.Code {
 	outdated := x.epoch != l.epoch || x.selection != selection
 	if outdated || from < x.from || from >= x.next {
@@ -184,7 +185,7 @@ type delayList struct {
 type delayEntry struct {
 	delay.Entry
 	topic  uint16 // the index in managedQueue.Topics
-	wanted bool   // by the queue's filter
+	wanted bool   // the queue's filter accepts the message
 }
 
 // delayReader is a queue as the reader of one of its topics.
@@ -206,6 +207,7 @@ func (x *delayIndex) add(r *share.Record, readers map[string][]delayReader) {
 	}
 	for _, reader := range readers[string(address.Topic)] {
 		q, i := reader.queue, reader.topicIndex
+		// A message that was purged from the queue (Skips) is left out. One that only fails the filter is listed.
 		if r.Offset >= reader.list.next && !share.Skips(r, q.name, q.Topics[i]) {
 			wanted := q.settings[i].Takes(q.name, q.Topics[i], r)
 			reader.list.entries = append(reader.list.entries, delayEntry{e, uint16(i), wanted})
@@ -213,7 +215,8 @@ func (x *delayIndex) add(r *share.Record, readers map[string][]delayReader) {
 	}
 }
 
-// update brings the lists of some queues up to date, in one pass over the log.
+// update brings the lists of some queues up to date, in one pass over the log. The ledger and each list have read up to
+// their own next offset, so the pass begins at the lowest. Afterwards the lists drop the messages that no longer wait.
 func (x *delayIndex) update(l *ledPartition, queues []*managedQueue, deadline time.Time) kerr.Code {
 	if x.queues == nil || x.epoch != l.epoch {
 		*x = delayIndex{epoch: l.epoch, queues: map[string]*delayList{}}

@@ -18,13 +18,18 @@ import (
 // those logs. This file finds such cases. Only a starting broker can write znodes, so the repair leaves it a
 // logdir.Consent: a file with the operator's permission to accept the logs as they are.
 //
-// Each finding goes into the report: Damage has what the repair mends, Lost what that costs, and Left what it cannot
-// mend. A repair is applied only if it has found Damage.
+//	the case                                         found by        the consent's field
+//	the directory's identity file is bad or missing  planConsent     Trust: the directory is this broker's
+//	the ensemble has lost the cluster's id           planConsent     NewCluster: take the new id
+//	a partition's last in-sync replica is untrusted  planTrust       Trust: serve with the records that are there
+//	a topic has files but no znodes ("forgotten")    planForgotten   RecoverTopics: create it again
 //
-// A consent has three parts. Trust lets the last replicas in sync serve as they are. NewCluster lets the directory take
-// a new cluster id. RecoverTopics creates the forgotten topics again: those that have files, but no znodes.
+// The last consent is given only if the operator has asked for it, by the Mode of the same name.
+//
+// Each finding also goes into the report: Damage has what the repair mends, Lost what that costs, and Left what it
+// cannot mend. A repair is applied only if it has found Damage.
 
-// refuseMode returns an error if the process cannot be repaired in this mode.
+// refuseMode returns an error if the mode does not suit p, the brokers and servers that share a parent directory.
 func (p process) refuseMode(mode Mode) error {
 	if mode == RecoverTopics && len(p.brokers) > 1 {
 		return errSeveralBrokers(len(p.brokers))
@@ -38,7 +43,7 @@ func errSeveralBrokers(n int) error {
 
 // planConsent decides what the next start has to be allowed. stored are the partitions that have or had files.
 func (r *repair) planConsent(stored map[logdir.Key]partition.SalvageConfig) error {
-	owner, identityErr := logdir.ReadOwner(r.disk, r.root)
+	owner, identityErr := logdir.ReadOwner(r.disk, r.root) // the ids of the directory and of its cluster
 	z := r.process.readZnodes(owner.Cluster)
 	if isAccessError(identityErr) && !errors.Is(identityErr, fs.ErrNotExist) {
 		r.Left = append(r.Left, identityErr.Error())
@@ -46,18 +51,18 @@ func (r *repair) planConsent(stored map[logdir.Key]partition.SalvageConfig) erro
 	}
 	if identityErr != nil {
 		r.consent.Trust = true
-		r.reportUnless(r.earlierConsent.Trust, fmt.Sprintf("%v; the next start writes it anew", identityErr))
+		r.addDamageUnless(r.earlierConsent.Trust, fmt.Sprintf("%v; the next start writes it anew", identityErr))
 	}
 	if z == nil { // the ensemble's files cannot be read here, so there is nothing to compare with
 		if r.mode == RecoverTopics {
 			r.consent.RecoverTopics = true
 			r.consent.Trust = true
-			r.reportUnless(r.earlierConsent.RecoverTopics, "ZooKeeper's files are not here: the next start finds the topics that it has forgotten")
+			r.addDamageUnless(r.earlierConsent.RecoverTopics, "ZooKeeper's files are not here: the next start finds the topics that it has forgotten")
 		}
 		return nil
 	}
 
-	broker, _ := memberID(brokerPrefix, absolute(r.root))
+	broker, _ := memberID(brokerPrefix, absolute(r.root)) // the id in the directory's name
 	dirRegistered := slices.ContainsFunc(z.directories[broker], func(d zklayout.Directory) bool { return d.ID == owner.Directory })
 	if owner.Cluster != "" && owner.Cluster != z.clusterID {
 		if len(z.directories) > 0 && !dirRegistered { // the ensemble knows brokers, but not this directory
@@ -66,7 +71,7 @@ func (r *repair) planConsent(stored map[logdir.Key]partition.SalvageConfig) erro
 			return nil
 		}
 		r.consent.NewCluster = true
-		r.reportUnless(r.earlierConsent.NewCluster, "ZooKeeper has lost the cluster's id; the next start gives the cluster a new one")
+		r.addDamageUnless(r.earlierConsent.NewCluster, "ZooKeeper has lost the cluster's id; the next start gives the cluster a new one")
 	}
 	if !r.earlierConsent.Trust {
 		r.planTrust(z, broker, dirRegistered, stored)
@@ -74,8 +79,8 @@ func (r *repair) planConsent(stored map[logdir.Key]partition.SalvageConfig) erro
 	return r.planForgotten(z, stored)
 }
 
-// reportUnless reports damage that needs a consent, unless an earlier repair has given that consent already.
-func (r *repair) reportUnless(alreadyGiven bool, damage string) {
+// addDamageUnless reports damage that needs a consent, unless an earlier repair has given that consent already.
+func (r *repair) addDamageUnless(alreadyGiven bool, damage string) {
 	if !alreadyGiven {
 		r.Damage = append(r.Damage, damage)
 	}
@@ -97,13 +102,13 @@ func (r *repair) planTrust(z *znodes, broker int32, dirRegistered bool, stored m
 			}
 			key := logdir.Key{Topic: topic.ID, Index: i}
 			if salvage := r.diskSalvages[key]; salvage != nil && len(salvage.Lost) > 0 && len(topic.Replicas[i]) == 1 {
-				continue // the salvage of an only replica reports its own loss, and the salvaged log needs no consent
+				continue // a damaged only replica: the plan to salvage it reports the loss, and needs no consent
 			}
 
 			index := strconv.Itoa(int(i))
 			leaderless = append(leaderless, index)
 			_, hasFiles := stored[key]
-			_, hasWatermark := r.watermarks[key]
+			_, hasWatermark := r.watermarks[key]                         // the broker has saved a high watermark for it
 			merelyEmpty := !hasFiles && hasWatermark && !mayHaveLostData // an empty replica needs no files
 			if !hasFiles && !merelyEmpty {
 				mayLoseAll = append(mayLoseAll, index)
@@ -132,7 +137,8 @@ func partitionsLabel(topic string, indexes []string) string {
 	return fmt.Sprintf("topic %s partitions %s", topic, strings.Join(indexes, ", "))
 }
 
-// planForgotten names the topics that have files here, and that the ensemble does not know.
+// planForgotten reports the topics that have files here, and that the ensemble does not know. In the mode RecoverTopics
+// it consents to their recovery, which is possible only in a cluster of one broker.
 func (r *repair) planForgotten(z *znodes, stored map[logdir.Key]partition.SalvageConfig) error {
 	brokers := max(len(z.directories), len(r.process.brokers))
 	if r.mode == RecoverTopics && brokers > 1 {
@@ -142,7 +148,7 @@ func (r *repair) planForgotten(z *znodes, stored map[logdir.Key]partition.Salvag
 		return nil
 	}
 
-	taken := map[string]bool{}
+	taken := map[string]bool{} // names that a recovered topic cannot get
 	for name := range z.topics {
 		taken[name] = true
 	}

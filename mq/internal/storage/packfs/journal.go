@@ -9,15 +9,15 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
-// Every change of a packed directory is a record of the journal, which would grow for ever. Invariant: the journal has
-// each packed directory's newest snapshot, and all its changes since.
+// A directory is "packed" while its files exist only in memory and in the journal. Each of its changes is a record of
+// the journal, which would grow for ever. Invariant: the journal has each packed directory's newest snapshot, and all
+// its changes since.
 //
 //  1. append writes a change before the change is applied in memory.
 //  2. When the journal is twice as large as the directories, trim appends a snapshot of each.
 //  3. trim syncs the snapshots, and then deletes the segments before them.
 //
-// A directory is "packed" while its files exist only in memory and in the journal. Once it is "unpacked" into real
-// files, a "drop" record says that it has left the journal. A "key" is a record's number in the journal.
+// When a directory is unpacked into real files, forget appends a "drop" record, which says that it has left.
 
 // recordBytes is about what package wal adds to a record.
 const recordBytes = 28
@@ -28,7 +28,7 @@ type ioMutex chan struct{}
 func (m ioMutex) lock()   { m <- struct{}{} }
 func (m ioMutex) unlock() { <-m }
 
-// journal appends records and syncs them. Keys begin at 1.
+// journal appends records and syncs them. A record's key is its number, from 1.
 type journal struct {
 	log                atomic.Pointer[wal.Log] // nil while it cannot be read
 	lastKey, syncedKey atomic.Uint64
@@ -114,7 +114,7 @@ func raise(v *atomic.Uint64, to uint64) {
 // many segments as it can, by rewriting the oldest directories first, and tries again a segment later.
 func (f *FS) trim() {
 	j := &f.journal
-	limit := max(2*(f.bytes.Load()+f.cfg.SegmentBytes), f.retryTrimAtBytes.Load())
+	limit := max(2*(f.bytes.Load()+f.cfg.SegmentBytes), f.retryTrimAtBytes.Load()) // f.bytes is the size of all packed directories
 	if j.size.Load() < limit {
 		return
 	}

@@ -17,12 +17,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
-// Each SUBSCRIBE and each resumed session needs the end offsets of the gateway's topics. This file finds them without a
-// request for each client, and without letting one leaderless partition block all clients.
+// This file asks the brokers where the gateway's topics end, without letting one leaderless partition block all
+// clients. There are three occasions:
+//
+//   - offsetFinder serves each SUBSCRIBE and each resumed session, without a request for each client.
+//   - stableEnds serves the gateway's start.
+//   - hasLost checks a session whose position seems to lie beyond the end.
 
 const (
 	// endsTimeout is how long a subscription waits for a partition without a leader. endsTimeoutBrief applies instead
-	// once the gateway has noticed the missing leader.
+	// while the gateway already knows of a failure, such as that missing leader, and to finding where logs begin.
 	endsTimeout, endsTimeoutBrief = 3 * time.Second, 500 * time.Millisecond
 	// unknownEnd stands for an end offset that no broker has reported. No session's offset lies beyond it.
 	unknownEnd = math.MaxInt64
@@ -97,7 +101,7 @@ func offsetList(listed map[int32]mq.ListedOffset) (list []int64) {
 }
 
 // stableEnds returns where a topic's partitions end for a reader of committed records. A partition that has no leader
-// at the deadline gets the offset 0, and an entry with its leader epoch.
+// at the deadline gets the offset 0, and leaderless maps it to its leader epoch.
 func (b *backend) stableEnds(ctx context.Context, topic string, deadline time.Time) (list []int64, leaderless map[int32]int32, _ error) {
 	for timeout := max(time.Until(deadline), endsTimeoutBrief); ; timeout *= 2 {
 		attempt, cancel := context.WithTimeout(ctx, timeout)
@@ -147,7 +151,7 @@ func (b *backend) hasLost(ctx context.Context, at session.Position) (lost bool) 
 		}
 		for _, topic := range resp.(*kmsg.ListOffsetsResponse).Topics {
 			for _, p := range topic.Partitions {
-				if mq.Error(p.ErrorCode) == mq.ErrNotLeaderOrFollower {
+				if mq.Error(p.ErrorCode) == mq.ErrNotLeaderOrFollower { // a follower; every broker that claims to lead must lack the record
 					continue
 				}
 				leadsWithoutRecord := p.ErrorCode == 0 && p.Offset <= at.Offset
