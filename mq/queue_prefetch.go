@@ -28,13 +28,10 @@ import (
 // long poll for 2 messages. If all three return full, two messages run, and the demand is -4. The sessions release that
 // surplus at a tick (every sessionTick), which uses up no delivery.
 //
-// To avoid such waste, sessions that expect a backlog at their brokers fetch one after the other.
-//
-// A lease is a fetched message with its lock, and a verdict is a handler's result. A suspect is a message that may have
-// crashed a process. While isolation is active, the receiver fetches only suspects, one at a time. onVivarium means
-// that the brokers are not Apache Kafka.
+// To avoid such waste, sessions that expect a backlog at their brokers fetch one after the other (fetchSizeLocked).
 
-// fetchedWaitMax bounds how long a message waits for a handler within an explicit QueueConfig.InFlightMax.
+// fetchedWaitMax bounds how long a fetched message waits for a handler. The message is then released, and
+// receiver.handlersStalled stops all fetches until a handler is free.
 const fetchedWaitMax = 20 * time.Second
 
 // turnWait is how long Apache Kafka holds a fetch while other sessions wait for their turns.
@@ -47,7 +44,7 @@ type fetchPacing struct {
 	backlogExpectedAt time.Time // since when the broker is expected to have messages; zero if it is not
 	pausedUntilTick   bool      // a partition has failed, or the client buffers too much: no fetch until the next tick
 	// pausedForBusyHandlers is set when the broker is drained and every handler is busy: no fetch until one is idle, or
-	// the next tick. Meanwhile new messages go to idle receivers, and the next verdict has no long poll to interrupt.
+	// the next tick. Meanwhile new messages go to idle receivers, and an acknowledgement has no poll to interrupt.
 	pausedForBusyHandlers bool
 }
 
@@ -143,14 +140,18 @@ func (m *shareMember) demandLocked() int {
 	return max(m.r.idleHandlers, m.r.q.cfg.InFlightMax-m.r.handedOut) - m.awaitingHandler
 }
 
-// inFlightLocked returns how many of the session's messages count for QueueConfig.InFlightMax. Those that wait for a
-// retry do not.
+// inFlightLocked returns how many of the session's messages count for QueueConfig.InFlightMax. Each fetched message
+// has a lease, but those that wait for a retry do not count.
 func (s *shareSession) inFlightLocked() int { return len(s.leases) - s.backingOff }
 
-// budgetLocked returns how many messages the session could fetch now.
+// budgetLocked returns how many messages the session could fetch now:
+//
+//	InFlightMax   slow handlers                      quick handlers
+//	not set       the demand                         the demand, plus the unused prefetch limit
+//	set           its unused part, up to the demand  its unused part
 func (s *shareSession) budgetLocked() int {
 	r := s.r
-	if r.isolation.active {
+	if r.isolation.active { // only suspects are fetched, one at a time: messages that may have crashed a process
 		return btoi(s.mayFetchSuspectLocked())
 	}
 	if !s.mayFetchLocked() {
@@ -207,10 +208,10 @@ func (s *shareSession) mayFetchLocked() bool {
 }
 
 // fetchSizeLocked returns how many messages the session is to fetch now: its budget, or 0 if another session goes
-// first.
+// first. A session with slow handlers that stays away from its broker for lack of demand expects a backlog afterwards.
 func (s *shareSession) fetchSizeLocked() int {
 	budget := s.budgetLocked()
-	if s.r.prefetchLimitLocked() > 0 || s.r.isolation.active {
+	if s.r.prefetchLimitLocked() > 0 || s.r.isolation.active { // the sessions take no turns
 		return budget
 	}
 	if s.pendingFetch == nil && len(s.assigned) > 0 && s.member.demandLocked() <= 0 {
@@ -256,7 +257,7 @@ func (m *shareMember) awaitsResponseLocked() bool {
 	for _, s := range m.sessions {
 		limit := m.r.q.cfg.InFlightMax
 		mayFetch := limit == 0 || s.inFlightLocked() < limit
-		if mayFetch && time.Since(s.backlogExpectedAt) < backlogWaitMax {
+		if mayFetch && time.Since(s.backlogExpectedAt) < backlogWaitMax { // never true if no backlog is expected
 			return true
 		}
 	}
@@ -301,10 +302,10 @@ func (s *shareSession) surplusLocked() int {
 		return s.awaitingHandler
 	case !r.onVivarium: // Apache Kafka would count each release as a delivery
 		return 0
-	case prefetchLimit == 0:
+	case prefetchLimit == 0: // slow handlers
 		return -s.member.demandLocked()
-	case r.q.cfg.InFlightMax == 0:
+	case r.q.cfg.InFlightMax == 0: // quick handlers keep one message for each idle handler, and twice the limit
 		return s.awaitingHandler - 2*prefetchLimit - r.idleHandlers
 	}
-	return 0
+	return 0 // quick handlers keep all that InFlightMax has let them fetch
 }

@@ -52,11 +52,12 @@ const produceTimeoutMax = 10 * time.Minute
 // as acks demands, or at the timeout. acks=0 gets no response: as in Kafka, a failure closes the connection instead.
 func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 	op := &produceOp{cl: cl}
-	cl.inline = false // another goroutine may respond, and must not block on this client's socket
+	// inline lets the goroutine that responds block on this client's socket, which only the connection's own may do.
+	cl.inline = false
 	onePartition := len(req.Topics) == 1 && len(req.Topics[0].Partitions) == 1
 	onlyProduce := s.producing.Add(1) == 1
 	// Waking a goroutine takes longer than a small write. So an otherwise idle broker writes to the followers and to
-	// the producer directly, instead of waking the writers of their connections.
+	// the producer directly, instead of waking the writers of their connections. Such a call is eager.
 	cl.eager = onlyProduce && !cl.nextRequestArrived && req.Acks == acksAll && onePartition
 
 	requestErr := kerr.None

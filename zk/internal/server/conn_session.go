@@ -20,11 +20,10 @@ import (
 // move, and a write from its old connection must never follow one from the new.
 //
 // openSession waits until the server serves, and has applied the client's last zxid (catchUp). It then commits an
-// entry that creates or attaches the session (negotiate), registers the connection, and responds. Local and
-// read-only sessions have no such entry.
+// entry that creates the session, or attaches it, which makes this server its owner (negotiate). Last, it registers the
+// connection, and responds. Local and read-only sessions have no such entry.
 //
-// To attach a session is to make this server its owner. A server steps aside, and refuses clients, because of a fault
-// of its disk.
+// Our own client may then ask for leases on its session (asksForLeases).
 
 // passwordBytes is the length of a session's password.
 const passwordBytes = 16
@@ -44,6 +43,9 @@ func (f *frontend) openSession(ctx context.Context, c *conn, hello *jute.Connect
 	if err != nil {
 		return err
 	}
+
+	// behindClient is an error while the client has seen a later zxid than this server. If that remains so without a
+	// sync, the connection just ends. If it remains so after a sync, the client is told that its session has expired.
 	behindClient := f.checkZxid(hello.LastZxidSeen)
 	caughtUp := false
 	if behindClient != nil && !readOnly {
@@ -273,7 +275,8 @@ func (f *frontend) unregister(c *conn) {
 const watchesAtATime = 4096
 
 // waitServing waits until the server can serve a client, and reports whether it serves only reads. A read-only
-// server returns an error at once unless acceptsReadOnly is set.
+// server returns an error at once unless acceptsReadOnly is set. A server that has stepped aside, because of a fault of
+// its disk, does not wait either.
 func (f *frontend) waitServing(ctx context.Context, acceptsReadOnly bool) (readOnly bool, err error) {
 	switch aside := f.steppedAside.isSet(); {
 	case aside && acceptsReadOnly && f.readOnly.isSet():

@@ -131,7 +131,8 @@ func (p *Peer) deliver() []Entry {
 	es := p.window.slice(p.deliveredPos, to)
 	p.deliveredPos = to
 	p.trim()
-	// Once the second configuration has left the window, the oldest one may be forgotten.
+	// configs has the history's memberships, oldest first. Of those before the window only the latest matters, so once
+	// there are two, updateQuorums drops the older.
 	if len(p.configs) > 1 && p.configs[1].pos <= p.window.start {
 		p.updateQuorums()
 	}

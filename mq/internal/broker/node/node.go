@@ -114,7 +114,7 @@ func (n *Node) start(ctx context.Context) error {
 		return err
 	}
 	n.fresh = fresh
-	if fresh {
+	if fresh { // find a busy port or a wrong list of hosts before the node becomes a member of anything
 		if err := n.checkStart(ctx); err != nil {
 			return err
 		}
@@ -150,6 +150,7 @@ func (n *Node) start(ctx context.Context) error {
 	n.wg.Go(n.maintain)
 
 	// Wait for the other brokers: the caller is about to create topics, which get replicas only on registered brokers.
+	// A fresh node first gives them longer for their first registration, unless it may have begun without them.
 	if fresh && !n.cfg.Server.Bootstrap {
 		n.awaitBrokers(ctx, zksession.CallTimeout, hasEverRegistered)
 	}
@@ -175,6 +176,7 @@ func (n *Node) startServer(ctx context.Context) (err error) {
 		}
 	}
 
+	// Bootstrap lets a server without data vote, so an ensemble can begin before all its hosts have started.
 	mayBootstrap := alone || c.Server.Bootstrap
 	c.Server.Bootstrap = lostServerFiles || (n.fresh && mayBootstrap)
 	n.Server, err = zk.StartServer(ctx, c.Server)

@@ -40,6 +40,12 @@ type groupKey struct {
 	internal bool
 }
 
+// The sizes of two settings in milliseconds.
+const (
+	graceBits  = 43 // the value fits a time.Duration
+	windowBits = 60 // its sum with the present time fits an int64
+)
+
 // groupKeys lists the group configs of Kafka 4.4 and those of queues, sorted by name.
 var groupKeys = lazy.Value[[]groupKey]{New: func() []groupKey {
 	return slices.SortedFunc(slices.Values([]groupKey{
@@ -84,7 +90,7 @@ var groupKeys = lazy.Value[[]groupKey]{New: func() []groupKey {
 		boolKey(share.KeyPaused, "false", "whether members get no records"),
 		boolKey(share.KeyFixedWindow, "false", "whether the duplicate window counts from the copy that was taken, and not from the last one"),
 		plainKey(share.KeyGrace, kmsg.ConfigTypeLong, "600000", "how long other receivers run before the filter of one that has left ends",
-			"a whole number, 0 or more", func(v string) bool { _, err := strconv.ParseUint(v, 10, 43); return err == nil }),
+			"a whole number, 0 or more", func(v string) bool { _, err := strconv.ParseUint(v, 10, graceBits); return err == nil }),
 		plainKey(share.KeyReceivers, kmsg.ConfigTypeString, "", "what the receivers of a queue ask for; the brokers keep it",
 			"JSON as brokers write it", func(v string) bool { _, err := share.ParseRegistry(v); return err == nil }),
 		plainKey(share.KeyTopics, kmsg.ConfigTypeString, "", "the topics for which the group is a declared queue; the brokers keep it",
@@ -102,7 +108,7 @@ var groupKeys = lazy.Value[[]groupKey]{New: func() []groupKey {
 		plainKey(share.KeyReset, kmsg.ConfigTypeString, "latest", "where a share group begins in a partition",
 			"earliest, latest, or a duration such as by_duration:P1DT12H", func(v string) bool { _, ok := share.ParseStart(v); return ok }),
 		plainKey(share.KeyDuplicateWindow, kmsg.ConfigTypeLong, "0", "a record is left out if the last one with its "+share.HeaderID+" is less than this much older",
-			"a whole number, 0 or more", func(v string) bool { _, err := strconv.ParseUint(v, 10, 60); return err == nil }),
+			"a whole number, 0 or more", func(v string) bool { _, err := strconv.ParseUint(v, 10, windowBits); return err == nil }),
 		{
 			name: share.KeyFilter, kind: kmsg.ConfigTypeString, doc: "which records the group wants", def: func(*Config) string { return "" },
 			validate: func(v string) string {

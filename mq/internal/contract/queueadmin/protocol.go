@@ -113,7 +113,19 @@ type Request struct {
 	Queues []Queue `json:"queues"`
 }
 
-// Queue is a queue in a Request.
+// Queue is a queue in a Request. The fields up to Assumed describe the queue. The others are arguments:
+//
+//	Describe                           WithCounts, OrTopic
+//	CountDead, MarkLetters             Redriven
+//	Users                              Deleting
+//	ListDelayed, FindDelayed           Cursor; to find, also ID
+//	ListRunning, ListRetrying, Find    From; to find, also ID
+//	CancelDelayed                      Cancel
+//	PurgeChosenDelayed                 Cancel, Unused
+//	PurgeDelayed                       Unused, Deleting
+//	Cancel                             Chosen, ID (the field Cancel is only for delayed messages)
+//	RetryNow                           Chosen, From
+//	Create                             Limits
 type Queue struct {
 	Name Name `json:"name"`
 	// Topics lists the topics of all priorities. For Describe it has topics of priority 0 to add to those that the
@@ -142,7 +154,8 @@ type Queue struct {
 	WithCounts bool `json:"withCounts,omitempty"`
 	// OrTopic asks Describe also for the queues that are known only by their topics. See Definition.OnlyTopic.
 	OrTopic bool `json:"orTopic,omitempty"`
-	// Limits are those of the queue that Create declares.
+	// Limits are settings of the queue that Create declares, such as its lock duration. They are unrelated to this
+	// package's type Limits, the set of a broker's bounds that hold a queue up.
 	Limits share.Limits `json:"limits,omitzero"`
 }
 

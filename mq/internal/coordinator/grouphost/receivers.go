@@ -19,11 +19,11 @@ import (
 //
 // For that the coordinator lists the receivers' configurations in the registry. The registry is stored as JSON under
 // one key of the group's configuration in ZooKeeper, so the partitions' leaders find it in their image (their copy of
-// the metadata). After each heartbeat:
+// the metadata). After each heartbeat, Agree takes these steps:
 //
-//  1. Agree locks the group, and computes the registry for its present members (planRegistry).
-//  2. If that differs from the stored one, Agree waits until its image is current, computes it again, and writes it.
-//  3. Agree returns the combined settings, the share.Agreement, for the heartbeat's response.
+//  1. updateRegistry locks the group, and computes the registry for its present members (planRegistry).
+//  2. If that differs from the stored one, it waits until the image is current, computes it again, and writes it.
+//  3. combinedSettings makes the share.Agreement for the heartbeat's response.
 //
 // Most heartbeats change nothing. So once nothing is pending, the agreement carries a stamp: a hash of all that it
 // depends on. The receiver then sends only the stamp, and Renew extends its session while the hash is still the same.
@@ -48,7 +48,7 @@ func (g *Host) Agree(ctx context.Context, name, member string, own *share.Receiv
 
 	img := g.cfg.Image()
 	settings := g.cfg.Broker.ShareSettings(img, name)
-	// A failed update does not matter to a receiver whose configuration is in the registry already, unless its
+	// A failed update does not matter to a receiver whose configuration is in the registry already (Honors), unless its
 	// heartbeat is an explicit declaration of the queue.
 	if !own.Declares && settings.Honors(own) {
 		out = backend.Outcome{}
@@ -77,6 +77,7 @@ func (g *Host) combinedSettings(img *metadata.Image, name string, settings *shar
 	a.Now = g.cfg.Broker.Clock.Now()
 
 	settingsDeleted := img.GroupConfig(name)[share.KeyReset] == "" // every receiver sets this key at its start
+	// A plain member may have overwritten the group's limits with lower ones than the receivers ask for.
 	loweredByPlainMember := a.Plain && settings.BelowLimits(a.Limits)
 	// Unset asks the receiver to store its settings again.
 	a.Unset = settingsDeleted || loweredByPlainMember
@@ -229,7 +230,8 @@ func (g *Host) logRegistry(name string, c *registryChange) {
 	for _, l := range c.newRegistry.ReceiverConfigs {
 		filter, _ := l.Filter.Text()
 		// When the last receiver with some filter leaves, its messages wait for a grace period, in case it returns.
-		// Away counts that time in milliseconds, from 1. Honors is false for a receiver that was away already.
+		// Away is 0 while the receiver runs, and 1 from its departure until its absence is next counted. That may span
+		// several changes, so only the change before which it was still running (Honors) is logged.
 		justLeft := l.Away == 1 && c.oldSettings.Honors(&l.ReceiverConfig)
 		if justLeft {
 			log.Info("messages wait for a receiver that has left", "topic", l.Topic, "filter", filter, "grace", time.Duration(c.oldSettings.Grace)*time.Millisecond)

@@ -9,19 +9,18 @@ import (
 )
 
 // ConsumerGroupHeartbeat is the only membership request of KIP-848: with it a member joins, stays, reports its
-// partitions and leaves.
+// partitions and leaves. Three values of its epoch are commands: JoinEpoch, LeaveEpoch, and PauseEpoch, with which a
+// static member leaves but keeps its partitions.
 //
 //  1. check validates the request by itself.
 //  2. identify finds the member, and fences one with a wrong epoch. identifyJoiner may add it.
-//  3. updateProfile stores its subscription, and computeTargets computes new targets if the group has changed.
+//  3. updateProfile stores the profile: what the member has sent about itself. If the group has changed, computeTargets
+//     computes each member's target: the assignment that it should end up with.
 //  4. reconcile moves the member one step towards its target, and the reply has the resulting assignment.
 //
-// Our own client asks for the assignor wire.ClassicRange when its user has chosen no protocol. Such a member is sent
-// back to the classic protocol if a classic member prefers another assignor. forcingFallback counts those.
-//
-// A member's profile is what it has sent about itself, and its target is the assignment that it should end up with.
-// Three values of a heartbeat's epoch are commands: JoinEpoch, LeaveEpoch, and PauseEpoch, with which a static member
-// leaves but keeps its partitions.
+// Our own client asks for the assignor wire.ClassicRange when its user has chosen no protocol. Group.forcingFallback
+// counts the classic members that prefer another assignor. While there is one, such a client is sent back to the
+// classic protocol.
 
 // profileBytesMax bounds a member's metadata, because the member's record must fit into one batch.
 const profileBytesMax = 512 << 10

@@ -19,9 +19,6 @@ import (
 //	Renew        unchanged: the record stays locked
 //
 // A cancelled record is Done after any verdict but Renew.
-//
-// A retry is a released record whose wait is over. Retries are delivered in rounds, so that none comes twice before
-// another has come once.
 
 // The verdicts of members, as the protocol numbers them.
 const (
@@ -49,12 +46,12 @@ type Remark struct {
 	// Reason says why the delivery failed, for the dead letter and for Attempt.LastError. One text is special: a Reject
 	// with Expired.Message() means that the record's time to live passed before a handler took it.
 	Reason string
-	// Surplus says that the member fetched the released record, but gave it to no handler. Untouched is then set too. A
-	// retry that comes back this way keeps its place in the current round.
+	// Surplus says that the member fetched the released record, but gave it to no handler. Untouched is then set too.
 	Surplus bool
 	// Cancelled, on a renewal, confirms that the member knows of the record's cancellation.
 	Cancelled bool
-	// Company, on a renewal, says whether a record that may have crashed its receiver runs alone from now on.
+	// Company, on a renewal, says whether other handlers now run beside that of a record which is suspected of crashing
+	// receivers (suspects.go).
 	Company Company
 }
 
@@ -104,7 +101,7 @@ func (p *Partition) Acknowledge(now int64, h Holder, acks []Ack) (change int64, 
 		a := &acks[i]
 		for j := p.entryIndex(a.First); j < len(p.entries) && p.entries[j].offset <= a.Last; j++ {
 			e := &p.entries[j]
-			if !e.heldBy(h) { // the member has reported a gap
+			if !e.heldBy(h) { // refusal has let this pass, so the verdict is Gap
 				continue
 			}
 			if a.verdict(e.offset) == Renew {
@@ -121,7 +118,7 @@ func (p *Partition) Acknowledge(now int64, h Holder, acks []Ack) (change int64, 
 // applyRenewal extends a lock, and applies the member's reports. It returns the change to wait for, or 0.
 func (p *Partition) applyRenewal(now int64, e *entry, remark *Remark) (change int64) {
 	if remark.Cancelled {
-		delete(p.cancelledLocks, e.offset)
+		delete(p.cancelledLocks, e.offset) // the member need not be told again
 	}
 	change = p.renewLock(now, e)
 	return max(change, p.noteCompany(e, remark.Company))
@@ -173,17 +170,22 @@ func (p *Partition) applyVerdict(now int64, e *entry, a *Ack) {
 		p.unlock(e, Rejected, noDue)
 	case Release:
 		p.release(now, e, a)
-	default:
+	default: // Accept or Gap
 		p.unlock(e, Done, noDue)
 	}
 
-	e.fateToReport = nothingToReport // the member knows of this fate
+	e.fateToReport = nothingToReport // the broker reports only the records that it gives up without a member's verdict
 	if e.fate.givesUp() && a.Reason != "" {
 		p.reasons[e.offset] = a.Reason
 	}
 }
 
-// release ends a delivery so that the record comes again: at once, or after the wait that the member has asked for.
+// release ends a delivery so that the record comes again. A record that comes after a wait is a retry. Retries are
+// delivered in rounds, so that none comes twice before another has come once. The cases are:
+//
+//   - With a Wait, the record becomes a retry.
+//   - A retry that no handler has seen (Surplus) has not had its turn, and stays in the current round.
+//   - Any other record can be delivered at once. If a handler has released it, it is requeued: retries do not pass it.
 func (p *Partition) release(now int64, e *entry, a *Ack) {
 	due := int64(noDue)
 	if a.Wait > 0 {
@@ -195,12 +197,13 @@ func (p *Partition) release(now int64, e *entry, a *Ack) {
 		e.requeued = due == noDue
 	}
 	if a.Untouched {
-		e.deliveries-- // unlock counts the delivery
+		e.deliveries-- // cancels out the increment in unlock
 	}
 	p.unlock(e, Open, due)
 }
 
-// expireUnhandled gives up a record whose time to live has passed while its member had no handler for it.
+// expireUnhandled gives up a record whose time to live has passed while its member had no handler for it. Unlike
+// unlock, it counts no delivery.
 func (p *Partition) expireUnhandled(e *entry) {
 	p.lockCount--
 	p.setFate(e, Expired, noDue)

@@ -12,13 +12,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
-// This file turns rejected and expired messages into dead letters, and hands them to the letterRouter. They come from
-// two places: an item, which is a message that a queue's source holds in memory for its consumers, or a topic to which
-// the Kafka brokers write dead letters of their own. That place, the origin, keeps the message until origin.done is
-// called.
+// This file turns rejected and expired messages into dead letters (deadLetterLocked), and hands them to the
+// letterRouter. A message comes from one of two origins, which keeps it until the router calls origin.done:
 //
-// A shared queue is a topic with a share group, and item.stored is the locked record. An exclusive queue is only in
-// memory, and item.stored is nil.
+//   - deadLetterItemLocked takes an item: a message that this gateway holds in memory for a queue's consumers. If the
+//     queue is shared, that is, a topic with a share group, item.stored is the locked record. Otherwise it is nil.
+//   - takeLetterLocked takes a record from the topic to which the Kafka brokers write dead letters (brokerLetters).
 
 // deadLetterItemLocked dead-letters an item, or drops it if the queue has no dead-letter exchange. The next request of
 // waiter waits until a drop is saved, but not until a dead letter is routed.
@@ -28,8 +27,9 @@ func (s *source) deadLetterItemLocked(it *item, reason string, waiter *Connectio
 		s.acceptLocked([]*item{it}, waiter)
 		return
 	}
-	// it.deliveries starts one below the brokers' count, and catches up when a client gets the message. A source that
-	// stops settles the items in s.rejected itself, so that the brokers count those deliveries.
+	// If the source stops before the letter is routed, the record goes back to the brokers. That should count as a
+	// delivery only if a client has had the message, and s.rejected lists those items. After a record's third fetch,
+	// stored.Deliveries is 3, while it.deliveries is 2 until a client gets the message.
 	reachedClient := it.stored != nil && it.deliveries >= it.stored.Deliveries
 	if reachedClient {
 		s.rejected[it] = struct{}{}
@@ -57,7 +57,7 @@ func (q *queue) deadLetterLocked(original *Message, reason string, from origin) 
 	}
 	m.setHeaders(death.Record(p.Headers, m.dead))
 	p.Expiration = ""
-	p.Zero = p.Zero &^ amqpfield.HasExpiration
+	p.Zero = p.Zero &^ amqpfield.HasExpiration // the property is absent, not present and empty
 	m.Exchange = *o.DeadLetterExchange
 	m.dead = true
 	if o.DeadLetterKey != nil {
@@ -69,7 +69,8 @@ func (q *queue) deadLetterLocked(original *Message, reason string, from origin) 
 	// The letter is routed with the rights of the queue's declarer, who needs no right to an exchange that a policy
 	// names.
 	env := envelope{VirtualHost: q.def.VirtualHost, Exchange: m.Exchange, Principal: q.def.Principal, Admitted: o.LettersByPolicy, DiedIn: q.def.Name}
-	env.Served = from.servedBefore
+	env.Served = from.servedBefore // the destinations that an earlier attempt has dealt with
+
 	if o.LettersByPolicy && m.Exchange == "" && o.DeadLetterKey != nil { // the policy alone has chosen the queue
 		env.Principal = "" // the gateway's own rights apply
 	}
@@ -88,7 +89,8 @@ type brokerLetters struct {
 	reader *letterReader
 }
 
-// ensureTopic creates the topic of the letters, or mends one that a receiver has created after a deletion.
+// ensureTopic creates the topic of the letters, and lets it take dead letters. The topic may exist without that setting
+// if it was deleted, and a receiver has created it again.
 func (l *brokerLetters) ensureTopic(ctx context.Context) error {
 	const takesLetters = "errors.deadletterqueue.group.enable"
 	if on, err := l.topics.settingIsOn(ctx, l.topic, takesLetters); on || err != nil {
@@ -117,14 +119,14 @@ func (b *backend) takeLetterLocked(stored *mq.Message, from origin) {
 		reason = topology.DeliveryLimit
 	}
 
-	def := b.catalog.byTopic[string(group)]
+	def := b.catalog.byTopic[string(group)] // a queue's share group has the name of its topic
 	if def == nil {
 		b.counters.dropped.Add(1)
 		from.done()
 		return
 	}
 	q := b.catalog.queues[def.ID]
-	if q == nil { // it is being deleted
+	if q == nil { // the queue is being deleted, so a temporary one supplies its options
 		q = b.newQueue(def, b.catalog.table.Hosts[def.VirtualHost])
 	}
 	q.deadLetterLocked(messageOf(def.Name, stored.Headers, stored.Value), reason, from)

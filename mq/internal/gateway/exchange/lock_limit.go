@@ -39,7 +39,7 @@ const (
 type lockLimit struct {
 	value           int
 	isDefault       bool // neither an operator nor a gateway has set it
-	brokersUpgraded bool // all brokers know wideLocksKey, which implies that they support 16 priorities too
+	brokersUpgraded bool // all brokers know wideLocksKey
 }
 
 func (t *topicAdmin) describeLockLimit(ctx context.Context, group string) (lockLimit, error) {
@@ -76,7 +76,8 @@ func (q *queue) checkLocks(ctx context.Context, user string) (mq.QueueInfo, erro
 		err := b.catalog.changeQueue(ctx, q, func(*znodeLock, *entry) error {
 			return b.own.kafka.AlterGroupConfigs(ctx, q.def.Topic, mq.ConfigChange{Name: wideLocksKey, Value: strconv.Itoa(locksMax)})
 		})
-		if !errors.Is(err, mq.ErrInvalidConfig) { // which means that an operator has set a lower bound
+		cappedByOperator := errors.Is(err, mq.ErrInvalidConfig) // the brokers allow less than locksMax
+		if !cappedByOperator {
 			return info, err
 		}
 	}
@@ -111,7 +112,8 @@ func (s *source) watchLocksLocked() {
 		q.b.mu.Lock()
 		defer q.b.mu.Unlock()
 		q.nextLockCheck = time.Now().Add(lockCheckPeriod)
-		if err == nil || !AsError(err).Fatal() { // otherwise the check is repeated
+		mustRepeat := err != nil && AsError(err).Fatal() // a refusal, as at the limit, is not fatal
+		if !mustRepeat {
 			s.receivedAtCheck = received
 		}
 	})

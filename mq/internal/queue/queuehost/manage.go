@@ -20,9 +20,10 @@ import (
 // to all brokers. Manage runs one task for each queue in each partition that this broker leads. A task that fails or
 // runs out of time reports its part as Unfinished, and the client asks again.
 //
-// The queue's state counts the records that the queue has read (share.Tally). The unread ones, from Tally.Next on, must
-// be matched against its filter. A recordIndex caches that work: it is a bitmap of the matching offsets, which has got
-// as far as its field next. While next is below the end of the log, counts are estimates.
+// A count has two parts. Say that the log ends at 1,000, and the queue has read up to 100 (share.Tally.Next). The
+// queue's state has the counts below 100. The records from 100 on must be read and matched against the queue's filter.
+// A recordIndex caches that work as a bitmap. If time runs out at 600, the index has from = 100 and next = 600, the
+// count is an estimate, and the next request continues there.
 
 const (
 	// countTime is how long a request to count, list or find reads logs. Beyond it counts are estimates, until later
@@ -56,8 +57,9 @@ func (q *managedQueue) selection() string {
 func (s *Service) newManagedQueue(img *metadata.Image, q *queueadmin.Queue, result *queueadmin.Result) *managedQueue {
 	config := img.GroupConfig(string(q.Name))
 	set := s.cfg.Cluster.Settings(img, string(q.Name))
-	// Assumed is the caller's own filter, which applies until the queue is declared.
-	if q.Assumed != nil && config[share.KeyReset] == "" { // as the first receiver will set them
+	// Until the queue has had a receiver, the caller's own filter (Assumed) stands in for that receiver's.
+	notSetUp := config[share.KeyReset] == "" // every receiver sets this key at its start
+	if q.Assumed != nil && notSetUp {        // take the settings that the first receiver will store
 		set.Start = share.Earliest
 		set.Committed = true
 		set.Filter = *q.Assumed
@@ -147,7 +149,7 @@ type task struct {
 	s        *Service
 	q        *managedQueue
 	settings *share.Settings
-	compacts bool
+	compacts bool // the topic is compacted
 	deadline time.Time
 	// The results. part is Unfinished until the work has succeeded.
 	part    queueadmin.Part
@@ -163,13 +165,14 @@ func (s *Service) eachPart(img *metadata.Image, op queueadmin.Op, queues []*mana
 		topics, settings := q.Topics, q.settings
 		if op == queueadmin.CountDead {
 			topics = []string{q.DeadLetters}
-			settings = []*share.Settings{{}}
+			settings = []*share.Settings{{}} // the queue's settings do not apply to that topic
 		}
 		for i, topic := range topics {
 			var logs []*ledPartition
 			logs, q.result.Sizes[topic] = s.ledPartitions(img, topic, settings[i].Committed)
 			for _, l := range logs {
-				t := &task{ledPartition: l, s: s, q: q, settings: settings[i], compacts: s.cfg.Cluster.Rules(img, img.Topics.Get(topic)).NeedsKeys, deadline: deadline}
+				compacts := s.cfg.Cluster.Rules(img, img.Topics.Get(topic)).NeedsKeys // only compaction needs keys
+				t := &task{ledPartition: l, s: s, q: q, settings: settings[i], compacts: compacts, deadline: deadline}
 				t.part = queueadmin.Part{Place: queueadmin.Place{Topic: topic, Index: l.Index}, Epoch: l.epoch, Unfinished: true}
 				tasks = append(tasks, t)
 				running.Go(func() error { do(t); return nil })
@@ -186,7 +189,8 @@ func (s *Service) eachPart(img *metadata.Image, op queueadmin.Op, queues []*mana
 	}
 }
 
-// withIndex calls use with the index of the records that the task selects from an offset on.
+// withIndex calls use with the index of the records that the task selects from an offset on. selection names the
+// function selects, so that an index built with another is not reused. If the log cannot be read, use is not called.
 func (t *task) withIndex(selection string, from int64, selects func(*share.Record) bool, use func(*recordIndex)) {
 	key := partitionKey{t.q.name, t.Part}
 	x := t.s.recordIndexes.take(key)
@@ -210,7 +214,7 @@ func (t *task) count(ctx context.Context) {
 
 	t.withIndex(t.settings.Selection(), tally.Next, t.takes, func(x *recordIndex) {
 		unread, oldest := x.count(tally.Next, t.end)
-		if tally.First >= 0 {
+		if tally.First >= 0 { // the queue has read an unfinished record, which is older than the unread ones
 			oldest = tally.First
 		}
 		t.part.Unfinished = false
@@ -262,6 +266,7 @@ func (t *task) readState(ctx context.Context, read func(core *share.Partition, n
 	if resp.Code != kerr.None || resp.State.Next < 0 {
 		return false
 	}
+	// Build a temporary state machine. Corrected adjusts the times of retries that a slow clock has stored.
 	date := dateOf(t.s.cfg.Clock.Read())
 	core := share.NewPartition(date.Now, t.q.name, t.settings, resp.State.Corrected(date))
 	read(core, date.Now)
@@ -298,6 +303,7 @@ func (t *task) countDead() {
 	})
 }
 
+// isLetterOf reports whether the last header share.LetterGroup of a dead letter names the group.
 func isLetterOf(r *share.Record, group string) (is bool) {
 	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
 		if string(k) == share.LetterGroup {
@@ -317,7 +323,7 @@ func (t *task) purge(ctx context.Context, rights backend.Rights) {
 }
 
 // asGuest joins the queue's partition as a member that takes no records, and calls change once the partition has its
-// state.
+// state. Like any member, the guest needs permission to fill the dead-letter topic from this one (letter_sources.go).
 func (t *task) asGuest(ctx context.Context, rights backend.Rights, change func(*partition)) {
 	guest := t.s.newGuest(t.q.name)
 	defer guest.end(closedByMember)
@@ -329,8 +335,9 @@ func (t *task) asGuest(ctx context.Context, rights backend.Rights, change func(*
 	}
 }
 
+// purgeIn counts the unread messages, purges the partition, and waits until that is saved.
 func (t *task) purgeIn(ctx context.Context, p *partition) {
-	p.finishRemoved(t.start)
+	p.finishRemoved(t.start) // records that retention has removed count as lost, not as purged
 	p.mu.Lock()
 	next := p.mu.core.Tally(p.nowLocked(), t.start).Next
 	p.mu.Unlock()
@@ -342,13 +349,13 @@ func (t *task) purgeIn(ctx context.Context, p *partition) {
 		}
 		p.lock()
 		read, firstUnread := p.mu.core.Purge(t.end)
-		p.unlock()
+		p.unlock() // unlike p.mu.Unlock, this wakes the goroutine that saves changes
 		unread, _ := x.count(firstUnread, t.end)
 		t.part.Changed = read + unread
 		t.part.Unfinished = false
 	})
 
-	// A record whose release was being saved is purged only after that change, so a second change must follow.
+	// Save twice. The first save completes the releases that were under way, and the second purges those records.
 	for range 2 {
 		p.lock()
 		change := p.mu.core.ForceChange()

@@ -14,18 +14,11 @@ import (
 // A message may crash the process that handles it. So after a leader has vanished, its successor counts a crash against
 // each record that may have been in flight, and treats it as a suspect (share/suspects.go). A planned change of leader
 // should blame no record. The old leader therefore retires each partition: it stops handing out records, and saves that
-// fact. Retire and Drain do this before the broker stops, and handOver after another broker was elected.
+// fact in the store, which is the share coordinator. There are three occasions:
 //
-// The store is the share coordinator, which keeps a partition's state by numbered writes (changes). A new leader
-// "claims" that state, which fences the previous leader. partition.mu.core, the state machine, is nil until then.
-//
-// Drain also waits for verdicts, the acknowledgements of locked messages. A job is a locked message that a receiver
-// works on. It is "bound" if its lock cannot pass to another leader, so that it would run twice. Drain waits for:
-//
-//	a bound job                                      up to the queue's LockDuration
-//	another job, while it is younger than longJob    up to drainMin
-//	a message that a gateway has passed to a client  up to drainMin
-//	unsaved changes and unwritten dead letters       up to drainMin
+//   - Retire: the broker stops.
+//   - Drain: the broker stops while others go on, so it also waits for the messages that receivers are working on.
+//   - handOver: another broker was elected. That one waits a moment in awaitHandOver.
 
 // Retire ends all deliveries before a graceful stop, and waits until the stores know that the records in flight are no
 // suspects. It gives up when ctx ends, or after requestTimeout.
@@ -62,11 +55,18 @@ const (
 	longJob = 500 * time.Millisecond
 )
 
-// Drain is Retire for a broker that is about to hand its partitions over. It also waits for the jobs whose locks would
-// end with the leadership, and which would then run twice. It leaves a third of ctx's time for the rest of the stop. It
-// does not wait after Retire: the whole cluster is stopping.
+// Drain is Retire for a broker that is about to hand its partitions over. It also waits for verdicts, the
+// acknowledgements of locked messages. A job is a locked message that a receiver works on. It is "bound" if its lock
+// cannot pass to another leader, so that it would run twice. Drain waits for:
+//
+//	a bound job                                      up to the queue's LockDuration
+//	another job, while it is younger than longJob    up to drainMin
+//	a message that a gateway has passed to a client  up to drainMin
+//	unsaved changes and unwritten dead letters       up to drainMin
+//
+// It leaves a third of ctx's time for the rest of the stop.
 func (s *Service) Drain(ctx context.Context) {
-	if s.retired.Load() {
+	if s.retired.Load() { // an earlier Retire means that the whole cluster stops, so wait only for the stores
 		s.Retire(ctx)
 		return
 	}
@@ -92,7 +92,7 @@ func (s *Service) Drain(ctx context.Context) {
 // awaitVerdicts waits for partitions that have just been retired, for one lock duration at most.
 func awaitVerdicts(ctx context.Context, partitions []*partition) {
 	began := time.Now()
-	var wait retry.Lasting // decides when a long wait is logged
+	var wait retry.Lasting // takes each poll as a failure, and says when a long wait should be logged
 	for _, p := range partitions {
 		for p.holdsUpStop(time.Since(began)) {
 			if lasted, report := wait.Failed(time.Now()); report {
@@ -148,16 +148,16 @@ func (p *partition) holdsUpStop(waited time.Duration) bool {
 // suspects, or 0 if nothing has to be saved.
 func (p *partition) retire() (change int64) {
 	p.lock()
-	defer p.unlock()
-	if p.mu.core == nil {
+	defer p.unlock()      // unlike p.mu.Unlock, this wakes the goroutine that saves changes
+	if p.mu.core == nil { // the state is not loaded yet, so nothing was handed out
 		return 0
 	}
 	return p.mu.core.Retire()
 }
 
-// awaitHandOver runs on a new leader before its claim, and gives the previous leader up to 100 ms for handOver. That
-// broker may learn of the election later than this one, and the claim would fence its last write. The stored Window is
-// how many more records it may hand out; at 0 there is nothing to wait for.
+// awaitHandOver runs on a new leader before it claims the state in the store, which fences the previous leader. That
+// broker may learn of the election later than this one, so it gets up to 100 ms for handOver. The stored Window is how
+// many more records it may hand out; at 0 there is nothing to wait for.
 func (p *partition) awaitHandOver() {
 	if p.epoch == 0 { // there is no previous leader
 		return

@@ -41,7 +41,7 @@ func (p *Replica) Join(t *backend.Txn, done func(backend.Joined)) {
 	// A producer whose batch adds the partition (KIP-890) begins each transaction with a new epoch, at sequence 0. This
 	// batch may not be its first: earlier ones may have gone to the previous leader.
 	if t.Add {
-		firstSequence = min(firstSequence, 0)
+		firstSequence = min(firstSequence, 0) // 0, unless the batch has no sequence (-1)
 	}
 	joined := backend.Joined{LeaderEpoch: role.Epoch, Guard: p.log.Txns.GuardSequence(t.Producer, t.ProducerEpoch, firstSequence)}
 	if joined.Guard == 0 { // the transaction is already open in this partition

@@ -180,7 +180,9 @@ func (h *Host) applyChanges(session *zksession.Session) *metadata.Image {
 	h.pending.topics = map[string]struct{}{}
 	h.pending.all = false
 	h.pending.Unlock()
-	h.relaxed.unlistHardened() // before applyTopic can let a topic skip syncs again
+
+	// Topics that sync again leave the list of relaxed ones. This comes first, since applyTopic may relax them anew.
+	h.relaxed.unlistHardened()
 
 	img := h.view.Image()
 	if all {
@@ -192,7 +194,8 @@ func (h *Host) applyChanges(session *zksession.Session) *metadata.Image {
 		}
 	}
 
-	// Damaged and failed replicas are closed, and their topics added, so that applyTopic opens them anew.
+	// Close the damaged replicas whose turn for repair has come, and then the failed ones. Both calls add to topics, so
+	// that applyTopic opens those replicas anew.
 	h.repairs.QuarantineGranted(img, topics, func(key logdir.Key) {
 		if p := h.ByKey(key); p != nil {
 			h.closeForReopening(p)

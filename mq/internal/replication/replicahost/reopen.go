@@ -21,11 +21,12 @@ import (
 // no new copy. Invariant: it is opened again only after the partition's state has stopped relying on it.
 //
 //  1. After a pause, the reopener checks that the directory takes writes again.
-//  2. If the replica is still named as the leader, the reopener ends its epoch.
+//  2. If the partition's state in ZooKeeper still names the replica as the leader, the reopener ends its epoch. Such a
+//     write to the state is called an amendment.
 //  3. Host.run closes the replica, and opens it as a restart would.
 //
-// An amendment is a change that this broker writes to the partition's state in ZooKeeper. That state lists a member of
-// the ISR as untrusted if it may have lost records.
+// round drives these steps. A replica that could not be opened in the first place needs none of them, so a separate
+// loop, retryOpens, just has Host.run try again.
 
 // reopenBackoff is the pause before failed replicas are opened again. It grows while they keep failing.
 var reopenBackoff = retry.Backoff{First: 2 * time.Second, Max: 5 * time.Minute}
@@ -85,6 +86,11 @@ func (r *reopener) add(p *Replica) {
 }
 
 // round passes Host.run the failed replicas that can be opened again, and reports whether another round is needed.
+// Rounds are frequent, but make an attempt only at r.due:
+//
+//   - The first round that finds a failed replica sets r.due by reopenBackoff.
+//   - An attempt that finds no replica ready is repeated after the shortest pause.
+//   - An attempt that hands replicas over clears r.due, and makes the next pause longer.
 func (r *reopener) round() (waiting bool) {
 	failed := r.failed.Take()
 	for p := range failed {
@@ -104,7 +110,7 @@ func (r *reopener) round() (waiting bool) {
 		r.due = time.Now().Add(reopenBackoff.Delay(r.attempts + 1))
 	}
 	if session := r.registeredSession(); session != nil && !time.Now().Before(r.due) {
-		r.due = time.Now().Add(reopenBackoff.First) // if no replica is ready, the pause does not grow
+		r.due = time.Now().Add(reopenBackoff.First)
 		anyReady := r.handOverReady(session, failed)
 		if anyReady {
 			r.attempts++
@@ -186,8 +192,10 @@ func (p *Replica) endEpoch(s zklayout.PartitionState) (zklayout.PartitionState, 
 		return s, false
 	}
 	next, _ := replicastate.Leave(s, p.shared.self)
+	// Leave marks the last member of an ISR as untrusted, which means that it may have lost records and cannot be
+	// elected. Undo that: this replica has synced all that it acknowledged, or else offlineReporter has marked it.
 	if len(s.ISR) < 2 {
-		next.Untrusted = s.Untrusted // it has synced all that it acknowledged, or offlineReporter has made it untrusted
+		next.Untrusted = s.Untrusted
 	}
 	return next, true
 }

@@ -15,8 +15,11 @@ import (
 // when the evidence of what was lost is already gone. So Apply works in this order:
 //
 //  1. It stores the plan's outcome in the meta file, and rewrites the log.
-//  2. It removes outdated files, and marks the partition with the DamagedFile if the log has changed.
+//  2. It removes the damaged files that the partition can do without. If the log may have lost records
+//     (contentMayDiffer), it also removes the state derived from them, and notes the loss in the DamagedFile.
 //  3. It writes a normal meta file.
+//
+// Steps 1 and 3 are needed only if the log or the meta file is damaged (rewritesLogAndMeta).
 
 // salvagingMagic begins the meta file while a salvage is applied. No release opens such a partition.
 const salvagingMagic = "VVPR"
