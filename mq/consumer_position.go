@@ -21,10 +21,15 @@ import (
 // The offset that a reset finds is committed at once, before any other offset. Otherwise a restart or a rebalance would
 // resolve "latest" again and skip the records written meanwhile.
 //
-// A partition has several offsets. fetchOffset is the next one to fetch, and position the next to yield; both hold
-// OffsetEarliest or OffsetLatest until the leader has resolved that. consumedOffset is what a commit stores, and
-// txnRewindOffset is where an aborted transaction rewinds to. commitNextReset says that the result of a reset is to be
-// committed, and that result then waits in uncommittedReset.
+// Suppose that a partition without a committed offset starts under ResetLatest, and its log ends at 50:
+//
+//	field             meaning                               at first         once the leader has responded
+//	fetchOffset       the next offset to fetch              OffsetLatest     50
+//	position          the next offset to yield              OffsetLatest     50
+//	txnRewindOffset   where an aborted transaction resumes  OffsetLatest     50
+//	consumedOffset    what a commit stores                  nothingConsumed  50
+//	commitNextReset   the reset's result needs a commit     true             false
+//	uncommittedReset  that result, until it is committed    none             50
 
 var noOffset = CommittedOffset{Offset: -1, LeaderEpoch: unknownEpoch}
 
@@ -107,8 +112,8 @@ func (c *Consumer) setStartOffsetLocked(pp *consumerPartition, offsets map[Topic
 		pp.commitNextReset = true
 		c.setResolvedOffsetLocked(pp, former.uncommittedReset)
 	case c.cfg.AutoOffsetReset == ResetNone:
-		pp.fetchOffset = OffsetCommitted
-		pp.needsSeek = true // unless OnAssigned seeks
+		pp.fetchOffset = OffsetCommitted // a placeholder, which resolveOffsets leaves alone
+		pp.needsSeek = true              // unless OnAssigned seeks
 	default:
 		pp.fetchOffset = c.resetOffsetLocked(pp.tp)
 		pp.commitNextReset = true
@@ -123,6 +128,7 @@ func (c *Consumer) setResolvedOffsetLocked(pp *consumerPartition, o CommittedOff
 	pp.fetchOffset = o.Offset
 	pp.fetchedEpoch = o.LeaderEpoch
 	pp.needsTruncationCheck = false
+	// position and txnRewindOffset change only if they hold no real offset yet.
 	pp.position.CompareAndSwap(OffsetEarliest, o.Offset)
 	pp.position.CompareAndSwap(OffsetLatest, o.Offset)
 	pp.yieldedEpoch.Store(o.LeaderEpoch)
@@ -294,6 +300,9 @@ func (c *Consumer) handleOutOfRangeLocked(pp *consumerPartition) {
 	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: offset out of range",
 		slog.String("partition", pp.tp.String()), slog.Int64("offset", pp.fetchOffset),
 		slog.String("cure", "if retention has removed unread records, raise the topic's retention.ms or retention.bytes"))
+
+	// A commit of the new start would also cover the records that were yielded and not committed. So the reset is
+	// committed automatically only if there are none.
 	lastCommit := pp.committed.Offset
 	if pp.uncommittedReset.Offset >= 0 { // is about to be committed
 		lastCommit = pp.uncommittedReset.Offset
@@ -315,7 +324,7 @@ func (c *Consumer) handleOutOfRangeLocked(pp *consumerPartition) {
 	}
 	c.repositionLocked(pp, start, unknownEpoch)
 	c.setConsumedLocked(pp, nothingConsumed)
-	pp.commitNextReset = nothingUncommitted // only then may the new position be committed automatically
+	pp.commitNextReset = nothingUncommitted
 }
 
 // handleTruncationLocked handles a leader whose log ends or diverges below the fetch offset: an unclean election lost

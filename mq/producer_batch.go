@@ -84,12 +84,12 @@ func (b *producerBatch) recycle() {
 	batchPool.Put(b)
 }
 
-// now returns the wall time in whole milliseconds. Within a millisecond it reads only the monotonic clock, which halves
-// the cost.
+// now returns a record's timestamp, in whole milliseconds. It reuses the result until the machine's next millisecond
+// begins. That check reads only the monotonic clock, which halves the cost.
 func (b *producerBatch) now() time.Time {
 	if b.stamp.IsZero() || time.Since(b.created) >= b.stampUntil {
 		now := time.Now()
-		b.stamp = time.UnixMilli(b.pp.p.c.timestampClock.Now())
+		b.stamp = time.UnixMilli(b.pp.p.c.timestampClock.Now()) // a node's clock, or else the machine's
 		restOfMillisecond := time.Millisecond - time.Duration(now.Nanosecond())%time.Millisecond
 		b.stampUntil = now.Sub(b.created) + restOfMillisecond
 	}

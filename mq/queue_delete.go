@@ -15,9 +15,11 @@ import (
 
 // This file purges and deletes queues.
 //
-// Other groups may read a queue's topics, and must keep their messages. So both operations first ask a broker
-// (queueadmin.Users) which topics are Used, by another group or because no queue has created them. The others are
-// Unused. A redrive sends dead letters back to their queue, and keeps its progress in a consumer group.
+// Other groups may read a queue's topics, and must keep their messages. So both operations first send queueadmin.Users
+// to the queue's coordinator, which sorts the topics into two lists:
+//
+//   - Used: another group reads the topic, or no queue has created it.
+//   - Unused: the topic belongs to this queue alone.
 
 // Purge finishes the queue's messages without handling them, and returns their number: those that are ready, retrying,
 // blocked by their key or delayed. It skips locked messages and dead letters, and works while receivers run. Messages
@@ -76,7 +78,7 @@ func (q *Queue) delete(ctx context.Context) (kept []string, _ error) {
 
 	// One request deletes a queue whose topics are gone. If the coordinator declines, the steps below do it.
 	if q.cfg.DeadLetters == "" {
-		err := q.tryAtCoordinator(ctx, queueadmin.DeleteOrphan, queueadmin.Queue{Topics: q.topics[:1]})
+		err := q.tryAtCoordinator(ctx, queueadmin.DeleteOrphan, queueadmin.Queue{Topics: q.topics[:1]}) // that of priority 0
 		if errors.Is(err, ErrNonEmptyGroup) {
 			return nil, err
 		}
@@ -106,7 +108,8 @@ func (q *Queue) delete(ctx context.Context) (kept []string, _ error) {
 	}
 	q.forgetTopics()
 
-	// Without dead letters the client needs no right on the group of redrives.
+	// A redrive sends dead letters back to their queue, and keeps its progress in a consumer group. Without dead
+	// letters the client needs no right on that group.
 	err = q.deleteRedriven(ctx)
 	excused := queue.DeadLetters == "" && errors.Is(err, ErrGroupAuthorizationFailed)
 	if err != nil && !excused {
@@ -154,7 +157,7 @@ func (q *Queue) deleteUnusedTopics(ctx context.Context, queue queueadmin.Queue, 
 // forgetTopics makes the next use of the Queue create its topics anew.
 func (q *Queue) forgetTopics() {
 	q.created.done.Store(false)
-	q.deletesFinished.Store(false)
+	q.deletesFinished.Store(false) // they get QueueConfig.DeleteFinished only once that is declared again
 }
 
 // deleteRedriven deletes the group that holds the progress of redrives, but not a queue that has its name.

@@ -20,6 +20,12 @@ import (
 // Client.Request gets its replies through the topic "<topic>.replies". All requests of a client to one topic share an
 // inbox, which reads one partition of that reply topic. Other clients may use the same partition, so each request id
 // begins with the inbox's random name, and the inbox ignores the other replies.
+//
+// An inbox ends in one of three ways. Each closes its consumer, so that run returns and refuses further requests.
+//
+//   - The client is closed.
+//   - One of its two topics is deleted, and no request uses it: the inbox is "retired" (retireIfObsoleteLocked).
+//   - The reply topic is created again without the inbox's partition (acquireExistingInbox).
 
 // inbox sends a client's requests to one topic, and reads one partition of the reply topic.
 type inbox struct {
@@ -39,8 +45,7 @@ type inbox struct {
 	retired bool
 }
 
-// inbox returns the inbox for a topic, for one call of request. Its producer and consumer end with the client, or when
-// one of its topics is deleted and no request waits.
+// inbox returns the inbox for a topic, for one call of request.
 func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
 	if in, err := c.acquireExistingInbox(ctx, topic); in != nil || err != nil {
 		return in, err
@@ -89,6 +94,7 @@ func (c *Client) acquireExistingInbox(ctx context.Context, topic string) (*inbox
 		return in, nil
 	}
 
+	// The reply topic now has fewer partitions, so a new inbox must replace this one.
 	in.release()
 	if c.inboxes.CompareAndDelete(topic, in) {
 		in.closeClients()
@@ -97,7 +103,7 @@ func (c *Client) acquireExistingInbox(ctx context.Context, topic string) (*inbox
 }
 
 // request sends a record with the inbox's reply address, and yields the replies. It releases the inbox, which
-// Client.inbox has acquired for this call.
+// Client.inbox has acquired for this call. producer is in.producer, unless the caller has its own.
 func (in *inbox) request(ctx context.Context, producer *Producer, r *Record, w *requester, yield func(*Message, error) bool) error {
 	defer in.release()
 	id := in.register(w)
@@ -206,7 +212,8 @@ func (in *inbox) metadataChanged() {
 	in.retireIfObsoleteLocked()
 }
 
-// acquire counts a running request, until release. It returns false if the inbox is retired and must not be used.
+// acquire counts a running request, until release. It returns false if the inbox is retired and must not be used; its
+// count then no longer matters.
 func (in *inbox) acquire() bool {
 	in.mu.Lock()
 	defer in.mu.Unlock()

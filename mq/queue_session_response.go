@@ -14,21 +14,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// This file handles the responses of a receiver's share session (queue_session.go), on the connection's reading
-// goroutine. A response confirms or refuses the verdicts that its request carried. An error about one partition pauses
-// fetching until the next tick. An error about the session ends the link, and the session starts again without locks.
+// This file handles the responses of a share session (queue_session.go), on the connection's reading goroutine.
 //
-// A lease is a fetched message whose lock the session holds. A verdict is an acknowledgement: it accepts, releases or
-// rejects a message, or renews its lock. The link is the session's connection. A lease or verdict that loses its
-// session is an "orphan", whose lock the receiver tries to reclaim. A suspect is a message that may have caused a
-// crash, and "isolation" is the receiver's state while it runs suspects alone.
+//   - Every response confirms or refuses its request's verdicts: the acknowledgements that accept, release or reject a
+//     message, or renew its lock (finishCallLocked).
+//   - A fetch also brings leases: messages that the broker has locked for the session (applyFetchLocked).
+//   - An error about one partition pauses fetching until the session's timer ticks (partitionFailedLocked).
+//   - An error about the session disconnects it, and it starts again without locks.
 //
 // s.r is the receiver (one call of Receive or Messages), s.r.q its Queue, and s.r.q.c the Client. A receiver has one
-// group member for each priority, and a member has a session with each broker. A tick is the session's periodic timer.
-//
-// Handlers should not take a low priority while a higher one has messages at a broker. So each fetch updates
-// s.backlogExpectedAt. A full fetch, for example, sets it to now, and lower priorities then wait up to backlogWaitMax
-// for the next response. A fetch that has drained the broker sets it to zero, and they go ahead.
+// group member for each priority, and a member has a session with each broker.
 
 // handleResponse handles the call's response. It decodes the records before it takes the mutex.
 func (call *shareCall) handleResponse(body []byte, readErr error) {
@@ -38,7 +33,7 @@ func (call *shareCall) handleResponse(body []byte, readErr error) {
 	s := call.s
 	s.r.mu.Lock()
 	defer s.r.mu.Unlock()
-	if s.conn != call.conn { // the session has given up that link
+	if s.conn != call.conn { // the session has given up that connection
 		return
 	}
 	if decodeErr != nil {
@@ -77,7 +72,7 @@ func (s *shareSession) applyResponseLocked(call *shareCall, resp kmsg.Response, 
 	if !isFetch {
 		return s.applyAckLocked(call, resp.(*kmsg.ShareAcknowledgeResponse))
 	}
-	// Such a fetch has asked for the locks of orphans, and not for new records.
+	// Such a fetch has asked to get back locks that a session has lost (queue_reclaim.go), and not for new records.
 	if call.reclaims != nil {
 		return s.applyReclaimLocked(call, result, fetched.AcquisitionLockTimeoutMillis)
 	}
@@ -123,7 +118,7 @@ func (s *shareSession) applyAckLocked(call *shareCall, acked *kmsg.ShareAcknowle
 	if acked.UnknownTags.Len() > 0 && len(refused) == 0 {
 		s.applyCancellationsLocked(wire.Tagged(&acked.UnknownTags, wire.CancelledTag))
 	}
-	if s.r.isolation.active {
+	if s.r.isolation.active { // the receiver runs messages alone that may have caused a crash (queue_isolation.go)
 		s.r.advanceIsolationLocked()
 	}
 	return err
@@ -165,9 +160,9 @@ func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, loc
 			l.renewalPending = false
 		}
 		if locksInDoubt(cause) {
-			s.orphanVerdictLocked(*v, cause)
+			s.orphanVerdictLocked(*v, cause) // keeps the verdict as an "orphan", if its lock can be reclaimed
 		} else {
-			s.r.loseVerdict(v, cause)
+			s.r.loseVerdict(v, cause) // fails it with ErrLockLost
 		}
 		// One verdict on a lost lock makes the broker refuse all verdicts for that partition, so it still holds the
 		// other locks. If the session cannot reclaim those, it frees them by ending.
@@ -185,13 +180,13 @@ func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, loc
 
 // confirmVerdictLocked completes a verdict that the broker has applied.
 func (s *shareSession) confirmVerdictLocked(v *verdict, sentAt time.Time) {
-	if v.failedLease != nil {
+	if v.failedLease != nil { // the verdict reports a failed delivery
 		v.failedLease.logFailureLocked(v)
 	}
 	v.finish(nil)
 	if l := v.renewedLease; l != nil && s.leases[l.leaseKey] == l {
 		l.lockedAt = sentAt
-		l.savedCompany = cmp.Or(v.Company, l.savedCompany) // whether the message runs alone
+		l.savedCompany = cmp.Or(v.Company, l.savedCompany) // a renewal may tell the broker whether a suspect runs alone
 		l.renewalPending = false
 	}
 }
@@ -219,13 +214,13 @@ func locksInDoubt(cause error) bool {
 	return false
 }
 
-// applyFetchLocked applies the result of a fetch:
+// applyFetchLocked applies the result of a fetch.
 //
-//  1. It completes the verdicts that the fetch carried, and handles the errors of partitions.
-//  2. It records whether the broker is empty, or probably has more messages.
-//  3. It makes the new leases ready for the handlers.
-//  4. It decides whether the session pauses, lets another session fetch, or collects verdicts before its next fetch.
+// Handlers should not take a low priority while a higher one has messages at a broker. So a fetch that suggests more
+// messages sets s.backlogExpectedAt to now, and lower priorities then wait up to backlogWaitMax for the next response.
+// A fetch that has drained the broker sets it to zero, and they go ahead.
 func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lockMillis int32) error {
+	// 1. Record what the response tells about the broker.
 	expectedBeforeFetch := s.backlogExpectedAt
 	hadBacklog := s.expectsBacklog()
 	s.pendingFetch = nil
@@ -233,17 +228,17 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 	if result.suggestsMore(call) {
 		s.backlogExpectedAt = time.Now()
 	}
-	s.balanceAfterFetchLocked(call, result)
-
+	s.balanceAfterFetchLocked(call, result) // retries and new messages share the handlers' time
 	s.applyNoticeLocked(result.notice)
 	if result.clock.brokerMillis != 0 {
-		s.clock = result.clock
+		s.clock = result.clock // messages expire by the broker's time
 	}
+
+	// 2. Complete the verdicts that the fetch carried, and handle the errors of partitions.
 	if err := s.finishCallLocked(call, result.verdictErrs, lockMillis); err != nil {
 		return err
 	}
-
-	s.sessionFailures = retry.Lasting{}
+	s.sessionFailures = retry.Lasting{}                                            // ends a run of failures, which is timed for the log
 	if len(result.fetchErrs)+len(result.verdictErrs) == 0 && !s.expectsBacklog() { // the broker has tried every partition
 		s.partitionFailures = retry.Lasting{}
 	}
@@ -251,13 +246,15 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 		s.partitionFailedLocked(part, cause)
 	}
 
+	// 3. Record whether the fetch was empty. skipped has verdicts for locked offsets without a message for this queue.
 	if len(result.leases)+len(result.skipped) > 0 {
 		call.conn.NoteRecordsFetched()
 	} else {
 		s.applyEmptyFetchLocked(call, result, expectedBeforeFetch)
 	}
 
-	s.verdicts = append(s.verdicts, result.skipped...) // for locked offsets that hold no message for this queue
+	// 4. Make the new leases ready for the handlers.
+	s.verdicts = append(s.verdicts, result.skipped...)
 	s.limitUnforwardedLocked(result)
 	if len(result.leases) > 0 {
 		// The broker says for how long the session may collect accepts before it sends them.
@@ -267,12 +264,15 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 	for i := range result.leases {
 		s.addLeaseLocked(&result.leases[i], call)
 	}
-	s.isolateAfterFetchLocked(result)
+	s.isolateAfterFetchLocked(result) // begins or goes on to run suspects alone
+
+	// 5. Decide when to fetch again.
 	s.paceAfterFetchLocked(call, len(result.leases), hadBacklog)
 	return nil
 }
 
-// applyEmptyFetchLocked records whether a fetch without records shows that the broker is empty.
+// applyEmptyFetchLocked records whether a fetch without records shows that the broker is empty. Two parties
+// need to know: the emptyCheck of a loop with QueueConfig.WaitMax, and with StrictPriorities the lower priorities.
 func (s *shareSession) applyEmptyFetchLocked(call *shareCall, result *fetchResult, expectedBeforeFetch time.Time) {
 	if s.emptyCheckPendingLocked() && share.ParseNotice(result.notice).Reserved {
 		// A new leader reserves messages for their earlier holders. They may become free, so the session asks again.
@@ -281,12 +281,12 @@ func (s *shareSession) applyEmptyFetchLocked(call *shareCall, result *fetchResul
 	}
 	if s.provesEmptyLocked(call, result) {
 		s.lastEmptyFetch = s.lastFetch
-		if s.r.emptyCheck.begun() { // a loop with QueueConfig.WaitMax waits to learn that the queue is empty
+		if s.r.emptyCheck.begun() {
 			s.r.wakeHandlers.Broadcast()
 		}
 		return
 	}
-	if !s.r.q.cfg.StrictPriorities || s.member.priority == 0 {
+	if holdsUpLower := s.r.q.cfg.StrictPriorities && s.member.priority != 0; !holdsUpLower {
 		return
 	}
 
@@ -294,8 +294,19 @@ func (s *shareSession) applyEmptyFetchLocked(call *shareCall, result *fetchResul
 	if call.interrupted { // the session has cut the fetch short, by sending an acknowledgement behind it
 		s.backlogExpectedAt = time.Now()
 	} else if time.Since(expectedBeforeFetch) < backlogWaitMax {
-		s.backlogExpectedAt = expectedBeforeFetch
+		s.backlogExpectedAt = expectedBeforeFetch // their wait keeps its former deadline
 	}
+}
+
+// provesEmptyLocked reports whether a fetch without records shows that the broker has no message for the session. It
+// does not if the broker has left out a partition, if suspects wait, if the fetch asked only for a suspect or only for
+// new messages, or if a vivarium broker has cut the fetch short because an acknowledgement came behind it.
+func (s *shareSession) provesEmptyLocked(call *shareCall, result *fetchResult) bool {
+	searchedAll := len(result.fetchErrs) == 0 && !result.throttledAtOpen && !s.partitionsChangedLocked()
+	noSuspects := !share.ParseNotice(result.notice).Suspects && s.r.isolation.fetcher != s
+	ranToEnd := !call.interrupted || !s.r.onVivarium
+	tookAnyKind := noSuspects && call.prefers != share.NewOnly
+	return searchedAll && tookAnyKind && ranToEnd
 }
 
 // paceAfterFetchLocked decides when the next fetch is sent. fetched is the number of new leases, and hadBacklog says
@@ -322,9 +333,10 @@ func (s *shareSession) paceAfterFetchLocked(call *shareCall, fetched int, hadBac
 
 // addLeaseLocked makes a fetched message ready for the handlers.
 func (s *shareSession) addLeaseLocked(l *lease, call *shareCall) {
-	if s.r.q.cfg.onlyForwards() { // the copy does not keep the array of all fetched leases alive
+	if s.r.q.cfg.onlyForwards() { // a gateway's receiver; the copy does not keep all leases of the fetch in memory
 		l = &lease{message: l.message, leaseKey: l.leaseKey, member: s.member, session: s, deliveries: l.deliveries, size: l.size, retry: l.retry, crashes: l.crashes}
 	}
+	// The new lock replaces any earlier one on the same message.
 	if old := s.leases[l.leaseKey]; old != nil {
 		old.loseLocked()
 	}
@@ -375,6 +387,7 @@ func (s *shareSession) limitUnforwardedLocked(result *fetchResult) {
 		return
 	}
 
+	// The remark tells the broker that no handler saw the message, and that this delivery does not count.
 	for i := exempt; i < len(result.leases); i++ {
 		key := result.leases[i].leaseKey
 		if old := s.leases[key]; old != nil {
@@ -385,15 +398,4 @@ func (s *shareSession) limitUnforwardedLocked(result *fetchResult) {
 	result.leases = result.leases[:exempt]
 	s.pausedUntilTick = true
 	s.backlogExpectedAt = time.Now() // lower priorities must not overtake
-}
-
-// provesEmptyLocked reports whether a fetch without records shows that the broker has no message for the session. It
-// does not if the broker has left out a partition, if suspects wait, if the fetch asked only for a suspect or only for
-// new messages, or if a vivarium broker has cut the fetch short because an acknowledgement came behind it.
-func (s *shareSession) provesEmptyLocked(call *shareCall, result *fetchResult) bool {
-	searchedAll := len(result.fetchErrs) == 0 && !result.throttledAtOpen && !s.partitionsChangedLocked()
-	noSuspects := !share.ParseNotice(result.notice).Suspects && s.r.isolation.fetcher != s
-	ranToEnd := !call.interrupted || !s.r.onVivarium
-	tookAnyKind := noSuspects && call.prefers != share.NewOnly
-	return searchedAll && tookAnyKind && ranToEnd
 }

@@ -13,9 +13,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
 )
 
-// A call is one request in progress, and is done once it has its response. The janitor is the server's periodic check
-// of all connections, and counts time in ticks. A test's hook can intercept a request, to delay it for example.
-
 // conn is one client's connection. Two goroutines serve it: the reader (reader.go) reads requests and calls their
 // handlers, and the writer (conn_write.go) sends the responses.
 //
@@ -29,75 +26,66 @@ type conn struct {
 	remote         string
 	host           string // the client's address without its port
 	listenerConfig *Listener
-	// client is set by the reader before any call can read it.
+	// client is set by the reader before any handler can read it.
 	client acl.Client
-	// unauthenticated is the connection's element in the server's list of that name, and the server's mutex guards it.
-	// openedAtTick is the janitor's tick at which the connection was accepted.
-	unauthenticated *list.Element
-	openedAtTick    int64
-	// overLimit reports that the connection was admitted beyond the limits, as a broker's. The server's mutex guards
-	// it.
-	overLimit bool
 
-	// hasMovedRecords reports that the client has produced or fetched on this connection. The reader owns it.
-	hasMovedRecords bool
-	// librdkafka reports that the client is that library; the reader owns the field. owesOffsets is set from such a
-	// client's AddOffsetsToTxn to the end of its transaction. librdkafka can hang in that phase until a connection
-	// closes, so the server closes this one if it stays idle.
-	librdkafka  bool
-	owesOffsets atomic.Bool
-	process     atomic.Pointer[string] // the result of Config.ProcessOf; nil before the first ApiVersions
+	// The server's mutex guards these two.
+	unauthenticated *list.Element // the connection's element in the server's list of that name
+	overLimit       bool          // it was admitted beyond the connection limits, because it may be a broker's
 
-	// The fetch sessions of a follower and of a consumer, and the state of other fetches. The reader owns them.
-	followerSession *fetchSession
-	consumerSession *consumerSession
-	fetch           *fetchOp
-	// shares is set if share sessions may depend on the connection. The reader owns it.
-	shares *shareWaits
-	// brokerFailed is set if the server closes all its connections. The queues then keep the acquisition locks that
-	// the client can reclaim.
-	brokerFailed atomic.Bool
-	// shared is set if the connection carries many share sessions (shared.go). The reader owns it. On such a
-	// connection, lastRequestAt is the arrival time of the latest request.
+	// The reader owns these.
+	hasMovedRecords bool             // the client has produced or fetched on this connection
+	librdkafka      bool             // the client is that library
+	followerSession *fetchSession    // the fetch session, if the client is a follower
+	consumerSession *consumerSession // the fetch session, if it is a consumer
+	fetch           *fetchOp         // the state of other fetches
+	polls           chan func()      // passes work to the goroutine of startPolls; the reader closes it at its end
+	shares          *shareWaits      // set if share sessions may depend on the connection
+	relay           *relayLink       // for publish and subscribe without storage; set by the first such request
+
+	// A shared connection carries many share sessions (shared.go). The reader owns shared and overQuota.
 	shared        bool
-	lastRequestAt atomic.Int64
-	// overQuota limits a shared connection to sharedRequestRate while its client is over the quota. The reader owns it.
-	overQuota tokenbucket.Bucket
-	// relay is the connection's link to the relay, which passes messages to subscribers without storing them. The first
-	// relay request sets it, and the reader owns it.
-	relay *relayLink
+	overQuota     tokenbucket.Bucket // limits it to sharedRequestRate while its client is over the quota
+	lastRequestAt atomic.Int64       // when its latest request arrived
+
+	// The janitor is the server's periodic check, which closes idle and stalled connections. These times are its ticks.
+	openedAtTick int64        // when the connection was accepted
+	lastFrame    atomic.Int64 // when the last request began to arrive
+	frameSince   atomic.Int64 // since when a request is being read; 0 if none is
+	writeSince   atomic.Int64 // since when a response is being written; 0 if none is
+	writerUntil  atomic.Int64 // until when the client counts as having just produced or committed (Server.HasWriters)
+
+	// owesOffsets is set from librdkafka's AddOffsetsToTxn to the end of its transaction. That library can hang in this
+	// phase until a connection closes, so the server closes this one if it stays idle.
+	owesOffsets atomic.Bool
+	// process names the broker's process if the client runs in it too, and is "" otherwise. ApiVersions sets it.
+	process atomic.Pointer[string]
+	// brokerFailed is set when the server closes all its connections. The client is then not at fault, so the queues
+	// keep the acquisition locks that it can reclaim.
+	brokerFailed atomic.Bool
 	// backup is set by the first request of a backup. Only the reader sets it.
 	backup atomic.Pointer[backupLink]
-	// polls passes fetches to the goroutine of startPolls. The reader creates it, and closes it when no fetch waits.
-	polls chan func()
-
-	// These times are ticks of the janitor, which closes idle and stalled connections.
-	lastFrame   atomic.Int64 // when the last request began to arrive
-	frameSince  atomic.Int64 // since when a request is being read; 0 if none is
-	writeSince  atomic.Int64 // since when a response is being written; 0 if none is
-	writerUntil atomic.Int64 // until when the connection counts for Server.HasWriters
-
-	// passwordWithdrawn reports whether the password of the latest login has been deleted or replaced. Once it is set,
-	// the principal is final.
+	// passwordWithdrawn reports whether the password of the latest login has been deleted or replaced. Once the pointer
+	// is not nil, client.Principal no longer changes, so other goroutines may read it.
 	passwordWithdrawn atomic.Pointer[func() bool]
 
 	mu struct {
 		sync.Mutex
-		queue      []*call // in order; the head is the next to be written
+		queue      []*call // the requests in progress, in order; a call is done once it has its response
 		due        []*call // scratch space of the goroutine that writes
 		unsent     int     // bytes of done calls in queue
 		writing    bool    // a goroutine is writing to nc, without the mutex
 		closed     bool
 		draining   bool      // no more requests are read
 		mutedUntil time.Time // a quota suspends reading until then
-		interrupt  func()    // ends the wait of a test's hook; may be nil
-		// hookedFetch is the latest request if that is a Fetch or ShareFetch which a test's hook has left alone, and
-		// hookedWait is its wait once that has begun.
-		hookedFetch *call
-		hookedWait  longPoll
 		// sessions has the calls of a shared connection that are not in queue yet, and sessionCalls counts them.
 		sessions     map[sessionName]*sessionCalls
 		sessionCalls int
+
+		// These serve a test's hook, which can intercept a request, to delay it for example.
+		interrupt   func()   // ends the hook's wait; may be nil
+		hookedFetch *call    // the latest request, if that is a Fetch or ShareFetch which the hook has let pass
+		hookedWait  longPoll // that fetch's wait for records, once it has begun; kept so that it can be ended early
 	}
 	ready       *sync.Cond // the head of the queue is done, or the connection is closed
 	queueShrunk *sync.Cond // the queue has become shorter

@@ -14,8 +14,13 @@ import (
 // This file reads a client's frames: each is a length of 4 bytes and a request.
 //
 // Incomplete requests must not fill the heap. So the buffer starts small, and grows with the bytes that have arrived,
-// not with the length that a frame announces. A large buffer also needs a slot of frontend.largeBuffers, a semaphore
-// that all connections share. The unread bytes are buf[from:].
+// not with the length that a frame announces. The unread bytes are buf[from:].
+//
+//   - Up to 16 KiB, the buffer may grow whenever a read fills it.
+//   - Beyond that, it doubles only for a frame that does not fit, and no further than that frame needs.
+//   - To grow when it holds over 64 KiB, it needs a slot of frontend.largeBuffers, a semaphore that all connections
+//     share. It then grows eightfold.
+//   - A buffer of over 64 KiB is dropped after its frame, and its slot is released.
 
 const (
 	clientReadMin   = 2 << 10  // the initial buffer: there may be thousands of idle connections
@@ -99,7 +104,7 @@ func (q *requestReader) discardConsumed() {
 
 // grow enlarges the buffer. It returns io.EOF if the connection ends during the wait for a slot.
 func (q *requestReader) grow() error {
-	// A buffer counts as large once it holds more than the longest frame that may open a connection.
+	// The frame that opens a connection, of helloFrameBytesMax (64 KiB) at most, never waits for a slot.
 	if !q.hasLargeBuffer && len(q.buf) > helloFrameBytesMax+4 {
 		if !q.acquireSlot(q.c.front.largeBuffers) {
 			return io.EOF

@@ -16,18 +16,13 @@ import (
 //  2. Events still wake the loop. countSleptTicks then adds the ticks that have passed to both clocks.
 //  3. If the events were only signs of life, such as pings, the sleep goes on. Otherwise wakeIfBusy ends it.
 //
-// A short sleep lasts up to beat.IdlePeriod (100 ms). A server without peers that stays idle takes long sleeps of
-// beat.QuietPeriod (1 s). Sleeps end at multiples of their period, so that all parts of a process wake together. Tests
-// may set s.pace, which stretches the timers of an idle cluster instead.
-//
-// Times are uptimes. s.tick is the loop's period, not ZooKeeper's TickTime. s.idleSleep is the current sleep: until is
-// its end, or 0 while the loop is awake, and ticksLeft counts its ticks that Zab has not been told of. A "touch" asks
-// the leader to renew the sessions whose clients were heard. s.lead is nil unless this server is an established leader.
+// s.tick is the loop's period, not ZooKeeper's TickTime. Points in time are uptimes: durations since s.started.
 
 // sleepsInSyncLimit is the least number of sleeps that fit into SyncLimit. A sleeping leader pings once per sleep.
 const sleepsInSyncLimit = 5
 
-// sleepTicks returns the length of a short sleep, in ticks. If it is below 2, the server never sleeps.
+// sleepTicks returns the length of an ordinary, short sleep in ticks: beat.IdlePeriod (100 ms) at most. If it is below
+// 2, the server never sleeps.
 func (s *Server) sleepTicks() int {
 	if s.cfg.LocalSessions { // connections then read the session clock, which stands still during a sleep
 		return 0
@@ -37,16 +32,18 @@ func (s *Server) sleepTicks() int {
 
 // scheduleTick sets the timer after a tick: for the next tick or, if the server is idle, for the end of a sleep.
 func (s *loop) scheduleTick() {
-	busy := s.activeSinceTick
-	hasSlept := s.idleSleep.until != 0
+	busy := s.activeSinceTick          // some event was more than a sign of life
+	hasSlept := s.idleSleep.until != 0 // until is the end of the sleep, or 0 while the loop is awake
 	s.activeSinceTick = false
 	s.idleSleep = idleSleep{}
-	// A test's cluster is not idle during an election, a disk write, or a disk fault that turns clients away.
+
+	// Only tests set s.pace. It stretches all timers of an idle cluster, which then needs no sleeps. Wake reports that
+	// the cluster is not idle: there is an election, a disk write, or a disk fault that turns clients away.
 	if !s.role.Established || s.outstandingWrite != nil || s.front.steppedAside.isSet() {
 		s.pace.Wake()
 	}
-	if busy || s.sleepTicks() < 2 || s.pace.Idle() {
-		s.ticker.Again()
+	if busy || s.sleepTicks() < 2 || s.timersStretched() {
+		s.ticker.Again() // an ordinary tick
 		return
 	}
 
@@ -60,19 +57,22 @@ func (s *loop) scheduleTick() {
 	s.idleSleep = idleSleep{
 		until:       now + length,
 		ticksLeft:   int((length - s.tick/2) / s.tick), // rounded, and without the tick that ends the sleep
-		touchesLeft: 1 + int(2*length/s.cfg.TickTime),  // two in a TickTime, as when awake
+		touchesLeft: 1 + int(2*length/s.cfg.TickTime),  // for onClientHeard: two in a TickTime, as when awake
 	}
 	s.ticker.Reset(length)
 }
 
-// sleepLength returns how long a sleep that begins now would last. A long sleep only follows another sleep.
+func (s *loop) timersStretched() bool { return s.pace.Idle() }
+
+// sleepLength returns how long a sleep that begins now would last. A long sleep, of beat.QuietPeriod (1 s), only
+// follows another sleep. Sleeps end at multiples of their period, so that all parts of a process wake together.
 func (s *loop) sleepLength(now time.Duration, hasSlept bool) time.Duration {
 	period := time.Duration(s.sleepTicks()) * s.tick
 	if hasSlept && now >= s.shortSleepsUntil && s.maySleepLong() {
 		period = beat.QuietPeriod
 	}
 	length := beat.Next(s.tick/2, period) // to the next multiple of period that is over half a tick away
-	if s.lead != nil {
+	if s.lead != nil {                    // this server is an established leader
 		return min(length, s.reaper.IdleFor(now)) // wake for the next check of containers and TTL znodes
 	}
 	return length
@@ -83,7 +83,8 @@ func (s *loop) sleepLength(now time.Duration, hasSlept bool) time.Duration {
 // margin gives them time to be heard afterwards.
 const sleepsInSession = 3
 
-// maySleepLong reports whether a sleep may last for beat.QuietPeriod. Only a server without peers sleeps so long.
+// maySleepLong reports whether a sleep may last for beat.QuietPeriod. Only a leader without peers sleeps so long, and
+// not while its reserve of disk space needs a refill.
 func (s *loop) maySleepLong() bool {
 	if s.lead == nil || s.zab.HasPeers() || s.disk.reserves.ReserveShort() {
 		return false
@@ -96,7 +97,8 @@ func (s *loop) maySleepLong() bool {
 func (s *loop) idleFor(d time.Duration) bool {
 	unfinished := s.hasOldVersions || s.mustDiscardHistory || s.snapshots.compactDue || !s.digests.Idle()
 	damaged := len(s.damageToRewrite) > 0 || s.rewrite != nil || s.damageToRepair != nil
-	if s.front.anyHeardSinceTouch.Load() || unfinished || damaged || len(s.requests) > 0 {
+	renewalDue := s.front.anyHeardSinceTouch.Load() // a client was heard, and its session is not renewed yet
+	if renewalDue || unfinished || damaged || len(s.requests) > 0 {
 		return false
 	}
 	if s.lead == nil {
@@ -112,20 +114,22 @@ func (s *loop) idleFor(d time.Duration) bool {
 const shortSleepTime = time.Minute
 
 // countSleptTicks advances the clocks by the part of a sleep that has passed.
-//
-// If the loop wakes late, the process may have been paused ever since the loop last ran. The session clock then counts
-// no more than a short sleep.
 func (s *loop) countSleptTicks() {
 	if s.idleSleep.until == 0 {
 		return
 	}
 	uptime := time.Since(s.started)
 	sleptUntil := min(uptime, s.idleSleep.until)
-	ticksAhead := int((s.idleSleep.until - sleptUntil - 1) / s.tick) // without the tick that ends the sleep
+
+	// Zab's clock. ticksLeft counts the ticks inside the sleep that Zab has not been told of. With a tick of 20 ms, a
+	// sleep from 0 to 100 begins with 4: those at 20, 40, 60 and 80. At 50, two are still ahead, so two have passed.
+	ticksAhead := int((s.idleSleep.until - sleptUntil - 1) / s.tick) // -1: a tick that is due just now has passed
 	ticksPassed := max(s.idleSleep.ticksLeft-ticksAhead, 0)
 	s.zab.SkippedTicks(ticksPassed)
 	s.idleSleep.ticksLeft -= ticksPassed
 
+	// The session clock, which last advanced at sessionClockAt. If the loop wakes late, the process may have been
+	// paused ever since, so no more than a short sleep counts.
 	slept := sleptUntil - s.sessionClockAt
 	if wokeLate := uptime-s.idleSleep.until > s.cfg.TickTime; wokeLate {
 		slept = min(slept, beat.IdlePeriod)
@@ -135,7 +139,7 @@ func (s *loop) countSleptTicks() {
 	s.sessionClockAt = sleptUntil
 }
 
-// wakeIfBusy ends a sleep if events have arrived. The next tick comes when it would have without the sleep.
+// wakeIfBusy ends a sleep if there is work. The next tick comes when it would have without the sleep.
 func (s *loop) wakeIfBusy() {
 	if s.idleSleep.until == 0 {
 		return
@@ -158,10 +162,11 @@ func (e *event) signOfLife() bool {
 	return e.kind == eventClientHeard
 }
 
-// onClientHeard has the leader renew the sessions at once if the loop sleeps, but no more often than ticks would.
+// onClientHeard sees to a "touch", which asks the leader to renew the sessions whose clients were heard. A sleeping
+// loop sends it at once, but no more often than ticks would.
 func (s *loop) onClientHeard() {
 	if s.idleSleep.touchesLeft == 0 {
-		s.activeSinceTick = true
+		s.activeSinceTick = true // the loop wakes or stays awake, and leaves the touch to its ticks
 		return
 	}
 	s.idleSleep.touchesLeft--

@@ -59,7 +59,9 @@ func Open(disk vfs.FS, dataDir, logDir string, snapshot func() int64) *Keeper {
 	for i, path := range paths {
 		r := reserve.Open(disk, filepath.Join(path, reserve.FileName), func(error) { k.reserveShort.Store(true) })
 		k.dirs = append(k.dirs, &reservedDir{Reserve: r, path: path, holdsSnapshots: i == 0})
-		mustLeave := func(name string, _ int) int64 { // only this directory's files may use its reserve
+		// mustLeave returns how much of this reserve a write to the named file may not use: only the directory's own
+		// files draw on it.
+		mustLeave := func(name string, _ int) int64 {
 			if containingDir(paths, name) != i {
 				return reserve.All
 			}

@@ -15,8 +15,15 @@ type Distribution struct {
 
 // Values below 8 have a bucket each. Every higher power of two is split into 8 buckets, by the summarySubBits bits that
 // follow a value's leading 1. So a bucket gives a value to within an eighth.
+//
+//	values    buckets   values in a bucket
+//	0 to 7    0 to 7    1
+//	8 to 15   8 to 15   1
+//	16 to 31  16 to 23  2
+//	32 to 63  24 to 31  4
 const (
 	summarySubBits = 3
+	subBuckets     = 1 << summarySubBits
 	summaryBuckets = (64 - summarySubBits) << summarySubBits
 )
 
@@ -38,20 +45,22 @@ func (s *Summary) counts() []atomic.Uint32 {
 }
 
 func bucketOf(v uint64) int {
-	if v < 1<<summarySubBits {
+	if v < subBuckets {
 		return int(v)
 	}
-	exp := bits.Len64(v) - 1 - summarySubBits
-	return (exp+1)<<summarySubBits + int(v>>exp)&(1<<summarySubBits-1)
+	dropped := bits.Len64(v) - 1 - summarySubBits // the low bits that make no difference: 2 for 45, or 0b1_011_01
+	sub := int(v>>dropped) & (subBuckets - 1)     // 0b011
+	return (dropped+1)*subBuckets + sub           // 27
 }
 
 // bucketLeast is the smallest value of a bucket.
 func bucketLeast(i int) int64 {
-	if i < 1<<summarySubBits {
+	if i < subBuckets {
 		return int64(i)
 	}
-	exp := i>>summarySubBits - 1
-	return int64(1<<summarySubBits+i&(1<<summarySubBits-1)) << exp
+	dropped := i/subBuckets - 1
+	sub := i % subBuckets
+	return int64(subBuckets+sub) << dropped // adding subBuckets restores the leading 1
 }
 
 // Observe counts one value. A negative value counts as 0.
@@ -110,7 +119,7 @@ func Merge(all ...*Summary) Distribution {
 			inBuckets += n
 		}
 	}
-	d.Min = max(least-1, 0)
+	d.Min = max(least-1, 0) // least is the minimum plus one
 
 	percentile := func(perMille int64) int64 {
 		rank := (inBuckets*perMille + 999) / 1000 // rounded up

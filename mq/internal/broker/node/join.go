@@ -26,9 +26,6 @@ import (
 // A node without data, called fresh, first checks that its start does no harm (checkStart). Every node waits for a
 // leader (awaitEnsemble), and becomes a member at its current address (becomeMember). If the ensemble has moved, the
 // node also waits until the brokers at the former addresses are no longer registered (awaitFormerBrokers).
-//
-// requestAddress asks the other nodes to look for this node at its current address. It fails if another node runs under
-// the same id, but not if the others are down.
 
 // peerWaitMax is how long a start waits for other nodes that may be down. It is longer than a server's pause between
 // two dials.
@@ -54,7 +51,7 @@ func hasServerOf(m zk.Membership, nodeID int32) bool {
 
 func sameAddresses(a, b zk.ServerSpec) bool { return a.Peer == b.Peer && a.Client == b.Client }
 
-// checkStart finds what would make an empty node's start fail or do harm, before the node becomes a member of anything.
+// checkStart finds what would make a fresh node's start fail or do harm, before the node becomes a member of anything.
 func (n *Node) checkStart(ctx context.Context) error {
 	network := cmp.Or[brokercfg.Network](n.cfg.Network, &brokercfg.TCPNetwork{})
 	// Check that the broker's port is free.
@@ -64,6 +61,8 @@ func (n *Node) checkStart(ctx context.Context) error {
 	}
 	_ = l.Close()
 	if len(n.hosts) > 1 {
+		// This asks the other nodes to look for this node at its current address. It fails if another node runs under
+		// the same id, but not if the others are down.
 		return n.requestAddress(ctx)
 	}
 	return n.checkAlone(ctx, network)
@@ -97,7 +96,7 @@ func (n *Node) checkAlone(ctx context.Context, network brokercfg.Network) error 
 	}
 }
 
-// awaitEnsemble waits until the server has a leader.
+// awaitEnsemble waits until the server has a leader. Meanwhile it keeps telling the other nodes its address.
 func (n *Node) awaitEnsemble(ctx context.Context) error {
 	for {
 		bounded, cancel := context.WithTimeout(ctx, peerWaitMax)
@@ -118,100 +117,11 @@ func (n *Node) awaitEnsemble(ctx context.Context) error {
 	}
 }
 
-// warnOfUnlistedVoters warns of the voters that the configuration does not list, except those in warned. It returns
-// all unlisted voters.
-func (n *Node) warnOfUnlistedVoters(warned []int64) (unlisted []int64) {
-	for _, s := range n.Server.Membership().Servers {
-		if _, listed := memberOf(zk.Membership{Servers: n.cfg.Server.Servers}, s.ID); listed || s.Observer {
-			continue
-		}
-		unlisted = append(unlisted, s.ID)
-		if !slices.Contains(warned, s.ID) {
-			n.log.Warn("a node that is not among the hosts still has a vote, and counts for the majority: list it, or remove it with vivarium remove-node (Client.RemoveNode)",
-				"voter", s.ID, "address", s.Peer)
-		}
-	}
-	return unlisted
-}
-
-// awaitFormerBrokers waits for the end of the brokers' registrations from before the ensemble moved to new addresses.
-// If the data is a copy, those registrations name the original's brokers. This node's broker would fetch from those
-// brokers, and send its clients there.
-func (n *Node) awaitFormerBrokers(ctx context.Context) error {
-	movedAt := n.Server.Status().MovedAt // a zxid
-	if movedAt == 0 {
-		return nil
-	}
-	stopWarning := zksession.WarnOfFormerSession(n.log)
-	defer stopWarning()
-	logWait := sync.OnceFunc(func() { n.log.Info("waiting for the sessions of the brokers at the former addresses to end") })
-
-	var expiry *zksession.Expiry // tells when a session timeout has passed; asSuperUser must connect first
-	for {
-		mustWait := false
-		err := n.asSuperUser(ctx, func(ctx context.Context, _ zk.Membership) (err error) {
-			if expiry == nil {
-				expiry = zksession.NewExpiry(n.superClient, n.cfg.Broker.ZookeeperSessionTimeout)
-			}
-			if expiry.Overdue(ctx) {
-				return nil // a registration that outlasts its session timeout belongs to a broker that has moved too
-			}
-			mustWait, err = n.registeredBefore(ctx, movedAt)
-			return err
-		})
-		if fatal := n.fatalError(ctx, err); fatal != nil {
-			return fmt.Errorf("waiting for the sessions of the brokers at the former addresses to end: %w", fatal)
-		}
-
-		switch {
-		case err != nil:
-			expiry = nil // it uses the super user's session, which may be gone
-		case mustWait:
-			logWait()
-		default:
-			return nil
-		}
-		_ = retry.Sleep(ctx, nodeTick)
-	}
-}
-
-// fatalError returns why the start must end after an attempt that returned err, or nil if the start can go on.
-func (n *Node) fatalError(ctx context.Context, err error) error {
-	if stopped := cmp.Or(n.Server.Err(), ctx.Err()); stopped != nil {
-		return stopped
-	}
-	if err == nil || isRetriable(err) {
-		return nil
-	}
-	return err
-}
-
-// registeredBefore reports whether any broker's registration is older than a zxid.
-func (n *Node) registeredBefore(ctx context.Context, zxid int64) (bool, error) {
-	names, _, err := n.superClient.Children(ctx, zklayout.BrokerIDsPath)
-	if err != nil && !errors.Is(err, zk.ErrNoNode) {
-		return false, err
-	}
-	for _, name := range names {
-		_, stat, err := n.superClient.Get(ctx, path.Join(zklayout.BrokerIDsPath, name))
-		if errors.Is(err, zk.ErrNoNode) {
-			continue
-		}
-		if err != nil {
-			return false, err
-		}
-		if stat.Czxid < zxid {
-			return true, nil
-		}
-	}
-	return false, nil
-}
-
 // becomeMember makes the node a member at its current address. A new member is an observer, on which no quorum depends,
 // until grow gives it a vote.
 func (n *Node) becomeMember(ctx context.Context) error {
 	var lastErr atomic.Pointer[error]
-	lastErr.Store(new(os.ErrDeadlineExceeded)) // the first attempt may block
+	lastErr.Store(new(os.ErrDeadlineExceeded)) // what the warning says while the first attempt still blocks
 	stopWarning := retry.WhileWaiting(func(waited time.Duration) {
 		n.log.Warn("the node waits to become a member", "for", waited, "err", *lastErr.Load(),
 			"cure", "check that the other nodes run, that their disks work, and that they reach this one")
@@ -236,7 +146,8 @@ func (n *Node) tryBecomeMember(ctx context.Context, members zk.Membership) error
 	adopted, err := n.adoptChroot(ctx, n.superClient)
 	if err != nil || adopted {
 		n.superClient.Abandon()
-		return cmp.Or[error](err, zk.ErrSessionMoved) // causes a retry, whose session has the chroot
+		// ErrSessionMoved only serves as a retriable error. The retry opens a new session, which has the chroot.
+		return cmp.Or[error](err, zk.ErrSessionMoved)
 	}
 	// Find out which ACL new znodes need, since the next step may create one.
 	if err := n.cfg.Broker.Znodes.Probe(ctx, n.superClient); err != nil {
@@ -280,4 +191,93 @@ func (n *Node) adoptChroot(ctx context.Context, z *zk.Client) (adopted bool, _ e
 		b.Znodes.SetChroot(chroot)
 	}
 	return chroot != "", err
+}
+
+// fatalError returns why the start must end after an attempt that returned err, or nil if the start can go on.
+func (n *Node) fatalError(ctx context.Context, err error) error {
+	if stopped := cmp.Or(n.Server.Err(), ctx.Err()); stopped != nil {
+		return stopped
+	}
+	if err == nil || isRetriable(err) {
+		return nil
+	}
+	return err
+}
+
+// awaitFormerBrokers waits for the end of the brokers' registrations from before the ensemble moved to new addresses.
+// If the data is a copy, those registrations name the original's brokers. This node's broker would fetch from those
+// brokers, and send its clients there.
+func (n *Node) awaitFormerBrokers(ctx context.Context) error {
+	movedAt := n.Server.Status().MovedAt // a zxid
+	if movedAt == 0 {
+		return nil
+	}
+	stopWarning := zksession.WarnOfFormerSession(n.log)
+	defer stopWarning()
+	logWait := sync.OnceFunc(func() { n.log.Info("waiting for the sessions of the brokers at the former addresses to end") })
+
+	var expiry *zksession.Expiry // tells when a session timeout has passed; asSuperUser must connect first
+	for {
+		mustWait := false
+		err := n.asSuperUser(ctx, func(ctx context.Context, _ zk.Membership) (err error) {
+			if expiry == nil {
+				expiry = zksession.NewExpiry(n.superClient, n.cfg.Broker.ZookeeperSessionTimeout)
+			}
+			if expiry.Overdue(ctx) {
+				return nil // a registration that outlasts its session timeout belongs to a broker that has moved too
+			}
+			mustWait, err = n.registeredBefore(ctx, movedAt)
+			return err
+		})
+		if fatal := n.fatalError(ctx, err); fatal != nil {
+			return fmt.Errorf("waiting for the sessions of the brokers at the former addresses to end: %w", fatal)
+		}
+
+		switch {
+		case err != nil:
+			expiry = nil // it uses the super user's session, which may be gone
+		case mustWait:
+			logWait()
+		default:
+			return nil
+		}
+		_ = retry.Sleep(ctx, nodeTick)
+	}
+}
+
+// registeredBefore reports whether any broker's registration is older than a zxid.
+func (n *Node) registeredBefore(ctx context.Context, zxid int64) (bool, error) {
+	names, _, err := n.superClient.Children(ctx, zklayout.BrokerIDsPath)
+	if err != nil && !errors.Is(err, zk.ErrNoNode) {
+		return false, err
+	}
+	for _, name := range names {
+		_, stat, err := n.superClient.Get(ctx, path.Join(zklayout.BrokerIDsPath, name))
+		if errors.Is(err, zk.ErrNoNode) {
+			continue
+		}
+		if err != nil {
+			return false, err
+		}
+		if stat.Czxid < zxid {
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
+// warnOfUnlistedVoters warns of the voters that the configuration does not list, except those in warned. It returns
+// all unlisted voters.
+func (n *Node) warnOfUnlistedVoters(warned []int64) (unlisted []int64) {
+	for _, s := range n.Server.Membership().Servers {
+		if _, listed := memberOf(zk.Membership{Servers: n.cfg.Server.Servers}, s.ID); listed || s.Observer {
+			continue
+		}
+		unlisted = append(unlisted, s.ID)
+		if !slices.Contains(warned, s.ID) {
+			n.log.Warn("a node that is not among the hosts still has a vote, and counts for the majority: list it, or remove it with vivarium remove-node (Client.RemoveNode)",
+				"voter", s.ID, "address", s.Peer)
+		}
+	}
+	return unlisted
 }

@@ -18,9 +18,13 @@ import (
 // The elections are clean ones, so a wrong report costs no acknowledged record. The controller leaves the sick broker
 // in the ISR: the leader knows min.insync.replicas, and decides whether the partition is better off without it.
 //
-// Every broker runs a Controller, also while another holds the role. A broker is blamed if the diagnosis holds it
-// responsible for broken links. Events only note what must be planned again: enqueueAll does so for all partitions, and
-// failoverDirty for the writes that any broker may make, such as its report.
+// Stalled disks are an exception: if all disks stall together, elections do not help. So the Controller, of which every
+// broker runs one, also looks at its own broker's disk:
+//
+//	own disk            rule
+//	fine                a stalled broker is replaced like any sick one
+//	has just been slow  a stalled broker keeps its roles for now (toleratesStall)
+//	stalled             this broker replaces no sick controller, and takes no missing report as proof of health
 
 // healthState is what a broker knows about the health of all brokers.
 type healthState struct {
@@ -33,60 +37,31 @@ type healthState struct {
 // Report sets this broker's report on its disks and links. The controller keeps the report's znode up to date while the
 // broker is registered in r's incarnation and every live broker supports reports. Report retains r's slices and map.
 func (c *Controller) Report(r zklayout.Report) {
-	if c.ownReport.Disk == zklayout.DiskStalled && r.Disk != zklayout.DiskStalled {
-		c.enqueueAll() // replaceSickLeader postponed elections during the stall
+	if stallEnds := c.ownDiskStalled() && r.Disk != zklayout.DiskStalled; stallEnds {
+		c.enqueueAll() // plans all partitions again, since replaceSickLeader postponed elections during the stall
 	}
 	if !r.Equal(c.ownReport) {
 		c.ownReport = r
-		c.failoverDirty = true
-		c.refusedFailoverWrites = 0
+		c.replanFailover()
 	}
 }
 
-// TolerateStalls sets whether brokers with stalled disks keep their leaderships, and the controller role, for now. The
-// caller sets it when this broker's disk has just been slow too: if all disks stall together, elections do not help.
-func (c *Controller) TolerateStalls(tolerateStalls bool) {
-	toleranceEnds := c.tolerateStalls && !tolerateStalls
-	if toleranceEnds && !c.diagnosis.Empty() {
-		c.failoverDirty = true
-		c.enqueueAll()
-	}
-	c.tolerateStalls = tolerateStalls
-}
-
-// toleratesStall reports whether TolerateStalls protects a sick broker. While this broker's own disk is stalled, the
-// stricter rules in replaceSickLeader and shouldReplaceSick apply instead.
-func (c *Controller) toleratesStall(broker int32) bool {
-	tolerant := c.tolerateStalls && c.ownReport.Disk != zklayout.DiskStalled
-	return tolerant && c.diagnosis.Disk(broker) == zklayout.DiskStalled && !c.diagnosis.Blamed(broker)
-}
-
-// recordReport records a report's znode. An undecodable report is ignored until its broker replaces it.
-func (c *Controller) recordReport(broker int32, data []byte) error {
-	r, err := zklayout.DecodeReport(data)
-	if err != nil {
-		r.Incarnation = zklayout.NoIncarnation
-	}
-	c.reports[broker] = r
-	c.diagnose()
-	return err
-}
-
-// diagnose recomputes which brokers are sick, after a report or a registration has changed.
-func (c *Controller) diagnose() {
-	before := c.diagnosis
-	c.diagnosis = zklayout.Diagnose(c.reports, c.liveIncarnations)
+// replanFailover has planFailover run again, even if it gave up after refused writes. planFailover makes the writes
+// that are open to any broker, such as its report or the replacement of the controller.
+func (c *Controller) replanFailover() {
 	c.failoverDirty = true
 	c.refusedFailoverWrites = 0
-	if !before.Equal(&c.diagnosis) {
-		c.enqueueAll()
-	}
 }
+
+// ownDiskStalled reports a stall at once, while the diagnosis shows it only after ZooKeeper has stored the report.
+func (c *Controller) ownDiskStalled() bool { return c.ownReport.Disk == zklayout.DiskStalled }
 
 // planReport starts a write that brings this broker's report znode up to date. It returns false if it starts none.
 func (c *Controller) planReport() bool {
 	path := zklayout.ReportPath(c.cfg.Broker)
-	if incarnation, ok := c.liveIncarnations[c.cfg.Broker]; !ok || incarnation != c.ownReport.Incarnation || c.pendingReads[path] {
+	incarnation, registered := c.liveIncarnations[c.cfg.Broker]
+	reportIsCurrent := registered && incarnation == c.ownReport.Incarnation
+	if !reportIsCurrent || c.pendingReads[path] {
 		return false
 	}
 	wanted := !c.ownReport.Empty()
@@ -111,22 +86,29 @@ func (c *Controller) planReport() bool {
 	return true
 }
 
-// shouldReplaceSick reports whether this broker is healthy and should replace a sick controller.
-func (c *Controller) shouldReplaceSick() bool {
-	ownStallUnreported := c.ownReport.Disk == zklayout.DiskStalled && c.diagnosis.Disk(c.cfg.Broker) == ""
-	if ownStallUnreported {
-		return false
+// recordReport records a report's znode. An undecodable report is ignored until its broker replaces it.
+func (c *Controller) recordReport(broker int32, data []byte) error {
+	r, err := zklayout.DecodeReport(data)
+	if err != nil {
+		r.Incarnation = zklayout.NoIncarnation
 	}
-	old := c.controllerZnode.Broker
-	if c.toleratesStall(old) {
-		return false
-	}
-	healthier := c.diagnosis.Sick(old) && !c.diagnosis.Sick(c.cfg.Broker)
-	// A broker that is itself taken for dead (Suspected) must not take over.
-	return healthier && !c.Suspected() && c.isController(old)
+	c.reports[broker] = r
+	c.diagnose()
+	return err
 }
 
-// healthyToLead reports whether a broker's health allows it to lead a partition.
+// diagnose recomputes which brokers are sick, after a report or a registration has changed.
+func (c *Controller) diagnose() {
+	before := c.diagnosis
+	c.diagnosis = zklayout.Diagnose(c.reports, c.liveIncarnations)
+	c.replanFailover()
+	if !before.Equal(&c.diagnosis) {
+		c.enqueueAll()
+	}
+}
+
+// healthyToLead reports whether a broker's health allows it to lead partition n. A broker with one faulty disk is Sick,
+// but can still lead the partitions on its other disks.
 func (c *Controller) healthyToLead(broker int32, t *topic, n int32) bool {
 	return c.diagnosis.Leads(broker, t.value.ID, n)
 }
@@ -142,10 +124,10 @@ func (c *Controller) replaceSickLeader(t *topic, n int32) (zklayout.PartitionSta
 		return s, ""
 	}
 	successors := slices.DeleteFunc(slices.Clone(t.value.Replicas[n]), func(b int32) bool { return !c.healthyToLead(b, t, n) })
-	if c.ownReport.Disk == zklayout.DiskStalled {
-		// This controller's own disk is stalled. If all disks are, the ensemble's too, then reports are delayed, and a
-		// missing report is no proof of health. So only a broker that has reported a fault of other partitions is
-		// elected here. A broker that is really healthy replaces this controller, and then holds the election.
+	if c.ownDiskStalled() {
+		// The ensemble's disks may be stalled too, and delay reports. So a broker that reports no fault may be stalled
+		// as well. A Sick successor is different: its report has arrived, and does not list this partition.
+		// If a silent broker is really healthy, it replaces this controller, and then holds the election.
 		hasNoKnownFault := func(b int32) bool { return !c.diagnosis.Sick(b) }
 		successors = slices.DeleteFunc(successors, hasNoKnownFault)
 	}
@@ -156,11 +138,45 @@ func (c *Controller) replaceSickLeader(t *topic, n int32) (zklayout.PartitionSta
 	return c.elect(s, leader), fmt.Sprintf("broker %d leads for sick broker %d", leader, s.Leader)
 }
 
-// healthyFirst returns the brokers in their order, except that those too sick to lead any partition come last.
+// shouldReplaceSick reports whether this broker is healthy and should replace a sick controller.
+func (c *Controller) shouldReplaceSick() bool {
+	ownStallUnreported := c.ownDiskStalled() && c.diagnosis.Disk(c.cfg.Broker) == ""
+	if ownStallUnreported { // this broker is sick, although the diagnosis does not show it yet
+		return false
+	}
+	old := c.controllerZnode.Broker
+	if c.toleratesStall(old) {
+		return false
+	}
+	healthier := c.diagnosis.Sick(old) && !c.diagnosis.Sick(c.cfg.Broker)
+	// A broker that is itself taken for dead (Suspected) must not take over. isController confirms that old still
+	// holds the role, in its current session.
+	return healthier && !c.Suspected() && c.isController(old)
+}
+
+// healthyFirst returns the brokers in their order, except that the Unfit, which can lead nothing, come last.
 func (c *Controller) healthyFirst(brokers []int32) []int32 {
 	if c.diagnosis.Empty() {
 		return brokers
 	}
 	fit := slices.DeleteFunc(slices.Clone(brokers), c.diagnosis.Unfit)
 	return append(fit, without(brokers, fit)...)
+}
+
+// TolerateStalls sets whether brokers with stalled disks keep their leaderships, and the controller role, for now. The
+// caller sets it when this broker's disk has just been slow too: if all disks stall together, elections do not help.
+func (c *Controller) TolerateStalls(tolerateStalls bool) {
+	toleranceEnds := c.tolerateStalls && !tolerateStalls
+	if toleranceEnds && !c.diagnosis.Empty() { // some broker is sick, and may have to be replaced now
+		c.failoverDirty = true
+		c.enqueueAll()
+	}
+	c.tolerateStalls = tolerateStalls
+}
+
+// toleratesStall reports whether TolerateStalls protects a sick broker. It protects none that the diagnosis also blames
+// for broken links.
+func (c *Controller) toleratesStall(broker int32) bool {
+	tolerant := c.tolerateStalls && !c.ownDiskStalled()
+	return tolerant && c.diagnosis.Disk(broker) == zklayout.DiskStalled && !c.diagnosis.Blamed(broker)
 }

@@ -14,13 +14,12 @@ import (
 //  3. advanceHighWatermark raises the high watermark to the lowest such offset, and releases the producers below it.
 //
 // The caller names a waiting producer by a token. To release the producer is to put an Ack with that token into the
-// next Ready. A suspended leader serves its followers, but no clients. A Comparing replica does not lead yet: it first
-// compares the replicas' logs. An incarnation is a number that grows with each registration of a broker.
+// next Ready.
 
 // member is another replica of the partition, as the leader sees it.
 type member struct {
 	broker             int32
-	incarnation        int64    // the newest that fetched; -1: none yet
+	incarnation        int64    // grows with each registration of the broker; the newest that fetched, or -1
 	end                int64    // its fetch offset in this leader epoch; -1: it has not fetched yet
 	start              int64    // its log start offset at that fetch
 	caughtUpAt         int      // it has everything that the leader had at this tick
@@ -45,7 +44,7 @@ func (r *Replica) BeginAppend(expected int32, acksAll bool) (epoch int32, code k
 	switch {
 	case r.role.Kind == Failed:
 		return -1, kerr.KafkaStorageError
-	case r.role.Kind != Leader || r.suspension.suspended:
+	case r.role.Kind != Leader || r.suspension.suspended: // a suspended leader serves followers, but no clients
 		return -1, kerr.NotLeaderOrFollower
 	case r.logChange != idle: // another change of the log is under way
 		return -1, Busy
@@ -140,7 +139,8 @@ func (r *Replica) OffsetForEpoch(currentEpoch, asked int32) (code kerr.Code, epo
 }
 
 // Fetch handles a follower's fetch on the leader. The caller adds records from req.Offset if the response is OK without
-// a diverging epoch. A Comparing replica records the follower's log end and refuses; the follower retries.
+// a diverging epoch. A Comparing replica does not lead yet, but first compares the replicas' logs. It records the
+// follower's log end and refuses; the follower retries.
 func (r *Replica) Fetch(req FetchRequest) FetchResponse {
 	resp := FetchResponse{LeaderEpoch: req.LeaderEpoch, Offset: req.Offset, LastEpoch: req.LastEpoch, DivergingEpoch: -1, DivergingEnd: -1}
 	resp.Code = r.checkFetch(req)
@@ -232,6 +232,9 @@ func (r *Replica) recordFetchOffset(req FetchRequest) {
 
 	m.end = req.Offset
 	m.start = req.LogStart
+
+	// If the leader's log ended at 100 (goal) at tick 7 (goalAt), a fetch from 100 shows the follower caught up as of
+	// tick 7, however far the log has grown since.
 	// The goal stays until the follower reaches it. Kafka moves it with every fetch, but this leader appends while
 	// earlier requests of a connection wait, so one producer could keep it ahead of healthy followers indefinitely.
 	if req.Offset >= m.goal {
@@ -264,7 +267,7 @@ func (r *Replica) advanceHighWatermark() {
 		return
 	}
 
-	hw := r.countedEnd()
+	hw := r.countedEnd() // the leader's own synced end, or its log end on a topic that relaxes flush
 	for i := range r.members {
 		m := &r.members[i]
 		if slices.Contains(r.state.ISR, m.broker) || slices.Contains(r.stateWrites.proposedISR, m.broker) {
@@ -277,7 +280,7 @@ func (r *Replica) advanceHighWatermark() {
 	}
 	// Records of earlier epochs wait while another log could still outrank them (figure 8 of the Raft paper).
 	if !r.mayCommit(hw) {
-		r.proposeInheritedTail(hw)
+		r.proposeInheritedTail(hw) // ends that wait, by recording in the state znode that this epoch adopts them
 		return
 	}
 	r.raiseHighWatermark(hw)
@@ -358,7 +361,7 @@ func (q *waiters) pop(reached int64) (waiter, bool) {
 // ReadReplica chooses a follower from which a consumer can read at offset (KIP-392). The follower must be in sync, have
 // that offset, and be accepted by near. Of several, it returns the one with the longest log.
 func (r *Replica) ReadReplica(offset int64, near func(broker int32) bool) (broker int32, ok bool) {
-	end := offset - 1
+	end := offset - 1 // the longest log so far; a follower must at least reach offset
 	for i := range r.members {
 		m := &r.members[i]
 		better := m.start <= offset && m.end > end

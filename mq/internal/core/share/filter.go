@@ -40,7 +40,7 @@ func ParseFilter(text string) (f Filter, err error) {
 	if d.InputOffset() != int64(len(text)) {
 		return f, errors.New("text follows the filter")
 	}
-	_, err = f.Text()
+	_, err = f.Text() // only for its checks
 	return f, err
 }
 
@@ -84,13 +84,17 @@ func (f *Filter) Matches(subject []byte, headers batch.Headers) bool {
 	if len(f.Headers) == 0 {
 		return true
 	}
-	// With AnyHeader the first match decides, and without it the first mismatch.
+	needsAll := !f.AnyHeader
 	for key, value := range f.Headers {
-		if hasHeader(headers, key, value) == f.AnyHeader {
-			return f.AnyHeader
+		found := hasHeader(headers, key, value)
+		if found && f.AnyHeader {
+			return true
+		}
+		if !found && needsAll {
+			return false
 		}
 	}
-	return !f.AnyHeader
+	return needsAll // all were found, or with AnyHeader none was
 }
 
 func hasHeader(headers batch.Headers, key, value string) bool {
@@ -107,8 +111,11 @@ func hasHeader(headers batch.Headers, key, value string) bool {
 func subjectMatches(pattern string, subject []byte) bool {
 	more := len(subject) > 0 // the subject has another word
 	for want := range strings.SplitSeq(pattern, ".") {
-		if !more || want == ">" {
-			return more
+		if !more {
+			return false
+		}
+		if want == ">" {
+			return true
 		}
 		var word []byte
 		word, subject, more = bytes.Cut(subject, []byte("."))
@@ -131,7 +138,8 @@ func (f *Filter) includes(g *Filter) bool {
 	return len(f.Headers) == 0 || (maps.Equal(f.Headers, g.Headers) && f.AnyHeader == g.AnyHeader)
 }
 
-// widened returns a filter that matches at least what f or g matches.
+// widened returns a filter that matches at least what f or g matches. If neither includes the other, the result ignores
+// headers and has the subjects of both. It matches everything if one has no subjects, or if they are too many.
 func (f *Filter) widened(g *Filter) (out Filter) {
 	switch {
 	case f.includes(g):

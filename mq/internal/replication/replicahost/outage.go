@@ -110,8 +110,11 @@ func (sup *dirSupervisor) watchDisk(d *logdir.Dir) {
 		p.failIfDirOffline()
 	}
 	sup.offline.updateSoon()
-	sup.loop.wakeUp()       // a topic's deletion may have failed in this directory
-	_ = d.NoteFailedWrite() // if this fails too, offlineReporter has listed the affected replicas as untrusted
+	sup.loop.wakeUp() // a topic's deletion may have failed in this directory
+
+	// Have the next start treat the directory as after a crash of the machine. If this write fails too, offlineReporter
+	// has listed the affected replicas as untrusted.
+	_ = d.NoteFailedWrite()
 }
 
 // awaitReturn waits until the directory can be opened again, which it does not try before notBefore. It returns the new
@@ -175,19 +178,20 @@ func (sup *dirSupervisor) closeReplicas(o *outage, session *zksession.Session) b
 		p.failIfDirOffline()
 		t, mp := sup.assigned(img, p.key)
 		hasState := mp != nil && mp.HasState()
-		// The state znode does not show the failure yet. The replica stays open until a later call.
+		// Case 1: the state znode does not show the failure yet. The replica stays open until a later call.
 		if hasState && sup.offline.neededAmendment(img, t, p.key.Index) != nil {
 			sup.offline.updateSoon()
 			continue
 		}
-		// If the replica is the leader and alone in sync, endEpoch ends its epoch.
+		// Case 2: the partition still relies on the replica, which stays open too. If it still leads, as when it is
+		// alone in sync, endEpoch ends its epoch.
 		if hasState && !p.partitionHasMovedOn(mp) {
 			working.Go(func() { _, _ = session.AmendState(ctx, t, p.key.Index, p.endEpoch) }) // the next round tries again
 			continue
 		}
 
-		// Note the end of a log that was complete: it had caught up since the broker's start (verified), and needs no
-		// repair.
+		// Case 3: the replica can be closed. Its end is noted if its log was complete: it had caught up since the
+		// broker's start (verified), and needs no repair.
 		mayReturnComplete := hasState && o.keepsSyncedRecords(t.ID) && p.verified()
 		if mayReturnComplete && !sup.repairs.Pending(p.key) {
 			end := p.log.SyncedEnd()

@@ -18,10 +18,8 @@ import (
 //  3. It waits until the gateway's copy of the retained messages is current.
 //  4. It queues the SUBACK, which is sent once the session is saved, and resumes the deliveries.
 //
-// The "feed" reads the logs of publications, and offers each record to the matching clients. Its "tail" is the reader
-// for the clients that have caught up. A shared subscription ($share/…) gets its messages from a queue instead; all
-// others are "plain". Retained messages have a log of their own, and Subscription.Retained is the range of that log
-// which the client has yet to get.
+// The feed (feed.go) reads the logs of publications, and offers each record to the matching clients. A shared
+// subscription ($share/…) gets its messages from a queue instead; all others are "plain".
 
 // storedFilterBytesMax bounds the subscriptions of a stored session, because the whole session must fit one znode.
 const storedFilterBytesMax = 512 << 10
@@ -35,13 +33,16 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 	if err := c.awaitWritten(); err != nil { // the subscriptions begin after the client's own publications
 		return err
 	}
+
+	// 1. Find where the subscriptions begin.
 	ends := c.b.feed.ends.find()
 	from, epochs := c.b.feed.subscriptionStart(ends) // leader epochs stand in for the ends that are unknown
 	if c.hasPassed(from) {
 		from = nil // no older record can reach the client, so there is no start to keep
 	}
-	backlogEnd := c.pauseDeliveries(ends)
 
+	// 2. Pause, and add the filters.
+	backlogEnd := c.pauseDeliveries(ends)
 	ack := &packet.Suback{ID: p.ID, Codes: make([]packet.ReasonCode, len(p.Subscriptions))}
 	var mayGetRetained []*session.Subscription
 	for i, asked := range p.Subscriptions {
@@ -74,12 +75,15 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 		}
 	}
 
+	// 3. Retained messages have a log of their own. sub.Retained is the range of it that the client has yet to get.
 	retainedEnd := c.b.retained.sync(c.ctx) // what is retained after this offset arrives as a publication
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, sub := range mayGetRetained {
 		sub.Retained.To = min(sub.Retained.To, retainedEnd)
 	}
+
+	// 4. Resume, unless the gateway is shutting down, and acknowledge.
 	c.mu.session.Paused = c.mu.draining
 	c.mu.session.ReplySaved(ack)
 	c.wakeSharesLocked()
@@ -126,7 +130,8 @@ func (c *conn) plainSubscriptions() []*session.Subscription {
 	return c.mu.session.PlainSubscriptions()
 }
 
-// hasPassed reports whether the client is beyond all records below offsets.
+// hasPassed reports whether the client is beyond all records below offsets: it has nothing queued, and is served by the
+// feed's tail, the reader for clients that have caught up, which has reached those offsets.
 func (c *conn) hasPassed(offsets session.Offsets) bool {
 	f := c.b.feed
 	f.mu.Lock()
@@ -152,7 +157,7 @@ func (c *conn) grantSubscription(sub *session.Subscription) error {
 		c.b.g.limits.Reached("SubscriptionsMax", c.b.cfg.SubscriptionsMax, c.info.User, "client", c.info.ID)
 		return refusal(packet.QuotaExceeded, "the session has %d subscriptions, which is SubscriptionsMax", count)
 	}
-	if c.durable || isShared(sub.Filter) {
+	if c.durable || isShared(sub.Filter) { // the subscription will be stored
 		bytes += session.StoredSize(sub.Filter)
 		if bytes > storedFilterBytesMax || bytes+startBytes+sub.From.StoredSize() > storedSubscriptionBytesMax {
 			c.b.g.limits.Reached("StoredFilterBytes", storedFilterBytesMax, c.info.User, "client", c.info.ID, "cure", "wildcards, or a clean session")
