@@ -19,13 +19,23 @@ import (
 //  3. leaveTransaction keeps the positions after a commit, and rewinds them after an abort. If the outcome is unknown,
 //     it reloads them from the coordinator.
 //
-// A record is yielded once the consumer has handed it to the application. Each partition has three offsets: position
-// follows the last yielded record, consumedOffset is what an ordinary Commit would commit, and txnRewindOffset is where
-// an abort rewinds to (negative until the partition's start is known).
+// A record is yielded once the consumer has handed it to the application. If a partition yields the records 10 to 14 to
+// a transaction, its position is 15 and its txnRewindOffset is 10. A commit raises txnRewindOffset to 15, and an abort
+// lowers position to 10.
+
+// consumerTxn is a consumer's state for the transaction that it is enlisted in.
+type consumerTxn struct {
+	enlisted        bool
+	hasRecords      bool         // records were yielded to the transaction
+	lostPartitions  bool         // a partition of those records was revoked since, so the transaction must abort
+	holdsCommitLock bool         // the transaction holds Consumer.commitLock
+	items           []commitItem // the offsets that the transaction commits
+}
 
 // yieldedSinceCommit reports whether an abort would yield records of the partition again. The consumer's mutex is held.
 func (pp *consumerPartition) yieldedSinceCommit() bool {
-	return pp.txnRewindOffset >= 0 && pp.position.Load() > pp.txnRewindOffset
+	startKnown := pp.txnRewindOffset >= 0
+	return startKnown && pp.position.Load() > pp.txnRewindOffset
 }
 
 // enlist ties the consumer to a transaction, which commits the yielded records, until leaveTransaction is called.
@@ -43,7 +53,7 @@ func (c *Consumer) enlist() error {
 		return errors.New("mq: another transaction consumes with the consumer")
 	}
 	c.txn = consumerTxn{enlisted: true}
-	c.commitReminder.dismiss()
+	c.commitReminder.dismiss() // no warning that the caller never commits
 	return nil
 }
 
@@ -56,7 +66,7 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 	generation, member := c.group.membership() // before the offsets, which must not be committed in a later generation
 	c.mu.Lock()
 	c.txn.holdsCommitLock = true
-	if c.txn.lostPartitions || !c.mayCommitAs(generation) {
+	if c.txn.lostPartitions || !c.mayCommitAs(generation) { // the member has lost partitions, or has no generation
 		c.mu.Unlock()
 		return &OpError{Op: "commit", Subject: "group " + c.cfg.Group, Err: ErrIllegalGeneration}
 	}
@@ -97,7 +107,7 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 
 // addOffsets adds the group's offsets to the transaction.
 func (tx *Transaction) addOffsets(group string) error {
-	if err := tx.renewID(); err != nil {
+	if err := tx.renewID(); err != nil { // the TransactionalID may have expired
 		return err
 	}
 
@@ -159,7 +169,8 @@ func (g *consumerGroup) txnCommitRequest(tx *Transaction, generation int32, memb
 	return req
 }
 
-// leaveTransaction undoes enlist. After an abort it rewinds the consumer to where the transaction began.
+// leaveTransaction undoes enlist. After an abort it rewinds the consumer to where the transaction began. It also
+// updates each partition's consumedOffset, which is what an ordinary Commit would commit.
 func (c *Consumer) leaveTransaction(outcome txnOutcome) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -167,7 +178,8 @@ func (c *Consumer) leaveTransaction(outcome txnOutcome) {
 	case txnCommitted:
 		for _, it := range c.txn.items {
 			it.markCommittedLocked()
-			if !it.outdatedLocked() && it.pp.consumedOffset.Load() < it.offset.Offset {
+			topicRecreated := it.outdatedLocked()
+			if !topicRecreated && it.pp.consumedOffset.Load() < it.offset.Offset {
 				c.setConsumedLocked(it.pp, it.offset.Offset)
 			}
 		}
@@ -190,7 +202,7 @@ func (c *Consumer) leaveTransaction(outcome txnOutcome) {
 		c.unlockCommits()
 	}
 	c.txn = consumerTxn{}
-	wake.Up(c.bodyEnded)
+	wake.Up(c.bodyEnded) // a rebalance or Shutdown may be waiting for the transaction's end
 }
 
 // rewindLocked rewinds the partition to an offset, and treats everything from there on as not consumed.
@@ -224,7 +236,7 @@ func (c *Consumer) reloadOffsetsLocked() {
 }
 
 // resumeAtStableOffsets fetches the group's offsets, which the coordinator withholds until the transaction has ended,
-// and resumes the paused partitions there. seekCounts has each partition's seekCount at the time of the pause.
+// and resumes the paused partitions there. seekCounts has each partition's number of seeks at the pause.
 func (c *Consumer) resumeAtStableOffsets(seekCounts map[*consumerPartition]int) {
 	var partitions []TopicPartition
 	for pp := range seekCounts {
@@ -244,7 +256,8 @@ func (c *Consumer) resumeAtStableOffsets(seekCounts map[*consumerPartition]int) 
 	}
 }
 
-// resumeAt resumes each paused partition at its committed offset, or without one where the transaction began.
+// resumeAt resumes each paused partition at its committed offset, or without one where the transaction began. ids has
+// the ids of the offsets' topics: an offset in another topic of the same name does not count.
 func (c *Consumer) resumeAt(committed map[TopicPartition]CommittedOffset, ids topicIDs, seekCounts map[*consumerPartition]int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -253,16 +266,12 @@ func (c *Consumer) resumeAt(committed map[TopicPartition]CommittedOffset, ids to
 		pp.txnOutcomeUnknown = false
 
 		start, found := committed[pp.tp]
-		// uncommittedReset is where the consumer went after an offset was out of range, until that is committed. If the
-		// group still has the old offset, going back to it would be out of range again.
-		stillOutOfRange := pp.uncommittedReset.Offset >= 0 && start.Offset == pp.committed.Offset
-		// ids.match rules out an offset that belongs to another topic of the same name.
-		if found && ids.match(pp) && !stillOutOfRange {
+		if found && ids.match(pp) && !pp.hasResetAwayFrom(start.Offset) {
 			pp.committed = start
 			pp.uncommittedReset = noOffset
 		} else {
 			start = CommittedOffset{Offset: pp.txnRewindOffset, LeaderEpoch: unknownEpoch}
-			wake.Up(c.resetResolved) // a reset may still have to be committed
+			wake.Up(c.resetResolved) // wakes the goroutine that commits the result of AutoOffsetReset, if there is one
 		}
 
 		if pp.seekCount == seekCount { // else the caller's Seek takes precedence
@@ -272,11 +281,9 @@ func (c *Consumer) resumeAt(committed map[TopicPartition]CommittedOffset, ids to
 	}
 }
 
-// consumerTxn is a consumer's state for the transaction that it is enlisted in.
-type consumerTxn struct {
-	enlisted        bool
-	hasRecords      bool         // records were yielded to the transaction
-	lostPartitions  bool         // a partition of those records was revoked since, so the transaction must abort
-	holdsCommitLock bool         // the transaction holds Consumer.commitLock
-	items           []commitItem // the offsets that the transaction commits
+// hasResetAwayFrom reports whether the group's offset is obsolete. Say the group has 10, which was out of range, so
+// AutoOffsetReset has moved the partition to 50. Until 50 is committed, uncommittedReset is 50 and committed stays 10.
+// Going back to 10 would be out of range again. The consumer's mutex is held.
+func (pp *consumerPartition) hasResetAwayFrom(groupOffset int64) bool {
+	return pp.uncommittedReset.Offset >= 0 && groupOffset == pp.committed.Offset
 }

@@ -21,24 +21,20 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// A receiver must stay in its share group to be assigned partitions, and a client may have thousands of idle receivers.
-// A member's heartbeats come either from its own goroutine or from the client's renewals, never from both. A renewal is
-// a short heartbeat that says "nothing has changed"; one request carries those of many members.
+// A receiver, one call of Receive or Messages, has a share group member for each priority of its queue. Each member
+// needs heartbeats, and a client may have thousands of idle receivers. So a steady member gives up its goroutine, and
+// the client sends renewals for it: short heartbeats that say "nothing has changed", many in one request.
 //
-//  1. run joins the group, and routes each assigned partition to the session with its leader.
+//  1. run joins the group, and routes each assigned partition to the member's share session with its leader.
 //  2. Once the member has applied a whole response, run passes the member to renewals and returns.
 //  3. If a renewal is not granted, run starts again. When the receiver stops, the member leaves the group.
-//
-// A receiver is one call of Receive or Messages. It has a member for each priority, even for those that senders have
-// added beyond its own configuration (Queue.topics). A member has a share session with each leader, and a lease is a
-// message whose lock such a session holds.
 
 // shareMember is a member of a share group that subscribes to the topic of one priority.
 type shareMember struct {
 	r           *receiver
 	priority    int
 	topic, id   string
-	class       transport.Class
+	class       transport.Class // gives the member's sessions their own connections
 	coordinator groupClient
 	epoch       int32 // belongs to run
 	// agreementStamp identifies the last heartbeat response, which a renewal asks the coordinator to confirm. It is 0
@@ -49,16 +45,13 @@ type shareMember struct {
 	assigned        []share.Part
 	sessions        map[int32]*shareSession // by broker
 	orphans         map[leaseKey]*orphan    // locks to reclaim from a new leader; not nil while tendOrphans runs
-	ready           []*lease                // fetched, oldest first
+	ready           []*lease                // the fetched messages with their locks, oldest first
 	awaitingHandler int                     // leases that wait for a handler; ready also has some that have ended
 	started         time.Time
 	balance         share.Balance // shares the handlers between retries and new messages
 	topicRefused    bool          // the brokers refuse this priority, which the receiver has not asked for, so it is not fetched
 	routeErr        error         // why an assigned partition has no session
 }
-
-// backlogWaitMax is how long lower priorities wait for a broker's response about a higher priority.
-const backlogWaitMax = time.Second
 
 func newShareMember(r *receiver, level int) *shareMember {
 	var id [16]byte
@@ -70,6 +63,10 @@ func newShareMember(r *receiver, level int) *shareMember {
 		balance: share.Balance{Now: func() int64 { return time.Since(r.started).Microseconds() }},
 	}
 }
+
+// configured reports whether the receiver has asked for the member's priority. A receiver also has members for the
+// priorities that senders have added beyond its own configuration.
+func (m *shareMember) configured() bool { return m.priority < len(m.r.q.topics) }
 
 // run sends heartbeats until the receiver stops, and then leaves the group. It returns early if the client's renewals
 // take over, which run it again later.
@@ -110,7 +107,7 @@ func (m *shareMember) run() {
 
 		select {
 		case <-time.After(interval):
-		case <-r.verdictsEnded:
+		case <-r.verdictsEnded: // the receiver has stopped, and acknowledges no more messages
 			m.leave()
 			return
 		}
@@ -126,9 +123,9 @@ func (m *shareMember) leave() {
 // has not asked for and may not read, only the member stops fetching.
 func (m *shareMember) failLocked(err error) {
 	q := m.r.q
-	configured := m.priority < len(q.topics)
 	refused := errors.Is(err, ErrTopicAuthorizationFailed) || errors.Is(err, ErrGroupMaxSizeReached)
-	if configured || !refused {
+	onlyMemberStops := refused && !m.configured()
+	if !onlyMemberStops {
 		m.r.failLocked(err)
 		return
 	}
@@ -136,7 +133,7 @@ func (m *shareMember) failLocked(err error) {
 		q.c.alerts.Error("a priority of the queue cannot be read, and its messages wait", "queue", q.cfg.Name, "topic", m.topic, "err", err,
 			"cure", "let this client's user read the topic by an ACL; if the group is full, raise group.share.max.size")
 		m.topicRefused = true
-		m.routeLocked()
+		m.routeLocked() // takes all partitions from the sessions
 	}
 }
 
@@ -144,7 +141,7 @@ func (m *shareMember) failLocked(err error) {
 func (m *shareMember) assignmentError() error {
 	m.r.mu.Lock()
 	defer m.r.mu.Unlock()
-	if len(m.assigned) == 0 && m.priority < len(m.r.q.topics) {
+	if len(m.assigned) == 0 && m.configured() {
 		return fmt.Errorf("the group assigns no partition of %s", m.topic)
 	}
 	return m.routeErr
@@ -168,9 +165,9 @@ func (m *shareMember) heartbeat(ctx context.Context) (interval time.Duration, er
 		}
 		m.epoch = resp.MemberEpoch
 		interval = max(time.Duration(resp.HeartbeatIntervalMillis)*time.Millisecond, sessionTick)
-		a, hasAgreement := agreementOf(resp)
+		a, hasAgreement := agreementOf(resp) // the combined configuration of all the queue's receivers
 		m.agreementStamp = a.Stamp
-		if m.priority == 0 && m.epoch > 0 { // one member applies the receivers' combined configuration
+		if m.priority == 0 && m.epoch > 0 { // one member applies it for the whole receiver
 			if complete := m.r.applyAgreement(a, hasAgreement); !complete {
 				m.agreementStamp = 0
 			}
@@ -228,6 +225,9 @@ func (m *shareMember) routeLocked() {
 		wake.Up(s.wake)
 	}
 }
+
+// backlogWaitMax is how long lower priorities wait for a broker's response about a higher priority.
+const backlogWaitMax = time.Second
 
 // expectsMessagesLocked reports whether messages are likely to arrive: a broker has yet to respond, or its last fetch
 // was full.
@@ -296,7 +296,7 @@ func (n *renewals) resume(m *shareMember) {
 	go func() {
 		defer m.r.wg.Done()
 		select {
-		case <-m.r.verdictsEnded:
+		case <-m.r.verdictsEnded: // the receiver has stopped
 			m.leave()
 		default:
 			m.run()
@@ -306,7 +306,7 @@ func (n *renewals) resume(m *shareMember) {
 
 // run renews the members of one batch until none is left. When the client closes, their receivers resume them.
 func (n *renewals) run(c *Client, key renewalKey) {
-	for retry.Sleep(c.ctx, beat.Within(key.interval)) == nil {
+	for retry.Sleep(c.ctx, beat.Within(key.interval)) == nil { // a little early, to wake together with other timers
 		var members []*shareMember
 		var list []share.Renewal
 		n.mu.Lock()

@@ -105,6 +105,7 @@ func (q *Queue) checkTxnDelaySupport(ctx context.Context) error {
 
 // recordsOf creates the queue's missing topics, and returns the records of valid messages.
 func (q *Queue) recordsOf(ctx context.Context, messages []*Message) ([]*Record, error) {
+	// From the first send on, watch the topics' metadata, so that metadataChanged notices a deletion.
 	q.tracked.Do(func() { q.c.cluster.Track(q.ctx, withoutCreating, q.metadataChanged, q.topics...) })
 	if err := q.createTopics(ctx); err != nil {
 		return nil, err
@@ -113,7 +114,7 @@ func (q *Queue) recordsOf(ctx context.Context, messages []*Message) ([]*Record, 
 	for i, m := range messages {
 		r, err := q.recordOf(m)
 		if err != nil {
-			return nil, &renamedError{err.Error(), errors.Join(err, ErrInvalidRecord)}
+			return nil, &renamedError{err.Error(), errors.Join(err, ErrInvalidRecord)} // matches both errors, with only err's text
 		}
 		if m.delayed() {
 			if err := q.addressDelayed(ctx, m, r); err != nil {
@@ -125,7 +126,7 @@ func (q *Queue) recordsOf(ctx context.Context, messages []*Message) ([]*Record, 
 		}
 		records[i] = r
 	}
-	q.checkAfterSend()
+	q.scheduleSenderChecks() // they run later in the background, and only warn, for example of jobs that nobody takes
 	return records, nil
 }
 

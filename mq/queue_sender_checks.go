@@ -29,8 +29,8 @@ func (q *Queue) receives() bool {
 	return len(q.mu.receivers) > 0
 }
 
-// checkAfterSend starts the checks, unless they are under way. It does not block.
-func (q *Queue) checkAfterSend() {
+// scheduleSenderChecks starts the checks, unless they are under way. It does not block.
+func (q *Queue) scheduleSenderChecks() {
 	needed := q.cfg.jobQueue || q.cfg.asksForGuarantees()
 	if !needed || q.receives() {
 		return

@@ -156,6 +156,7 @@ func (r *Salvaged) read(to Replay) error {
 	if err := r.collectDamage(err); err != nil && !noEpochs {
 		return err
 	}
+	// An interrupted Store.Clear leaves its new epochs in clearFile. Only damage to that file matters here.
 	if _, err := readEpochs(s.cfg.FS, r.locate(s.path(clearFile))); IsDamage(err) {
 		r.Damage = append(r.Damage, err)
 	}
@@ -227,7 +228,8 @@ func (r *Salvaged) Keep(z zab.Zxid, write func(io.Writer) error, now time.Time) 
 			return err
 		}
 	}
-	if err := s.writeEpochs(zab.Epochs{Accepted: r.epoch, Current: r.epoch}, 0); err != nil {
+	const noEpochStart = 0 // the zxid at which the epoch began is not recorded
+	if err := s.writeEpochs(zab.Epochs{Accepted: r.epoch, Current: r.epoch}, noEpochStart); err != nil {
 		return err
 	}
 	return vfs.WriteFile(s.cfg.FS, s.path(salvagedFile), nil)

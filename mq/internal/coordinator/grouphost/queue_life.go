@@ -22,11 +22,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// This file has the coordinator's part in the creation and the deletion of a queue. In general a client takes a dozen
-// requests for either. createQueue and deleteOrphan do the simplest cases in one, and refuse all others.
-//
-// Of a queue, the coordinator creates and deletes the share group, the group's progress, and the group's configuration.
+// This file creates and deletes the coordinator's part of a queue: the share group, its progress and its configuration.
 // A queue is "declared" while that configuration names its topics and its receivers' settings.
+//
+//	request                  function      effect
+//	queueadmin.Create        createQueue   creates the group and its configuration
+//	queueadmin.Delete        deleteQueue   deletes all three
+//	queueadmin.DeleteOrphan  deleteOrphan  likewise, if nothing else can be left of the queue
+//	Kafka's DeleteGroups     deleteShare   like deleteQueue, but of the configuration only the declaration goes
+//
+// Create and DeleteOrphan are shortcuts that refuse all but the simplest cases. For the others a client takes a dozen
+// requests.
 //
 // A "receiver" is a member of the group. queueadmin.Refusal returns nil for kerr.None, so it also passes on a success.
 
@@ -74,7 +80,8 @@ func (g *Host) ensureEmptyShare(ctx context.Context, name string) kerr.Code {
 
 // firstConfig returns the group configuration that declares a new queue. receiver has only a topic and limits.
 func (g *Host) firstConfig(img *metadata.Image, receiver *share.ReceiverConfig) map[string]string {
-	// The registry lists what the receivers ask for. Keys identifies the group's own settings for filters and order.
+	// The registry lists what the receivers ask for. Keys is a hash of the group's own settings for filters and
+	// order, by which the coordinator notices a change. A new group has no such settings.
 	var noSettings share.ReceiverConfig
 	registry := &share.Registry{Cluster: img.ClusterID, ReceiverConfigs: []share.Listed{{ReceiverConfig: *receiver}}, Keys: noSettings.ID()}
 	config := map[string]string{
@@ -146,7 +153,7 @@ func (g *Host) deleteOrphan(ctx context.Context, q *queueadmin.Queue) *queueadmi
 
 	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
 	defer cancel()
-	if code := g.ensureEmptyShare(ctx, name); code != kerr.None {
+	if code := g.ensureEmptyShare(ctx, name); code != kerr.None { // the queue may have lost or never had its group
 		return queueadmin.Refusal(code, "deleting the group")
 	}
 	// Deleting the configuration first saves a write. Without topics there is no message that it could still apply to.

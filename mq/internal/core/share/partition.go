@@ -23,18 +23,6 @@ import (
 //	Done      gone, which unblocks the next record with the same key
 //	Open      free; or waiting until its retry is due, and then retryable
 //	given up  dying, until its dead letter is written
-//
-// The file also uses these terms:
-//
-//   - A claimant is a member that may still be running a record after a change of leader. The record is reserved for a
-//     while, so that this member can reclaim its lock.
-//   - A suspect is a record that may have been in flight during a crash. Each change announces a window: how many more
-//     records the leader may hand out. The next leader takes those for suspects.
-//   - A durable lock (Settings.DurableLocks) is saved before its record is delivered.
-//   - A backlog is the records of a busy key that have no entries, and wait only in the log.
-//   - A batch id is saved before a dead letter is sent, so that the next leader's copy is recognized as a duplicate.
-//   - Provisional records were read only to cancel or expire one of them. If the settings for order or duplicates
-//     change before the next delivery, they are read again.
 
 // Never is the time of an event that will not happen.
 const Never = math.MaxInt64
@@ -66,6 +54,12 @@ const (
 
 // entry is a record that is not finished.
 //
+// A member that is running the record during a change of leader is its claimant. The new leader reserves the record for
+// a while, so that the claimant can reclaim its lock.
+//
+// A given-up record gets a batch id, which is saved before its dead letter is sent. If the next leader sends the letter
+// again, the id shows that to be a duplicate.
+//
 // The fields due and since serve several purposes:
 //
 //	the entry is    due                                 since
@@ -86,7 +80,7 @@ type entry struct {
 	// excludingFilters has a bit for each filter that is known to exclude the record. See selection.
 	excludingFilters uint64
 	firstFetchSize   int32 // how many records were first delivered together with it
-	renewal          int32 // locked: the duration of a durable lock that may be renewed without a save, or 0
+	renewal          int32 // locked: with DurableLocks, the duration of a lock that may be renewed without a save, or 0
 	deliveries       int16 // deliveries that have ended
 	phase            phase
 	fate             Fate
@@ -125,18 +119,24 @@ type Partition struct {
 	reasons              map[int64]string // the members' reasons for dying records
 	cancelledLocks       map[int64]int64  // by offset, the change that saves a cancellation, until its holder confirms
 	lastOfKey            map[uint64]int64 // by key, the offset of its last entry
-	backlogs             backlogs
-	retries              retries
-	window               suspectWindow // bounds the records that are handed out between two saves
-	stats                deliveryStats
-	selection            selection
-	recentIDs            dedupWindow
-	provisional          Provisional // the records that were read without a fetch
-	currentRules         int64       // the Settings.readingRules that apply to provisional records
-	idsReadTo            int64       // ids have been read up to here; below firstUnread only while they are reread
-	wakeAt               int64       // no lock or backoff ends earlier
-	nextScanAt           int64       // backoffs wake Tick no earlier; without clockLevel
-	clockLevel           int64       // the sum of all jumps of the wall clock
+
+	// These parts have their own files.
+	backlogs  backlogs      // for each busy key, the records that have no entries and wait only in the log
+	retries   retries       // the retryable entries
+	window    suspectWindow // tells the next leader which records may have been handed out since the last save
+	selection selection     // applies the members' filters
+	stats     deliveryStats
+
+	// Duplicates are detected by message id. Provisional records were read only to cancel or expire one of them, and
+	// reviewProvisional has them read again if the settings for order or duplicates change before the next delivery.
+	recentIDs    dedupWindow
+	idsReadTo    int64 // ids have been read up to here; below firstUnread only while they are reread
+	provisional  Provisional
+	currentRules int64 // the Settings.readingRules that apply to provisional records
+
+	wakeAt     int64 // no lock or backoff ends earlier
+	nextScanAt int64 // backoffs wake Tick no earlier; without clockLevel
+	clockLevel int64 // the sum of all jumps of the wall clock
 
 	// Changes are numbered, and at most one is in flight: sentChange is savedChange or savedChange+1.
 	sentChange, savedChange int64
@@ -159,15 +159,15 @@ func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 
 	p.window = suspectWindow{saved: announcement{next: s.Next}, sent: announcement{next: s.Next}, suspectsEnd: s.SuspectsEnd}
 	p.backlogs.load(&s)
-	p.endBacklogs()
+	p.endBacklogs() // removes the empty ones
 	for _, offset := range heads {
 		e := p.entryAt(offset)
-		p.reserveInherited(now, e)
+		p.reserveInherited(now, e) // for its claimant, if it has one
 		p.enterPhase(now, e)
 	}
 
 	p.provisional = s.Provisional
-	p.currentRules = s.Provisional.Under
+	p.currentRules = s.Provisional.Under // the rules under which those records were read
 	p.reviewProvisional()
 	return p
 }
@@ -182,7 +182,7 @@ func (p *Partition) loadEntries(now int64, runs []Run) (heads []int64) {
 			deliveries: r.Count, crashes: r.Crashes, firstFetchSize: int32(r.Last - r.First + 1),
 		}
 		for e.offset = r.First; e.offset <= r.Last; e.offset++ {
-			p.inheritRenewedLock(now, &e, r.Renewal)
+			p.inheritRenewedLock(now, &e, r.Renewal) // the last leader may have renewed the lock without a save
 			p.inheritLastError(&e, r.LastError)
 			if _, first := p.addEntry(e); first {
 				heads = append(heads, e.offset)
@@ -234,6 +234,8 @@ func (p *Partition) findEntry(offset int64) *entry {
 
 // enterPhase moves an entry to the phase that its fate calls for. The caller sorts freeOffsets afterwards.
 func (p *Partition) enterPhase(now int64, e *entry) {
+	// A backlog is saved as a flag on its key's last entry. That entry must not finish until the key's next records
+	// have entries.
 	if b := p.backlogAfter(e); b != nil {
 		e.phase = starved
 		p.backlogs.setStarving(b, true)
@@ -273,8 +275,8 @@ func (p *Partition) removeEntry(now int64, e *entry) {
 
 // enterOpenPhase is enterPhase for a record that is still to be delivered.
 func (p *Partition) enterOpenPhase(now int64, e *entry) {
-	// The delivery of a suspect, or under a durable lock, is counted in the saved state when it begins. So an earlier
-	// leader may have used up the last one.
+	// A delivery is saved and counted before it begins if the group has DurableLocks, or if the record is a suspect: it
+	// may have been in flight during a crash. So an earlier leader may have used up the last delivery.
 	countedInAdvance := p.settings.DurableLocks || e.suspect()
 	switch {
 	case e.claimant != 0 && p.dueOf(e) > now: // reserved for a member that may still be running it
@@ -299,7 +301,11 @@ func (p *Partition) enterOpenPhase(now int64, e *entry) {
 }
 
 // setFate gives an entry a fate, which takes effect once it is saved. due is the time of the retry for the fate
-// Open, or the batch id for a dead letter.
+// Open, or the batch id for a dead letter. Three rules, in this order, override the caller's choice:
+//
+//  1. A cancelled record is Done.
+//  2. An Open record without deliveries left is Exhausted.
+//  3. A record that is given up is Done if the group has no dead letters.
 func (p *Partition) setFate(e *entry, fate Fate, due int64) {
 	if e.cancelled {
 		fate = Done
@@ -309,6 +315,8 @@ func (p *Partition) setFate(e *entry, fate Fate, due int64) {
 		fate = Exhausted
 		due = noDue
 	}
+
+	// Note a loss before rule 3 hides it.
 	meantToExpire := fate == Expired && e.expiresQuietly
 	isLoss := fate.givesUp() && !meantToExpire
 	if isLoss && e.fate == Open {
@@ -321,12 +329,14 @@ func (p *Partition) setFate(e *entry, fate Fate, due int64) {
 	if fate != Open && p.settings.DeadLetters == "" { // there is no dead letter to wait for
 		fate = Done
 	}
+	// dueInThisRound is a time long past, for a retry that a member has given back unhandled.
 	if fate == Open && (due == noDue || due == dueInThisRound) { // the record needs no wait once it is saved
 		p.requeueChange = p.sentChange + 1
 	}
 	if e.phase == free {
-		p.window.entriesTaken++
+		p.window.entriesTaken++ // the window counts the entries that stop being free
 	}
+
 	e.phase = saving
 	e.claimant = 0
 	e.renewal = 0
@@ -357,7 +367,7 @@ func (p *Partition) Tick(now int64) {
 	}
 	p.wakeAt = Never
 	p.nextScanAt = now - p.clockLevel + int64((len(p.entries)-p.goneCount)/entriesPerMilli)
-	p.reserveWindow(now, p.window.reservedUntil)
+	p.reserveWindow(now, p.window.reservedUntil) // ends the reservation of the last leader's window, or sets wakeAt for it
 
 	for i := range p.entries {
 		switch e := &p.entries[i]; {

@@ -79,7 +79,7 @@ type storedState struct {
 	slot, highestSlot         int      // the last slot written, and the highest that may have a record
 	snapshotRuns, changedRuns int      // the sizes of the last snapshot, and of all changes since
 	absent                    bool     // there is no snapshot, or its tombstone is in flight
-	orphan                    bool     // the next sweep deletes it unless the topic exists
+	deleteIfMissing           bool     // the next sweep deletes it unless the topic exists
 
 	// A state has the handlers' last errors, which may quote their records and so must not outlast them for ever.
 	// errorsInSlot counts the errors in each slot, so that slots with outdated ones can be overwritten.
@@ -214,7 +214,7 @@ func (s *Store) Load(_ int64, key, value []byte) error {
 	}
 	stored := s.findOrAdd(group, part)
 	stored.noteRecord(slot, &v.state)
-	stored.orphan = true // its topic cannot be new, so one sweep without it is proof of deletion
+	stored.deleteIfMissing = true // its topic cannot be new, so one sweep without it is proof of deletion
 	stored.savedAt = s.loadDate
 	if slot == snapshotSlot {
 		stored.replaceOwner(v.owner)
@@ -265,7 +265,7 @@ func (s *Store) Serve(now int64, token fsm.Token, c *Call) {
 		s.delete(now, token, c.Group, func(p Part) bool { return c.Part.Topic.IsZero() || p.Topic == c.Part.Topic })
 	case Read:
 		s.Respond(token, s.read(c))
-	default:
+	default: // List
 		s.Respond(token, s.list(c.Group))
 	}
 }
@@ -322,14 +322,19 @@ func (s *Store) claim(now int64, token fsm.Token, c *Call) {
 	if c.End < stored.state.current().Next && (c.LeaderEpoch > stored.leaderEpoch || stored.owner == 0) {
 		stored.state = history{base: stored.state.current().truncated(c.End)}
 	}
+
+	// The stored ends of locks and retry waits are dates. Allow for a clock that has been set back since, and then for
+	// one that was slow when it chose them.
 	stored.noteClockSetBack(s.Date(now))
-	// Move the waits that a slow clock has dated to the present clock.
 	stored.state = history{base: stored.state.current().Corrected(Date{s.Date(now), s.History})}
+
 	stored.replaceOwner(c.Owner)
 	stored.leaderEpoch = c.LeaderEpoch
 	s.write(now, token, c, stored, snapshotSlot, *stored.state.current())
 }
 
+// save serves a Save. It writes the change into the next slot, or else a snapshot: if the Save is repeated, since its
+// first write may have failed; if the slots are used up; or if the whole state is hardly larger than the change.
 func (s *Store) save(now int64, token fsm.Token, c *Call) {
 	stored := s.groups[c.Group][c.Part]
 	fenced := stored == nil || stored.absent || stored.owner != c.Owner
@@ -424,10 +429,10 @@ func (s *Store) sweep(now int64) {
 		for _, part := range s.parts(group) {
 			stored := s.groups[group][part]
 			missing := !s.TopicExists(part.Topic)
-			if missing && stored.orphan {
+			if missing && stored.deleteIfMissing {
 				missingTwice[part] = true
 			}
-			stored.orphan = missing
+			stored.deleteIfMissing = missing
 		}
 		s.delete(now, fsm.NoToken, group, func(p Part) bool { return missingTwice[p] })
 

@@ -98,7 +98,8 @@ func (b *backend) deleteIfEmpty(ctx context.Context, lock *znodeLock, q *queue, 
 		return cmp.Or(b.znodes.setState(def, topology.Ready), cause)
 	}
 
-	// No gateway confirms a message to a closing queue, so the count includes every confirmed message.
+	// The queue stays Ready, but gets the flag Closing. No gateway confirms a message to such a queue, so the count
+	// includes every confirmed message.
 	def.Closing = true
 	if err := b.znodes.setState(def, topology.Ready); err != nil {
 		return reopen(err)
@@ -191,7 +192,7 @@ func (b *backend) finishDeletionAndUnlock(ctx context.Context, lock *znodeLock, 
 		return gateway.Ignore(err, zk.ErrNoNode)
 	}
 	err = lock.release(lastWrites...)
-	if errors.Is(err, zk.ErrNoNode) { // WidenTopics has just removed a topic's znode
+	if errors.Is(err, zk.ErrNoNode) { // a topic's note (see deleteStorage) has just been removed by WidenTopics
 		return b.znodes.writeEach(lastWrites)
 	}
 	return err
@@ -200,11 +201,11 @@ func (b *backend) finishDeletionAndUnlock(ctx context.Context, lock *znodeLock, 
 // deleteStorage deletes the topics and the share group of a queue, and returns the writes that record the outcome.
 func (b *backend) deleteStorage(ctx context.Context, def *topology.Queue) ([]zk.Op, error) {
 	q := b.newQueue(def, b.catalog.host(def.VirtualHost))
-	own, err := q.deletableTopics(ctx)
+	own, err := q.deletableTopics(ctx) // all but the foreign ones
 	if err != nil {
 		return nil, err
 	}
-	if def.State != topology.Deleted {
+	if def.State != topology.Deleted { // a Deleted queue has been through this step
 		if q.options().DeadLetterExchange != nil {
 			// Routing the queue's remaining dead letters needs its znode.
 			if err := b.brokerLetters.awaitRouted(ctx, def.Topic); err != nil {

@@ -61,7 +61,7 @@ func (t *task) readTargets(offsets []int64) (targets []share.Target, readable bo
 		if t.awaitsTransaction(offset) {
 			t.refuseCancel(fmt.Errorf("the message at offset %d waits for an open transaction; cancel it when that has ended", offset))
 		}
-		if offset < t.start || offset >= t.end {
+		if offset < t.start || offset >= t.end { // outside the log's readable range, as is an offset that was just refused
 			continue
 		}
 		if !pg.includes(offset) {
@@ -78,10 +78,12 @@ func (t *task) readTargets(offsets []int64) (targets []share.Target, readable bo
 	return targets, true
 }
 
+// refuseCancel notes in the result why one message cannot be cancelled. The task goes on with the others.
 func (t *task) refuseCancel(why error) {
 	t.part.Refusal = queueadmin.Refusal(kerr.InvalidRecordState, "partition %d of %s: %v", t.Index, t.topic, why)
 }
 
+// cancelIn does steps 2 and 3.
 func (t *task) cancelIn(ctx context.Context, p *partition, targets []share.Target) {
 	p.finishRemoved(t.start) // the records below the log's start
 	end, known := t.reachableEnd(p, targets)
@@ -106,7 +108,9 @@ func (t *task) cancelIn(ctx context.Context, p *partition, targets []share.Targe
 	ctx, stop := context.WithTimeout(ctx, holderWaitMax)
 	defer stop()
 	holdersKnow := p.await(ctx, func(core *share.Partition) bool { return !core.MayStillStart(targets) })
-	t.part.Unfinished = !holdersKnow && p.ended.Load() // the next leader tells them
+	// A holder that is only slow does not hold up the result. But if the partition has ended here, the client must ask
+	// again, so that the next leader tells the holders.
+	t.part.Unfinished = !holdersKnow && p.ended.Load()
 	if refusal != nil {
 		t.refuseCancel(refusal)
 	}

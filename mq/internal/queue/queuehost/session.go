@@ -30,8 +30,8 @@ type session struct {
 	holder   share.Holder
 	settings settingsCache
 	ended    atomic.Bool
-	// unknownParts counts the use of an allowance, shared by all sessions, for listed partitions that the image lacks.
-	// It is nil for a guest: a session that the broker opens for its own work, and that lists no partitions.
+	// unknownParts points to a broker-wide count, which limits how many partitions sessions may list although the image
+	// lacks them (session_unknown.go). It is nil in the sessions that the broker opens for its own work.
 	unknownParts *atomic.Int64
 	// filter is the member's own filter, or nil.
 	filter atomic.Pointer[share.Filter]
@@ -132,7 +132,7 @@ func (m *session) updateParts(r *backend.ShareRequest, img *metadata.Image) []sh
 		m.mu.parts = nil
 	}
 
-	parts := slices.Clip(m.mu.parts)
+	parts := slices.Clip(m.mu.parts) // so that append copies the list
 	for _, named := range r.Parts {
 		if !contains(m.mu.parts, named.Part) {
 			parts = append(parts, named.Part)
@@ -161,15 +161,18 @@ func contains(ascending []share.Part, p share.Part) bool {
 // the partition.
 //
 // The broker copies a group's failed records to its dead-letter topic, so consuming a topic is a way to write there.
-// The client therefore needs Write on the dead-letter topic, unless the group is already allowed to consume this topic.
+// It therefore takes one of three things (letter_sources.go):
+//
+//  1. The client may write to the dead-letter topic.
+//  2. The group's setting LettersFrom lists the consumed topic.
+//  3. The group has no such list, and has saved progress in the consumed topic.
 func (s *Service) partitionFor(sess *session, part share.Part, rights backend.Rights) (_ *partition, code kerr.Code) {
 	set := sess.settings.get(s.cfg.Cluster, sess.group)
-	authorized := s.mayAddLetterSource(rights, set, part.Topic)
+	authorized := s.mayAddLetterSource(rights, set, part.Topic) // case 1 or 2
 	p, wasDenied := sess.joinedPartition(part)
 
-	// A group without a list of allowed topics (LettersFrom) may go on in any topic in which it has progress. A
-	// starting partition checks that in the background, so an unauthorized client is refused only after that check has
-	// failed.
+	// A starting partition checks case 3 in the background, and ends if it does not hold. So the client is let in for
+	// now, and a later request finds wasDenied set.
 	mayHaveProgress := set.LettersFrom == "" && !wasDenied
 	if !authorized && !mayHaveProgress {
 		return nil, denyLetterSource(rights, set)
@@ -181,7 +184,7 @@ func (s *Service) partitionFor(sess *session, part share.Part, rights backend.Ri
 		}
 	}
 	if authorized {
-		p.noteAdmittedByMember(set)
+		p.noteAdmittedByMember(set) // for the partition's own checks, which have no client at hand
 	}
 	return p, kerr.None
 }
@@ -253,11 +256,11 @@ func (m *session) end(closed bool) (changes []pendingChange) {
 		}
 	}
 	clear(m.mu.joined)
-	m.returnUnknownLocked()
+	m.returnUnknownLocked() // takes mu.borrowed off unknownParts
 	return changes
 }
 
-// Disconnected implements backend.Queues.
+// Disconnected implements backend.Queues. It ends the sessions whose last request came over conn.
 func (s *Service) Disconnected(conn any, brokerFailed bool) {
 	var ended []*session
 	s.mu.Lock()
@@ -276,7 +279,7 @@ func (s *Service) Disconnected(conn any, brokerFailed bool) {
 	}
 }
 
-// Drop implements backend.Queues.
+// Drop implements backend.Queues. It ends one member's session, if its last request came over conn.
 func (s *Service) Drop(conn any, group, member string) {
 	s.mu.Lock()
 	sess := s.mu.sessions[sessionKey{group, member}]

@@ -94,7 +94,7 @@ func (p *Replica) appendToLog(epoch int32, in partition.Inspected) (partition.Ap
 
 // appendWith calls write with the current leader epoch, if the replica leads in wantEpoch and the ISR suffices.
 func (p *Replica) appendWith(wantEpoch int32, acks int16, write func(epoch int32) (partition.Appended, error), done func(backend.AppendResult)) {
-	p.shared.pace.Wrote()
+	p.shared.pace.Wrote()  // for tests, which may be waiting for a write
 	if p.skipsHungDisk() { // do not block: the connection may carry records for healthy directories too
 		p.traffic.produced(kerr.KafkaStorageError)
 		done(refused(kerr.KafkaStorageError))
@@ -115,7 +115,7 @@ func (p *Replica) appendWith(wantEpoch int32, acks int16, write func(epoch int32
 	p.mu.Unlock()
 	if code != kerr.None {
 		p.unlockLog()
-		if code == replicastate.Busy { // not a code of Kafka's, so the client gets one that it retries
+		if code == replicastate.Busy { // another append is in progress; Kafka has no such code, so send a retriable one
 			code = kerr.NotLeaderOrFollower
 		}
 		p.traffic.produced(code)

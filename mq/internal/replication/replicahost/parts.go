@@ -36,11 +36,13 @@ func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *p
 
 	h.fetchers = newFetcherPool(fetchConfig{env: e, dialer: dialer, ticks: &h.ticks, throttle: newThrottle(cfg, view.Image, brokercfg.FollowerThrottle)})
 	h.states = &stateReader{env: e, wake: make(chan struct{}, 1)}
+	// Forgotten topics have files here, but the ensemble did not know them at the start.
 	h.forgotten = &forgottenTopics{image: view.Image}
 	h.watermarks = &watermarkFiles{env: e, replicas: replicas, forgotten: h.forgotten}
+	// Relaxed topics acknowledge records before they are synced.
 	h.relaxed = &relaxedTopics{env: e, replicas: replicas, applySoon: h.wakeUp}
 	h.deleter = &deleter{env: e, replicas: replicas, watermarks: h.watermarks, release: h.release, applySoon: h.wakeUp}
-	h.trust = &trustCheck{env: e, replicas: replicas}
+	h.trust = &trustCheck{env: e, replicas: replicas} // leaves the ISRs for which the broker's data may be incomplete
 
 	// repairs and offline need each other, so AmendSoon looks h.offline up at each call.
 	h.repairs = repair.New(ctx, repair.Config{
@@ -54,12 +56,12 @@ func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *p
 		wake: make(chan struct{}, 1), lock: make(chan struct{}, 1),
 	}
 
-	// The hooks are set after New, so the closures below look them up at each call.
+	// h.Unblock and h.Queues are set after New, so the closures below look them up at each call.
 	h.watchdog = health.New(ctx, health.Config{
 		Broker: cfg, Dirs: dirs, Dialer: dialer, View: view, Pace: e.pace, Go: e.wg.Go,
 		Replicas: replicas.forHealth, Fetchers: h.fetchers.progress,
-		DiskResumed: h.ChangedAll, // applyPartition has skipped the replicas on that disk
-		Disconnect:  func() { h.Unblock() },
+		DiskResumed: h.ChangedAll,           // applyPartition has skipped the replicas on that disk
+		Disconnect:  func() { h.Unblock() }, // closes all connections, since some may wait for a hung disk
 	})
 	h.upkeep = upkeep.New(ctx, upkeep.Config{
 		Broker: cfg, Dirs: dirs, Pace: e.pace, Image: view.Image, Replicas: replicas.forUpkeep,
@@ -67,7 +69,7 @@ func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *p
 		Queues:          func() upkeep.Queues { return h.Queues },
 		AfterCheckpoint: func() {
 			h.watermarks.saveIfDirty()
-			h.relaxed.syncHardened()
+			h.relaxed.syncHardened() // the topics that are no longer relaxed
 		},
 	})
 

@@ -13,6 +13,8 @@ import (
 //  2. The wal is truncated.
 //  3. The state is rebuilt by a replay, and published as a new generation.
 //
+// That is truncate. If no batch would remain, startAt empties the log instead, and needs no replay.
+//
 // The ages say when batches were appended. The meta file has the log start and the progress of compaction. Inherited
 // producers are those of the batches below the log start, which no replay can find. Each batch is one wal record, whose
 // key is its base offset. upkeepMu keeps checkpoints and other upkeep out, and changeMu keeps appends out.
@@ -65,8 +67,11 @@ func (p *Partition) TruncateFullyAndStartAt(epoch int32, offset, erased int64, p
 	if offset < 0 {
 		return fmt.Errorf("%w: truncation to %d", ErrOffsetOutOfRange, offset)
 	}
-	if err := p.startAt(offset, p.leadersProducers(offset, producers)); err != nil || erased == p.store.meta.erased {
+	if err := p.startAt(offset, p.leadersProducers(offset, producers)); err != nil {
 		return err
+	}
+	if erased == p.store.meta.erased {
+		return nil
 	}
 
 	m := p.store.meta
@@ -84,7 +89,7 @@ func (p *Partition) TruncateFullyAndStartAt(epoch int32, offset, erased int64, p
 
 // truncate cuts the log at an offset above its start and below its end.
 func (p *Partition) truncate(offset int64) error {
-	l, err := p.store.prepareWrite(0)
+	l, err := p.store.prepareWrite(0) // no bytes will be appended
 	if err != nil {
 		return err
 	}
@@ -163,14 +168,14 @@ func (p *Partition) startAt(offset int64, before inherited) error {
 // resetFiles does the work of startAt on the disk. The stored log start is lowered before the wal is emptied, but
 // raised only afterwards.
 func (p *Partition) resetFiles(offset int64, before inherited) error {
-	l, err := p.store.prepareWrite(0)
+	l, err := p.store.prepareWrite(0) // no bytes will be appended
 	if err != nil {
 		return err
 	}
 	if err := p.store.dir.saveInherited(before); err != nil {
 		return err
 	}
-	if err := p.lowerMeta(offset, 0); err != nil {
+	if err := p.lowerMeta(offset, 0); err != nil { // the end is 0 because no batch remains
 		return err
 	}
 	if err := p.Checkpoints.files.dropAll(); err != nil {
@@ -207,11 +212,11 @@ func (p *Partition) lowerMeta(start, end int64) error {
 func (p *Partition) replaceState(st *state, logStart int64) {
 	p.live.mu.Lock()
 	p.live.state = st
-	p.pins.truncatedLocked(st)
+	p.pins.truncatedLocked(st) // tells the backups that are reading the log
 	p.live.generation++
-	p.live.abortedForgetCount++
+	p.live.abortedForgetCount++ // the new state may lack aborted transactions that the old one had
 	p.Txns.truncatedLocked(st.end)
-	cursors := p.cursors.invalidate()
+	cursors := p.cursors.invalidate() // the log's cached readers
 	p.pendingSyncs.truncate(st.end)
 
 	p.syncedEnd.Store(min(p.syncedEnd.Load(), st.end))

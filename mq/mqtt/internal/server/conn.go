@@ -56,9 +56,10 @@ type conn struct {
 	writer     sync.WaitGroup // the writing goroutine
 	staging    sync.WaitGroup // the goroutine that writes mu.staged
 
+	// The connection's memory is charged to two of the gateway's budgets.
 	transportBytes    int              // the memory for its TLS and WebSocket
-	connectionAccount *gateway.Account // in Gateway.connectionBudget
-	account           *gateway.Account // in Gateway.budget
+	connectionAccount *gateway.Account // for the fixed cost of a connection
+	account           *gateway.Account // for subscriptions, the will and incoming packets
 
 	// These belong to the reading goroutine.
 	reader      packet.Reader
@@ -140,7 +141,7 @@ func (c *conn) read() error {
 	for {
 		c.renewKeepAlive()
 		p, err := c.reader.Read()
-		c.completePacket()
+		c.completePacket() // clears mu.packetBegan
 		if c.ctx.Err() != nil {
 			return context.Cause(c.ctx)
 		}
@@ -153,7 +154,7 @@ func (c *conn) read() error {
 		if err := c.handle(p); err != nil {
 			return err
 		}
-		c.releasePacket()
+		c.releasePacket() // returns packetBytes to the account
 		if err := c.awaitReplies(); err != nil {
 			return err
 		}
@@ -391,6 +392,6 @@ func (c *conn) closeSession() error {
 		return err
 	}
 
-	_, err = b.applyDeadlines(ctx, c.lock, state)
+	_, err = b.applyDeadlines(ctx, c.lock, state) // of the will and of the session's expiry
 	return err
 }
