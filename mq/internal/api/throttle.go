@@ -21,17 +21,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 )
 
-// A client over its quota gets its response at once, with a throttle time during which the server does not read its
-// connection (KIP-219).
+// This file enforces quotas. A client over its quota gets its response at once, with a throttle time. For that pause
+// its connection is muted: the server does not read it (KIP-219). A call is charged in four steps, the first three on
+// the goroutine that reads the connection:
 //
-// A share session is paused instead of its connection: it gets no records for that time. The server goes on reading its
-// acknowledgements, because otherwise the acquisition locks would expire while the client works on the records.
+//  1. startMeter charges the produced bytes, and applies the pause that the time of earlier requests has earned.
+//  2. admit charges the partitions to be created or deleted, and limits the size of a fetch.
+//  3. chargeHandlerTime charges the time that the request has taken.
+//  4. chargeResponse charges the fetched bytes.
 //
-// The reader charges a call in this order: startMeter counts the request, admit counts the parts that the ACLs allow,
-// and chargeHandlerTime counts the handler's time. chargeResponse counts fetched bytes when the response is complete.
-//
-// A shared connection carries many share sessions. A relay request (keyRelay) both publishes and polls for unstored
-// messages, so it counts for the produce quota and the fetch quota.
+// New connections have quotas too: see meterAccept and meterConnection at the end.
 
 const (
 	// bucketsMax bounds the quota buckets, since clients choose their own ids. Further clients share a bucket.
@@ -39,8 +38,8 @@ const (
 	// briefPause is the longest pause for the request time quota, and before a new connection is served.
 	briefPause = time.Second
 	pauseMax   = math.MaxInt32 * time.Millisecond
-	// sharedRequestRate is how many requests of sessions a shared connection may send in a second while its client is
-	// over the request time quota.
+	// sharedRequestRate is how many share requests a second a throttled client may send on a connection that carries
+	// many share sessions (shared.go).
 	sharedRequestRate = 256
 )
 
@@ -87,39 +86,6 @@ func (m *meter) sweep() {
 	maps.DeleteFunc(m.buckets, func(_ bucketKey, b tokenbucket.Bucket) bool { return b.Full(now) })
 }
 
-// meterAccept delays a listener while the broker exceeds its connection rate.
-func (s *Server) meterAccept(l *Listener) {
-	if s.cfg.ConnectionRate == nil || l.Unmetered {
-		return
-	}
-	if rate := s.cfg.ConnectionRate(); rate > 0 && rate < math.MaxInt32 {
-		_ = retry.Sleep(s.ctx, min(s.meter.use(quota.Connections, quota.Entity{}, 1, float64(rate)), briefPause))
-	}
-}
-
-var errConnectionRate = errors.New("the address is over its connection_creation_rate")
-
-// meterConnection delays a connection whose address is over its quota, or refuses it if the delay is long (KIP-612).
-func (s *Server) meterConnection(host string) error {
-	table := s.quotas()
-	if table == nil {
-		return nil
-	}
-	limit, ok := table.ConnectionRate(host)
-	if !ok {
-		return nil
-	}
-	if limit > 0 {
-		address := quota.Entity{IP: quota.Named(host)}
-		if pause := s.meter.use(quota.Connections, address, 1, limit); pause <= briefPause {
-			_ = retry.Sleep(s.ctx, pause)
-			return nil
-		}
-		s.meter.use(quota.Connections, address, -1, limit) // a refused connection does not count
-	}
-	return errConnectionRate
-}
-
 // quotas returns the cluster's quotas, or nil if it has none.
 func (s *Server) quotas() *quota.Table {
 	if s.backend.Security == nil {
@@ -149,12 +115,15 @@ func (cl *call) startMeter(table *quota.Table, bytes int) *metered {
 	}
 	m := &metered{c: cl.conn, table: table, user: strings.TrimPrefix(cl.conn.client.Principal, acl.UserPrefix), client: cl.clientID, began: time.Now()}
 	m.requestPause = min(m.pauseOwed(quota.Request), briefPause)
-	if cl.key == kmsg.Produce || cl.key == keyRelay {
+	if cl.key == kmsg.Produce || cl.key == keyRelay { // a relay request both sends and fetches unstored messages
 		m.requestPause = max(m.requestPause, m.charge(quota.Produce, float64(bytes)))
 	}
 	c := cl.conn
-	if cl.session != nil && m.requestPause > 0 { // the connection carries many share sessions, and is only slowed down
-		seconds := c.overQuota.Use(c.server.meter.now(), 1, sharedRequestRate, 1)
+	carriesManySessions := cl.session != nil
+	if carriesManySessions && m.requestPause > 0 {
+		// The whole pause would stop all its share sessions, so the connection is only slowed down.
+		const requests, burstSeconds = 1, 1
+		seconds := c.overQuota.Use(c.server.meter.now(), requests, sharedRequestRate, burstSeconds)
 		c.mute(min(m.requestPause, time.Duration(seconds*float64(time.Second))))
 	} else {
 		c.mute(m.requestPause)
@@ -185,10 +154,6 @@ func (m *metered) charge(kind quota.Kind, amount float64) time.Duration {
 // pauseOwed returns the pause that the client's earlier requests have earned under a quota.
 func (m *metered) pauseOwed(kind quota.Kind) time.Duration { return m.charge(kind, 0) }
 
-// chargeHandlerTime counts the time that the connection's reader has spent on the request. The quota is a percentage of
-// one thread's time.
-func (m *metered) chargeHandlerTime() { m.charge(quota.Request, 100*time.Since(m.began).Seconds()) }
-
 // admit counts and limits what an authorized request asks for. It returns false if it has responded itself.
 func (m *metered) admit(cl *call) bool {
 	if n := mutations(cl); n > 0 {
@@ -211,7 +176,7 @@ func (m *metered) admit(cl *call) bool {
 		}
 		if req.MaxBytes <= 0 || req.MaxBytes > bytesMax {
 			req.MaxBytes = bytesMax
-			req.MinBytes = min(req.MinBytes, bytesMax/2+1)
+			req.MinBytes = min(req.MinBytes, bytesMax/2+1) // the fetch must not wait for more than it may get
 		}
 	case *kmsg.ShareFetchRequest:
 		req.MaxBytes = min(req.MaxBytes, bytesMax)
@@ -247,11 +212,16 @@ func mutations(cl *call) (n int) {
 			n += partitionsOf(name)
 		}
 		for _, t := range req.Topics {
+			// The request gives either the name or the id, and the other finds no topic.
 			n += max(partitionsOf(apimsg.Text(t.Topic)), partitionsOf(apimsg.TopicName(cl.conn.server.backend.Metadata.Image(), t.TopicID)))
 		}
 	}
 	return n
 }
+
+// chargeHandlerTime counts the time that the connection's reader has spent on the request. The quota is a percentage of
+// one thread's time.
+func (m *metered) chargeHandlerTime() { m.charge(quota.Request, 100*time.Since(m.began).Seconds()) }
 
 // setThrottle sets the throttle time of a response.
 func (m *metered) setThrottle(resp kmsg.Response) {
@@ -271,6 +241,8 @@ func (m *metered) chargeResponse(cl *call, frame []byte) {
 	if cl.key != kmsg.ShareFetch {
 		m.c.mute(responsePause) // the request's pause has been running since its arrival
 	} else if m.sessionPausedUntil != nil {
+		// Only the share session pauses: it gets no records. The server goes on reading its acknowledgements, because
+		// otherwise the acquisition locks would expire while the client works on the records.
 		m.sessionPausedUntil.Store(int64(m.c.server.uptime() + pause))
 	}
 
@@ -294,7 +266,8 @@ func (c *conn) mute(pause time.Duration) {
 	}
 }
 
-// awaitUnmutedLocked waits until the connection may be read again.
+// awaitUnmutedLocked waits until the connection may be read again. It borrows the condition on which the reader
+// otherwise waits for space in the queue, and signals it by a timer.
 func (c *conn) awaitUnmutedLocked() {
 	for !c.mu.closed && !c.mu.draining && time.Now().Before(c.mu.mutedUntil) {
 		wake := time.AfterFunc(time.Until(c.mu.mutedUntil), func() {
@@ -306,4 +279,37 @@ func (c *conn) awaitUnmutedLocked() {
 		wake.Stop()
 	}
 	c.mu.mutedUntil = time.Time{}
+}
+
+// meterAccept delays a listener while the broker exceeds its connection rate.
+func (s *Server) meterAccept(l *Listener) {
+	if s.cfg.ConnectionRate == nil || l.Unmetered {
+		return
+	}
+	if rate := s.cfg.ConnectionRate(); rate > 0 && rate < math.MaxInt32 { // MaxInt32 is Kafka's value for no limit
+		_ = retry.Sleep(s.ctx, min(s.meter.use(quota.Connections, quota.Entity{}, 1, float64(rate)), briefPause))
+	}
+}
+
+var errConnectionRate = errors.New("the address is over its connection_creation_rate")
+
+// meterConnection delays a connection whose address is over its quota, or refuses it if the delay is long (KIP-612).
+func (s *Server) meterConnection(host string) error {
+	table := s.quotas()
+	if table == nil {
+		return nil
+	}
+	limit, ok := table.ConnectionRate(host)
+	if !ok {
+		return nil
+	}
+	if limit > 0 { // a limit of 0 refuses every connection
+		address := quota.Entity{IP: quota.Named(host)}
+		if pause := s.meter.use(quota.Connections, address, 1, limit); pause <= briefPause {
+			_ = retry.Sleep(s.ctx, pause)
+			return nil
+		}
+		s.meter.use(quota.Connections, address, -1, limit) // a refused connection does not count
+	}
+	return errConnectionRate
 }

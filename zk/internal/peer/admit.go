@@ -16,22 +16,18 @@ import (
 )
 
 // A server must not take messages from a process that only resembles one of its peers: a server of another ensemble, a
-// second process with a member's id, or a copy of a member's directory at another address. The handshake checks, in
-// this order:
+// second process with a member's id, or a copy of a member's directory at another address. In the handshake the
+// dialer sends a hello with its id and address. Then both sides send an Info about their process and their history,
+// except in the old version 2 of the protocol. The checks are, in this order:
 //
 //  1. The dialer claims the id of a member, or may join as a new server (identifyDialer).
 //  2. No other live process has that id (checkDuplicateID).
-//  3. The peer knows the join secret, if one is required (admitPeer).
-//  4. Its address fits this server's state of relocation (checkMove).
-//  5. Its history belongs to the same ensemble (checkInfo).
+//  3. The peer knows the join secret, if one is required (checkJoinSecret).
+//  4. If Config.Relocate lets the ensemble move to new addresses, the dialer is at an acceptable one (checkMove, in
+//     relocation.go).
+//  5. The peer's history belongs to the same ensemble (checkInfo).
 //
-// These facts can change later, so checkSender repeats steps 2 and 4 whenever new frames arrive. Step 4 matters only
-// with Config.Relocate, and is explained in relocation.go.
-//
-// The hello is the dialer's first message. Both sides then exchange an Info about their process and data, except in the
-// old version 2 of the protocol. A Link is this server's outgoing connection to a peer. A move, or relocation, is a
-// change of the servers' addresses: a server is InPlace while its history has the right ones, and Confined while it
-// talks only to the new ones and serves no client.
+// These facts can change later, so checkSender repeats steps 2 and 4 whenever new frames arrive.
 
 // identifyDialer returns the server that the dialer claims to be: a member or, if reconfiguration is enabled, one that
 // wants to join.
@@ -57,25 +53,12 @@ func (t *Transport) identifyDialer(h *hello) (membership.ServerSpec, error) {
 		return membership.ServerSpec{}, fmt.Errorf("%w: server %d is not in the configuration", errPeerRefused, h.from)
 	}
 	m := membership.Membership{Servers: []membership.ServerSpec{{ID: int64(h.from), Peer: h.address, Observer: true}}}
-	m.ResolveWildcards(t.host.Members.Initial.Load())
+	m.ResolveWildcards(t.host.Members.Initial.Load()) // for 0.0.0.0, take the address that this server was given
 	return m.Servers[0], nil
 }
 
-// acceptInfo runs steps 3 to 5, on either side of a handshake. Only the acceptor checks the other side's address.
-func (t *Transport) acceptInfo(conn net.Conn, h *hello, peer zab.ServerID, theirs *Info) error {
-	if err := t.admitPeer(conn, h, theirs); err != nil {
-		return err
-	}
-	if peerIsDialer := peer == h.from; peerIsDialer {
-		if err := t.checkMove(h, theirs); err != nil {
-			return err
-		}
-	}
-	return t.checkInfo(peer, theirs)
-}
-
 // checkDuplicateID refuses a second process under a member's id. Info.Incarnation tells processes apart. The id belongs
-// to the process that this server's link is connected to, for as long as that process lives.
+// to the process that this server's Link, its outgoing connection, has reached, for as long as that process lives.
 func (t *Transport) checkDuplicateID(h *hello, theirs *Info) error {
 	spec, member := t.host.Members.Member(int64(h.from))
 	l := t.Link(h.from)
@@ -129,22 +112,64 @@ func (l *Link) rivalIsAlive(ctx context.Context, claimant uint64) (bool, error) 
 	return false, nil
 }
 
-// checkSender ends an incoming connection that a handshake would refuse by now. info is nil for a peer of version 2.
-func (t *Transport) checkSender(id zab.ServerID, info *Info) error {
-	if l := t.Link(id); l != nil && info != nil {
-		if holder := l.incarnation.Load(); holder != noIncarnation && holder != info.Incarnation {
-			if _, member := t.host.Members.Member(int64(id)); member {
-				return fmt.Errorf("%w: another process answers as server %d", errPeerRefused, id)
-			}
+// acceptInfo runs steps 3 to 5, on either side of a handshake. Only the acceptor checks the other side's address.
+func (t *Transport) acceptInfo(conn net.Conn, h *hello, peer zab.ServerID, theirs *Info) error {
+	if err := t.checkJoinSecret(conn, h, theirs); err != nil {
+		return err
+	}
+	if peerIsDialer := peer == h.from; peerIsDialer {
+		if err := t.checkMove(h, theirs); err != nil {
+			return err
 		}
 	}
-	if t.host.Members.Relocation.Load() != membership.Confined {
-		return nil
-	}
-	return t.checkAddress(id, t.claimedAddress(id))
+	return t.checkInfo(peer, theirs)
 }
 
-// checkInfo refuses a peer whose history belongs to another ensemble, unless one side may follow the other's move.
+// checkJoinSecret has package admission check the peer against Config.PeerJoinSecret, on either side of a handshake.
+// theirs is nil for a peer of version 2.
+func (t *Transport) checkJoinSecret(conn net.Conn, h *hello, theirs *Info) error {
+	if t.admission == nil {
+		return nil
+	}
+	id := h.from
+	dialed := h.from == zab.ServerID(t.host.Config.ID)
+	if dialed {
+		id = h.to
+	}
+	_, listed := t.host.Members.Member(int64(id))
+	err := t.admission.Admit(admission.Peer{
+		Conn: conn, ID: uint8(id), Hello: h.append(nil), Dialed: dialed, Listed: listed,
+		HasSecret: theirs != nil && theirs.Has(InfoJoinSecret),
+	})
+	if err != nil {
+		return fmt.Errorf("%w: server %d: %w", errPeerRefused, id, err)
+	}
+	return nil
+}
+
+// OpenAdmission sets up the check of Config.PeerJoinSecret, if there is one.
+func (t *Transport) OpenAdmission(files vfs.FS) {
+	if len(t.host.Config.PeerJoinSecret) == 0 {
+		return
+	}
+	t.admission = admission.Open(admission.Config{
+		Secret: t.host.Config.PeerJoinSecret, FS: files, Dir: t.host.Config.DataDir, Logger: t.host.Log,
+		// Admission also ties each id to a TLS certificate, and may learn that tie from another server. An open
+		// connection from that id was not checked against the certificate, so it is dropped.
+		Learned: func(id uint8) { t.receivers.drop(zab.ServerID(id)) },
+		Others: func() (ids []uint8) {
+			for _, spec := range t.host.Members.Active.Load().Servers {
+				if spec.ID != t.host.Config.ID {
+					ids = append(ids, uint8(spec.ID))
+				}
+			}
+			return ids
+		},
+	})
+}
+
+// checkInfo refuses a peer whose history belongs to another ensemble. There is one exception: a move to new addresses
+// gives an ensemble a new id, and a server that still has the former id may be allowed to follow the others.
 func (t *Transport) checkInfo(from zab.ServerID, theirs *Info) error {
 	mine := t.info.Load()
 	if mine.isForeignTo(theirs) {
@@ -184,44 +209,18 @@ const ForeignRemedy = "decide whose data stay; stop each server that has the oth
 // ErrForeign refuses a peer of another ensemble. Synchronizing with it would destroy the writes of one side.
 var ErrForeign = errors.New("zk: the data of another ensemble")
 
-// OpenAdmission sets up the check of Config.PeerJoinSecret, if there is one.
-func (t *Transport) OpenAdmission(files vfs.FS) {
-	if len(t.host.Config.PeerJoinSecret) == 0 {
-		return
-	}
-	t.admission = admission.Open(admission.Config{
-		Secret: t.host.Config.PeerJoinSecret, FS: files, Dir: t.host.Config.DataDir, Logger: t.host.Log,
-		// Another server has told which certificate this id has. Its open connection was not checked against that.
-		Learned: func(id uint8) { t.receivers.drop(zab.ServerID(id)) },
-		Others: func() (ids []uint8) {
-			for _, spec := range t.host.Members.Active.Load().Servers {
-				if spec.ID != t.host.Config.ID {
-					ids = append(ids, uint8(spec.ID))
-				}
+// checkSender ends an incoming connection that a handshake would refuse by now. info is nil for a peer of version 2.
+func (t *Transport) checkSender(id zab.ServerID, info *Info) error {
+	if l := t.Link(id); l != nil && info != nil {
+		if holder := l.incarnation.Load(); holder != noIncarnation && holder != info.Incarnation {
+			if _, member := t.host.Members.Member(int64(id)); member {
+				return fmt.Errorf("%w: another process answers as server %d", errPeerRefused, id)
 			}
-			return ids
-		},
-	})
-}
-
-// admitPeer applies Config.PeerJoinSecret to the other end of a hello, on either side. theirs is nil for a peer of
-// version 2.
-func (t *Transport) admitPeer(conn net.Conn, h *hello, theirs *Info) error {
-	if t.admission == nil {
+		}
+	}
+	if t.host.Members.Relocation.Load() != membership.Confined {
 		return nil
 	}
-	id := h.from
-	dialed := h.from == zab.ServerID(t.host.Config.ID)
-	if dialed {
-		id = h.to
-	}
-	_, listed := t.host.Members.Member(int64(id))
-	err := t.admission.Admit(admission.Peer{
-		Conn: conn, ID: uint8(id), Hello: h.append(nil), Dialed: dialed, Listed: listed,
-		HasSecret: theirs != nil && theirs.Has(InfoJoinSecret),
-	})
-	if err != nil {
-		return fmt.Errorf("%w: server %d: %w", errPeerRefused, id, err)
-	}
-	return nil
+	// This server is in the middle of a move, and talks only to the new addresses.
+	return t.checkAddress(id, t.claimedAddress(id))
 }

@@ -31,8 +31,8 @@ import (
 //	⇄ proofs                                                                of PeerJoinSecret, if both Infos ask
 //
 // → is from the dialer, and sizes are in bytes. The secret is Config.PeerSecret. An Info describes a server's history:
-// its ensemble's id, its epochs and its last zxid. admit.go decides whether to accept the other side: admitPeer
-// exchanges the proofs of the last line, and acceptInfo calls admitPeer and then checks the Info.
+// its ensemble's id, its epochs and its last zxid. admit.go decides whether to accept the other side: checkJoinSecret
+// exchanges the proofs of the last line, and acceptInfo calls checkJoinSecret and then checks the Info.
 //
 // address is the sender's peer address, so that the receiver can respond to a server that is not in the configuration.
 // A mac is an HMAC-SHA256, keyed with the secret, of its sender's role and everything that both sides have sent, so it
@@ -150,7 +150,7 @@ func (t *Transport) dialHello(ctx context.Context, conn net.Conn, to zab.ServerI
 	}
 
 	if version == versionOld {
-		if err := t.admitPeer(conn, &h, nil); err != nil {
+		if err := t.checkJoinSecret(conn, &h, nil); err != nil {
 			return nil, nil, err
 		}
 		t.deliverInfo(to, nil) // tells the event loop that this peer has no Info
@@ -284,7 +284,7 @@ func (t *Transport) acceptHello(conn net.Conn) (net.Conn, zab.ServerID, *Info, e
 // an older version.
 func (t *Transport) exchangeInfos(conn net.Conn, h *hello) (*Info, error) {
 	if h.version == versionOld {
-		return nil, cmp.Or(t.admitPeer(conn, h, nil), t.checkAddress(h.from, h.address))
+		return nil, cmp.Or(t.checkJoinSecret(conn, h, nil), t.checkAddress(h.from, h.address))
 	}
 	theirs, err := readInfo(conn)
 	if err != nil {

@@ -21,11 +21,6 @@ import (
 // A link's goroutine keeps one connection to the peer. It dials and does the handshake (dial), and then writes the
 // queue (drain), while a second goroutine reads the peer's heartbeats (watch). When the connection ends, it drops the
 // queue (disconnect), reports the loss, and dials again after a pause.
-//
-// In the handshake, or hello, the servers exchange Infos, which describe their histories; its old version has none. The
-// link keeps the peer's incarnation, which identifies its process, and counts its signs of life. checkDuplicateID needs
-// both to find out whether that process is alive when another claims its server id. Link.flush may also write to the
-// connection, without blocking; l.mu.writing lets only one of the two write at a time.
 
 // run is the link's goroutine; it ends when ctx does.
 func (l *Link) run(ctx context.Context) {
@@ -33,9 +28,9 @@ func (l *Link) run(ctx context.Context) {
 	defer stop()
 	for failures := 1; ctx.Err() == nil; failures++ {
 		lasted, err := l.runConnection(ctx)
-		if lasted > peerRedialMax { // a short connection may have been rejected
+		if lasted > peerRedialMax { // long enough to show that the peer has not rejected the connection
 			failures = 1
-			l.nextAddress-- // this address has worked, so dial it again
+			l.nextAddress-- // undoes dial's step to the next address, since this one has worked
 		}
 		l.disconnect()
 		if ctx.Err() != nil {
@@ -102,9 +97,10 @@ func (l *Link) dial(ctx context.Context) (net.Conn, error) {
 	l.mu.progressAt = time.Now()
 	l.mu.connectedAt = l.mu.progressAt
 	l.mu.dialedAddress = result.address
-	l.mu.direct, l.mu.noSyscall = nowait.New(conn)
+	l.mu.direct, l.mu.noSyscall = nowait.New(conn) // for Link.flush, which writes without blocking
 	l.deadline = limits.WriteDeadline{}
 
+	// Except in the old version, the handshake has exchanged Infos, which describe each server's process and history.
 	l.mu.takesInfo = infos != nil
 	if !l.mu.takesInfo {
 		return conn, nil
@@ -113,6 +109,7 @@ func (l *Link) dial(ctx context.Context) (net.Conn, error) {
 		l.sendInfoLocked(newest)
 	}
 	if slices.Contains(l.mu.addresses, result.address) { // a process at another address does not own the id
+		// Tell checkDuplicateID which process has the id, and that this process is alive.
 		l.incarnation.Store(infos.received.Incarnation)
 		l.signsOfLife.Add(1)
 	}
@@ -131,7 +128,7 @@ type dialResult struct {
 // hello.
 func (l *Link) connect(ctx context.Context, address string, version byte) (dialResult, error) {
 	raw, err := redial.Dial(ctx, l.network.DialContext, address)
-	atClaimedPort := membership.FollowPort(address, address, l.claimedAddress()) // keeps the host
+	atClaimedPort := membership.FollowPort(address, address, l.claimedAddress()) // the same host, with that port
 	if err != nil && atClaimedPort != address {
 		address = atClaimedPort
 		raw, err = redial.Dial(ctx, l.network.DialContext, address)
@@ -217,8 +214,8 @@ func (l *Link) drain(conn net.Conn) error {
 	}
 }
 
-// take waits until the queue has data and flush is not writing, and takes the whole queue. It returns false if the
-// connection must be given up.
+// take waits for data and for its turn to write, and takes the whole queue. The other writer is Link.flush, which sends
+// what it can without blocking. take returns false if the connection must be given up.
 func (l *Link) take() (batch []outgoing, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -236,7 +233,7 @@ func (l *Link) take() (batch []outgoing, ok bool) {
 	l.mu.queue = nil
 	l.mu.bytes = 0
 	l.mu.writing = true
-	l.mu.flushLeftRest = false
+	l.mu.flushLeftRest = false // the batch includes what flush could not write
 	return batch, true
 }
 

@@ -31,7 +31,8 @@ type repairState struct {
 const repairPause = 10 * time.Second
 
 // checkRecovered returns an error if the opened directory is too damaged to start from. A lone server has no peer to
-// copy from, so it refuses an incomplete history unless an operator has salvaged it.
+// copy from, so it refuses an incomplete history unless an operator has salvaged it: has kept its readable part with
+// the offline command vivarium repair.
 func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
 	s.damageToRewrite = store.DamageAtOpen()
 	last := rec.Snapshot
@@ -39,7 +40,8 @@ func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
 		last = rec.Entries[n-1].Zxid
 	}
 
-	incomplete := rec.Repairing || last < rec.EpochStart // the log is known to have reached EpochStart
+	lostSyncedEntries := last < rec.EpochStart       // the log had reached EpochStart when the current epoch began
+	incomplete := rec.Repairing || lostSyncedEntries // Repairing: step 2 is done, and step 3 is not
 	if incomplete && datadir.IsOnlyCopy(&s.cfg) {
 		if err := s.adoptSalvaged(store, rec, last); err != nil {
 			return err
@@ -52,7 +54,7 @@ func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
 	if last != 0 && !mayVote && !s.cfg.OthersVote() {
 		return s.damagef("the file epochs is missing")
 	}
-	if rec.Repairing && store.Salvaged() {
+	if rec.Repairing && store.Salvaged() { // only a lone server may use a salvage, and has cleared Repairing above
 		return s.damagef("it holds what vivarium repair has kept, which the other servers may not have")
 	}
 	wasRepairing := s.repairing.Swap(rec.Repairing)
@@ -67,9 +69,9 @@ func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
 func (s *loop) adoptSalvaged(store *txnlog.Store, rec *zab.Recovered, last zab.Zxid) error {
 	voters, _, _ := txnlog.Voters(s.cfg.FS, s.cfg.DataDir) // if unknown, trust the configuration: it has no peers
 	switch {
-	case len(voters) > 1:
+	case len(voters) > 1: // the directory shows that the server only seems to be alone
 		return s.damagef("the servers %v hold its history too: list them in its configuration", voters)
-	case !rec.Repairing:
+	case !rec.Repairing: // a salvage would have set Repairing, so the log has simply lost its end
 		return s.damagef("the history ends at %v, and was durable up to %v", last, rec.EpochStart)
 	case !store.Salvaged():
 		return s.damagef("damaged files were set aside, and nothing has taken their place")
@@ -110,7 +112,7 @@ func (s *loop) repairIfDue(now time.Duration) {
 		return
 	}
 	s.repairing.Store(true)
-	s.checkReadOnly(now)
+	s.checkReadOnly(now) // ends read-only mode, so that no client reads the empty tree
 	s.replaceTree(tree.New(s.cfg.TreeConfig()))
 	if err := s.replaceStore(); err != nil {
 		s.fail(fmt.Errorf("zk: repair of %s: %w", s.cfg.DataDir, err))
@@ -120,7 +122,7 @@ func (s *loop) repairIfDue(now time.Duration) {
 	s.damageToRepair = nil
 	s.damageToRewrite = nil
 	s.nextRepairAt = now + repairPause
-	s.pruneTailsAt = now
+	s.pruneTailsAt = now // as after any start, delete the old copies of truncated log tails
 	// The server starts over as one with an empty directory.
 	s.voters = nil
 	s.votersKnown = false

@@ -9,11 +9,18 @@ import (
 // quorums intersecting, a decision needs a quorum of both configurations until the new one is known to be committed.
 //  1. ProposeMembership appends the new configuration, which is pending and blocks other proposals.
 //  2. Quorums of both configurations commit it, and updateQuorums drops the old one.
-//  3. The caller proposes one more entry (Unproven), which proves the commit to later leaders.
+//  3. The caller proposes one more entry (see Unproven). Since step 1 blocks proposals until the commit, any server
+//     that has an entry after a configuration knows that the configuration is committed.
 //
-// Peer.electorates holds the quorum rules of the active configuration, and then those of a pending one. A server is
-// named by its index in Peer.others (at), or by self. Positions count the entries of the history, and the window is the
-// part of the history in memory. "Configurations" in doc.go has the full argument.
+// Peer.configs lists the history's configurations, oldest first, each as an electorate: its voters and its quorum rule.
+// From these, updateQuorums picks Peer.electorates, the ones that count now. If entry 7 replaces A by B:
+//
+//	the history ends at   told that 7 is committed   electorates   pendingConfigPos
+//	7                     no                         A, B          7
+//	7                     yes                        B             0
+//	8                     either                     B             0
+//
+// "Configurations" in doc.go has the full argument.
 
 // Errors of ProposeMembership.
 var (
@@ -25,9 +32,10 @@ var (
 	ErrNoQuorum = errors.New("zab: no quorum of the new configuration is synchronized")
 )
 
-// configAt is a configuration with its position in the history.
+// configAt is a configuration with its position in the history. Peer.configs[0] is the one in force at the start of the
+// window, which is the part of the history in memory.
 type configAt struct {
-	pos        uint64 // after its entry; configs[0]: at or below the window's start
+	pos        uint64 // of its entry; positions count the history's entries
 	electorate *electorate
 }
 
@@ -44,6 +52,8 @@ func (p *Peer) Memberships() Memberships {
 	return ms
 }
 
+// electorateOf returns the electorate of m. It names each voter by an index (at): the constant self, or a place in
+// Peer.others, the list of contacts. A voter that is not yet a contact becomes one.
 func (p *Peer) electorateOf(m *Membership) *electorate {
 	return newElectorate(m, func(id ServerID) int {
 		if id == p.cfg.ID {
@@ -56,7 +66,7 @@ func (p *Peer) electorateOf(m *Membership) *electorate {
 	})
 }
 
-// resetConfigs sets the configuration at the window's base to m, or to Config.Initial if m is nil.
+// resetConfigs sets the configuration at the window's start to m, or to Config.Initial if m is nil.
 func (p *Peer) resetConfigs(m *Membership) {
 	if m == nil {
 		m = &p.cfg.Initial
@@ -71,7 +81,7 @@ func (p *Peer) noteConfigs(pos uint64, es []Entry) {
 		return
 	}
 	for i := range es {
-		m := p.cfg.Membership(es[i].Zxid, es[i].Data)
+		m := p.cfg.Membership(es[i].Zxid, es[i].Data) // the caller's decoder; nil for an ordinary entry
 		if m == nil || m.Validate() != nil {
 			continue
 		}
@@ -79,7 +89,7 @@ func (p *Peer) noteConfigs(pos uint64, es []Entry) {
 		p.updateQuorums()
 	}
 	if len(p.electorates) > 1 {
-		p.updateQuorums() // an entry after a configuration proves that it is committed
+		p.updateQuorums() // an ordinary entry in es may now follow the pending configuration
 	}
 }
 
@@ -111,7 +121,7 @@ func (p *Peer) updateQuorums() {
 	p.pendingConfigPos = 0
 	isLastEntry := p.window.end() == last.pos
 	toldOfCommit := p.committedPos >= last.pos || p.provenConfigVersion == last.electorate.membership.Version
-	unproven := isLastEntry && !toldOfCommit
+	unproven := isLastEntry && !toldOfCommit // to this server; the method Unproven is about later leaders
 	if n > 1 && unproven {
 		p.electorates = append(p.electorates, p.configs[n-2].electorate)
 		p.pendingConfigPos = last.pos
@@ -122,8 +132,9 @@ func (p *Peer) updateQuorums() {
 	p.membershipsChanged = p.membershipsChanged || p.reportedMemberships != p.Memberships()
 }
 
-// noteConfigCommitted records another server's report that the configuration of this version is committed. It returns
-// true if that configuration was pending here. The only proof may be on a server that no longer has a vote.
+// noteConfigCommitted records another server's report that the configuration of this version is committed. Such a
+// report is needed because the entry of step 3 may be only on a server that has lost its vote. It returns true if that
+// configuration was pending here.
 func (p *Peer) noteConfigCommitted(version Zxid) bool {
 	if p.pendingConfigPos == 0 || version != p.electorates[1].membership.Version {
 		return false
@@ -233,13 +244,13 @@ func (p *Peer) ProposeMembership(data []byte) (Zxid, error) {
 	return z, nil
 }
 
-// Unproven reports whether an established leader's history ends in a committed configuration. The caller should then
-// propose an entry, even an empty one. That entry proves the commit to later leaders, so that they need no quorum of
-// the old configuration. The client that asked for the change should get its response once that entry is committed.
+// Unproven reports whether an established leader's history ends in a committed configuration. This leader knows of the
+// commit, but a later one could not tell, and would need a quorum of the old configuration too. So the caller should
+// propose an entry, even an empty one, and respond to the client that asked for the change once that is committed.
 func (p *Peer) Unproven() bool {
 	if p.state != Leading || !p.established || p.pendingConfigPos != 0 {
 		return false
 	}
-	v := p.electorates[0].membership.Version
+	v := p.electorates[0].membership.Version // the zxid of its entry; 0 for Config.Initial, which has none
 	return v != 0 && v == p.window.lastZxid()
 }

@@ -21,8 +21,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// A new node joins as an observer without replicas, so it adds no fault tolerance yet. The controller's node changes
-// that in steps, and may die after any of them. The cluster counts as grown only when all steps are done.
+// A node is a ZooKeeper server and a broker in one process. A new node joins as an observer without replicas, so it
+// adds no fault tolerance yet. The controller's node changes that in steps, and may die after any of them. The cluster
+// counts as grown only when all steps are done.
 //
 // Each call of grow takes the first step that is missing. It makes live observers voters, once that gives at least
 // votersMin voters. It then copies partitions to the new nodes. Last, it writes the number of nodes to nodesPath. That
@@ -40,7 +41,7 @@ func (n *Node) isNode(id int32) bool {
 	return hasServerOf(n.Server.Membership(), id) && !n.departures.Load().has(id)
 }
 
-// hasBroker reports whether a broker runs beside one of the members.
+// hasBroker reports whether the broker id, running or not, belongs to one of the ensemble's servers.
 func (n *Node) hasBroker(members zk.Membership, id int32) bool {
 	return slices.ContainsFunc(members.Servers, func(s zk.ServerSpec) bool { return n.brokerOf(s) == id })
 }
@@ -193,6 +194,7 @@ func planMoreReplicas(c *brokercfg.Config, img *metadata.Image, formerSize int, 
 		}
 	}
 
+	// So far each move has only its partition's present replicas. Add the new ones to the moves that may start now.
 	freeSlots := max(movesMax-copying, 0)
 	moves = moves[:min(len(moves), freeSlots)]
 	for i := range moves {

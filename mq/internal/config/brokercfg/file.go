@@ -32,9 +32,10 @@ func NewFile(written map[string]string, c Config, kafkaDefaults bool) File {
 	return f
 }
 
-// NoteDerived records that a node has computed the values of these keys from given, its user's configuration. Without
-// this call, DescribeConfigs would take the computed values for changes by the program. With it, a key that came from
-// the file or from a default is still shown as such.
+// NoteDerived keeps the sources of the named keys, after a node has completed its user's configuration (given) into c.
+// Say the file sets listeners, and the node fills in their addresses. The value now differs from the loaded one, which
+// would look like a change by the program. So NoteDerived makes the new value the loaded one, unless the program really
+// has changed the key.
 func (c *Config) NoteDerived(given Config, names ...string) {
 	given = given.WithDefaults()
 	now := c.WithDefaults()
@@ -53,13 +54,14 @@ func (c *Config) NoteDerived(given Config, names ...string) {
 // startValue returns the value of a key of server.properties that the broker starts with.
 func (c *Config) startValue(k *configkeys.Key) string {
 	if k.Dynamic {
-		return c.overridableValue(k, DefaultReplicas)
+		return c.overridableValue(k, DefaultReplicas) // the default of min.insync.replicas depends on the replicas
 	}
 	value, _ := c.readOnlyValue(k)
 	return value
 }
 
 // startSources returns the value to show for a key that has no dynamic value, and its sources other than dynamic ones.
+// The sources are DescribeConfigs' synonyms: each place that gives the key a value, the winning one first.
 // value is what the broker works with, and def is the default of Config.
 func (c *Config) startSources(k *configkeys.Key, value, def string) (shown string, sources []backend.GivenConfig) {
 	f := &c.File
@@ -75,7 +77,7 @@ func (c *Config) startSources(k *configkeys.Key, value, def string) (shown strin
 	}
 
 	// There is no loaded value to compare with: there was no file, or NewFile has left the key out.
-	setByFile := inFile && k.Use != configkeys.DynamicOnly
+	setByFile := inFile && k.Use != configkeys.DynamicOnly // a file cannot set such a key
 	_, inProperties := c.Properties[k.Name]
 	if setByFile || inProperties || value != def {
 		return value, f.explicitSources(k, value, def)

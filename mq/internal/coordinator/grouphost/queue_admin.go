@@ -21,9 +21,6 @@ import (
 //   - It is declared: its group's configuration names its topics (share.KeyTopics).
 //   - It is undeclared, like the group of a Kafka share consumer. Its members and its stored progress show its topics.
 //   - It has only a topic: messages were sent to it, but no group reads them yet.
-//
-// To "redrive" a dead letter is to send it back to its queue. A coordinator stores which dead letters were redriven or
-// dropped: MarkLetters adds to that set, and CountDelayed returns it along with its count.
 
 const (
 	// storeWait bounds how long describeQueues waits for the stored progress of undeclared queues.
@@ -34,20 +31,20 @@ const (
 
 // Manage implements backend.QueueAdmin. It does the coordinator's part, and leaves the leader's to package queuehost.
 func (g *Host) Manage(ctx context.Context, r *queueadmin.Request, rights backend.Rights) []queueadmin.Result {
-	q := &r.Queues[0]
+	q := &r.Queues[0] // for the operations on a single queue
 	outcome := func(err *queueadmin.Error) []queueadmin.Result {
 		return []queueadmin.Result{{Name: q.Name, Error: err}}
 	}
 	switch r.Op {
 	case queueadmin.Describe:
 		return g.describeQueues(ctx, r.Queues)
-	case queueadmin.MarkLetters:
+	case queueadmin.MarkLetters: // stores which dead letters were dropped, or "redriven": sent back to the queue
 		return []queueadmin.Result{{Name: q.Name, Error: g.commitRedriven(ctx, q), RedrivenBytesMax: share.RedrivenBytesMax}}
 	case queueadmin.Delete:
 		return outcome(g.deleteQueue(ctx, string(q.Name)))
 	case queueadmin.Create:
 		return outcome(g.createQueue(ctx, q))
-	case queueadmin.DeleteOrphan:
+	case queueadmin.DeleteOrphan: // deletes a queue only if its topics are gone
 		return outcome(g.deleteOrphan(ctx, q))
 	case queueadmin.Users: // asks who else uses the topics
 		if q.Deleting {
@@ -56,7 +53,7 @@ func (g *Host) Manage(ctx context.Context, r *queueadmin.Request, rights backend
 			}
 		}
 		return g.cfg.Queues.Manage(ctx, r, rights)
-	case queueadmin.CountDelayed:
+	case queueadmin.CountDelayed: // its response also carries what MarkLetters has stored
 		results := g.cfg.Queues.Manage(ctx, r, rights)
 		for i := range results {
 			results[i].Redriven, _ = g.redriven(&r.Queues[i])
@@ -177,7 +174,7 @@ func (g *Host) describeQueue(ctx context.Context, img *metadata.Image, q *queuea
 	}
 	if declared == "" && img.Topics.Get(topicname.ShareState) != nil {
 		stored := g.cfg.Queues.Call(ctx, &share.Call{Op: share.List, Group: name})
-		r.Error = queueadmin.Refusal(stored.Code, "the queue's progress cannot be read")
+		r.Error = queueadmin.Refusal(stored.Code, "the queue's progress cannot be read") // nil for kerr.None
 		for _, p := range stored.Progress {
 			if t := img.TopicByID(p.Topic); t != nil {
 				readers[t.Name] = 0
@@ -198,6 +195,6 @@ func (g *Host) describeQueue(ctx context.Context, img *metadata.Image, q *queuea
 	for _, topic := range bases {
 		d.Receivers += readers[topic]
 	}
-	d.Receivers = min(d.Receivers, len(members))
+	d.Receivers = min(d.Receivers, len(members)) // a member with several topics was counted for each
 	return r
 }

@@ -15,10 +15,6 @@ import (
 
 // Members subscribe to topics by name or by regular expression. This file counts a group's subscriptions, resolves the
 // expressions, and raises the group's epoch when a subscribed topic is created, deleted or given more partitions.
-//
-// A member's profile is what it has sent about itself, including its subscription. Its target is the partitions that
-// the assignor wants it to have (KIP-848). g.topics, the cluster's topics, is nil from loading until the first
-// setTopics. markUnsaved notes that one of the group's records must be written again.
 
 // pattern is a regular expression that members subscribe to.
 type pattern struct {
@@ -60,7 +56,8 @@ func expandedSize(re *syntax.Regexp) int {
 	return n
 }
 
-// countSubscription adds a profile to the group's counts of subscriptions if n is 1, and removes it if n is -1.
+// countSubscription adds a profile to the group's counts of subscriptions if n is 1, and removes it if n is -1. A
+// profile is what a member has sent about itself, including its subscription.
 func (g *Group) countSubscription(p *profile, n int) {
 	if p.classic() {
 		g.classicMembers += n
@@ -87,7 +84,7 @@ func (g *Group) countSubscription(p *profile, n int) {
 	pat.members += n
 	if pat.members == 0 {
 		delete(g.patterns, p.regex)
-		g.markUnsaved(keyRegex, p.regex)
+		g.markUnsaved(keyRegex, p.regex) // the expression's record in the log is out of date
 	}
 }
 
@@ -99,7 +96,7 @@ func (g *Group) addPattern(expr string) *pattern {
 	}
 	pat := &pattern{re: re}
 	g.patterns[expr] = pat
-	if g.topics != nil {
+	if g.topics != nil { // a group that was just loaded knows no topics until setTopics
 		g.resolve(expr, pat, g.topics.TopicNames())
 	}
 	return pat
@@ -161,7 +158,8 @@ func (g *Group) setTopics(topics Topics, names func() []string) {
 	g.scheduleTick(g.assignAt) // the earliest time at which the assignor may run again
 }
 
-// targetOutdated reports whether the subscribed topics have changed, or a target that was just loaded is incomplete.
+// targetOutdated reports whether the target assignment (KIP-848) must be computed again: the subscribed topics have
+// changed, or the previous coordinator has saved only a part of it.
 func (g *Group) targetOutdated(justLoaded bool) bool {
 	return g.hashTopics() != g.topicsHash || (justLoaded && g.targetIncomplete())
 }

@@ -8,9 +8,7 @@ import "github.com/twmb/franz-go/pkg/kmsg"
 // A number never changes, and a new tag takes an unused number. Some tags have the same number, which is harmless
 // because they never occur in the same structure.
 //
-// The tags are grouped by the messages that carry them. A "shared" connection is an extension by which many share
-// sessions (KIP-932) use one connection. A gateway serves MQTT, AMQP or STOMP, and its private topics carry the
-// messages of all its users. A member "reclaims" a lock when it asks a new leader for a record that it still handles.
+// The tags are grouped by the messages that carry them.
 
 // Tagged returns the value of a tagged field that kmsg does not know, or nil.
 func Tagged(tags *kmsg.Tags, tag uint32) (value []byte) {
@@ -27,8 +25,8 @@ const (
 	// LifeTag holds a token for the owner that our client cannot outlive: the cluster or node that created it, or else
 	// its process. A broker in the same process recognizes the token.
 	LifeTag = 10_100
-	// SharedTag has one byte. The client sends SharedAsk or SharedBegin, and a broker that can share connections
-	// repeats it.
+	// SharedTag negotiates a shared connection: one that carries many share sessions (KIP-932). It has one byte. The
+	// client sends SharedAsk or SharedBegin, and a broker that can share connections repeats it.
 	SharedTag = 10_120
 	// ClockTag has one byte in the request, and the broker's clock.Report in the response. A response in a follower's
 	// fetch session has it too, unasked, about once a second.
@@ -49,8 +47,9 @@ const (
 	// PrincipalTag names the principal whose authorized operations on topics the client asks for. A broker that has
 	// heeded it repeats it in the response.
 	PrincipalTag = 10_130
-	// GatewayTag has a gateway's name in the request. The response has the client's principal, if the broker has an
-	// authorizer and every live broker knows acl.KeyPrivate.
+	// GatewayTag has the name of an MQTT, AMQP or STOMP gateway in the request. Such a gateway keeps the messages of
+	// all its users in private topics (acl.KeyPrivate). The response has the client's principal, if the broker has an
+	// authorizer and every live broker knows of private topics.
 	GatewayTag = 10_131
 	// WildcardTag follows GatewayTag in the response, with one byte, if that principal has rights to the gateway's
 	// private topics only by a wildcard, a prefix or the lack of an ACL.
@@ -127,9 +126,10 @@ const (
 	PreferenceTag = 10_170
 	// RetryTag holds the byte 1 in acquired records that are retries.
 	RetryTag = 10_171
-	// ReclaimTag holds a list of share.Reclaim in a ShareFetch, and their outcomes in the response. A member that will
-	// reclaim its locks opens each session with the tag, even if the list is empty. Responses then name the leader
-	// epoch of such locks in the partition's CurrentLeader.
+	// ReclaimTag lets a member ask a new leader for the locks on the records that it still handles. It holds a list of
+	// share.Reclaim in a ShareFetch, and their outcomes in the response. A member that will reclaim its locks opens
+	// each session with the tag, even if the list is empty. Responses then name the leader epoch of such locks in the
+	// partition's CurrentLeader.
 	ReclaimTag = 10_172
 	// CancelledTag lists in a response the cancelled records that the session holds, each as a share.Reclaim without a
 	// Lock.

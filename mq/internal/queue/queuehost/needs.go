@@ -16,9 +16,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// A partition's leader may delete the records that a queue has finished only if no other group has yet to read them. It
-// may forget a message's id, by which it detects duplicates, only if no delayed message can still repeat that id. The
-// leaders of three internal topics know the answers, and queryCluster asks them all:
+// Before a broker deletes a topic's records, or forgets the message ids by which it detects duplicates, it must know
+// who still needs them: a group that has yet to read the records, or a delayed message that may repeat an id. The
+// leaders of three internal topics know that. queryCluster sends them a share.NeedsQuery, and QueryNeeds responds:
 //
 //	internal topic       knows                                  for the topics in
 //	__consumer_offsets   the offsets of consumer groups         NeedsQuery.Positions
@@ -28,64 +28,6 @@ import (
 // Each broker reports the lowest offsets that its groups need (Needs.Keep), and lists the internal partitions that it
 // has looked at (Needs.Covered). A partition that nobody lists may hold a group that needs everything. So callers
 // delete only if allResponded.
-
-// transitMillis is how long a message may take from its timestamp until it can be read.
-const transitMillis = 2000
-
-// QueryNeeds implements backend.ShareStates. It responds for the internal partitions that this broker leads. With
-// q.Gaps it also reports which offsets are missing from the middle of that partition's log.
-func (s *Service) QueryNeeds(q *share.NeedsQuery) *share.Needs {
-	img := s.cfg.Cluster.Image()
-	n := share.NewNeeds()
-	names := map[zklayout.ID]string{}
-	partitions := map[string]int32{}
-	for _, name := range q.Positions {
-		if t := img.Topics.Get(name); t != nil {
-			names[t.ID] = name
-			partitions[name] = int32(len(t.Partitions))
-		}
-	}
-	if len(q.Positions) > 0 {
-		n.Covered[topicname.Offsets] = s.cfg.Cluster.Positions(partitions, string(q.Except), n.Keep)
-		s.addStoreNeeds(names, q, n)
-	}
-	if q.Gaps != nil {
-		if log := s.cfg.Logs.Replica(q.Gaps.Topic, q.Gaps.Index); log != nil {
-			n.Gaps = log.Gaps()
-		}
-	}
-
-	// Except names a queue, and asks whether any other group uses the topics. A group that has read nothing yet counts
-	// if its configuration names them. Every broker checks its own metadata for that, since a group's coordinator sees
-	// a new configuration before the others do.
-	if len(q.Except) > 0 {
-		s.addConfigNeeds(img, q, n)
-	}
-	_, count, _ := img.Topic(delay.Topic)
-	if len(q.Delays) > 0 {
-		for index := range int32(count) {
-			s.addDelayNeeds(index, q.Delays, n)
-		}
-	}
-	return n
-}
-
-// addStoreNeeds adds the offsets that share groups need in the named topics, from the stores that this broker leads.
-func (s *Service) addStoreNeeds(names map[zklayout.ID]string, q *share.NeedsQuery, n *share.Needs) {
-	selected := func(group string, part share.Part) bool { return names[part.Topic] != "" && group != string(q.Except) }
-	for _, shard := range s.Stores.Shards() {
-		code := shard.Do(func(store *share.Store, _ int64) {
-			if q.Progress != nil { // the query wants each group's progress in one partition
-				n.Groups = append(n.Groups, store.GroupNeeds(*q.Progress)...)
-			} else if len(names) > 0 { // otherwise none of the topics exists
-				store.EachNeed(selected, func(part share.Part, offset int64) { n.Keep(names[part.Topic], part.Index, offset) })
-			}
-		})
-		if code == kerr.None {
-			n.Covered[topicname.ShareState] = append(n.Covered[topicname.ShareState], shard.Partition())
-		}
-	}
-}
 
 // queryCluster asks the leaders of the internal topics that a query concerns. Those that do not respond leave it
 // incomplete.
@@ -144,4 +86,65 @@ func allResponded(img *metadata.Image, n *share.Needs, topics ...string) bool {
 		}
 	}
 	return true
+}
+
+// QueryNeeds implements backend.ShareStates. It responds for the partitions that this broker leads. A query has up to
+// four parts, each with a field of its own.
+func (s *Service) QueryNeeds(q *share.NeedsQuery) *share.Needs {
+	img := s.cfg.Cluster.Image()
+	n := share.NewNeeds()
+
+	// 1. Positions: which offsets of these topics do groups need? The group named by Except does not count.
+	names := map[zklayout.ID]string{}
+	partitions := map[string]int32{}
+	for _, name := range q.Positions {
+		if t := img.Topics.Get(name); t != nil {
+			names[t.ID] = name
+			partitions[name] = int32(len(t.Partitions))
+		}
+	}
+	if len(q.Positions) > 0 {
+		n.Covered[topicname.Offsets] = s.cfg.Cluster.Positions(partitions, string(q.Except), n.Keep)
+		s.addStoreNeeds(names, q, n)
+	}
+
+	// 2. Gaps: which offsets are missing from the middle of this log? LeaderGaps asks that of the log's leader alone.
+	if q.Gaps != nil {
+		if log := s.cfg.Logs.Replica(q.Gaps.Topic, q.Gaps.Index); log != nil {
+			n.Gaps = log.Gaps()
+		}
+	}
+
+	// 3. Except: does any other group use the topics at all? Beyond part 1, a group that has read nothing yet counts if
+	// its configuration names them. Every broker checks its own metadata for that, since a group's coordinator sees a
+	// new configuration before the others do.
+	if len(q.Except) > 0 {
+		s.addConfigNeeds(img, q, n)
+	}
+
+	// 4. Delays: when were the delayed messages sent that wait to enter these topics?
+	_, count, _ := img.Topic(delay.Topic)
+	if len(q.Delays) > 0 {
+		for index := range int32(count) {
+			s.addDelayNeeds(index, q.Delays, n)
+		}
+	}
+	return n
+}
+
+// addStoreNeeds adds the offsets that share groups need in the named topics, from the stores that this broker leads.
+func (s *Service) addStoreNeeds(names map[zklayout.ID]string, q *share.NeedsQuery, n *share.Needs) {
+	selected := func(group string, part share.Part) bool { return names[part.Topic] != "" && group != string(q.Except) }
+	for _, shard := range s.Stores.Shards() {
+		code := shard.Do(func(store *share.Store, _ int64) {
+			if q.Progress != nil { // for this one partition, report all that each group has not finished
+				n.Groups = append(n.Groups, store.GroupNeeds(*q.Progress)...)
+			} else if len(names) > 0 { // report only the lowest offset that is needed of each partition
+				store.EachNeed(selected, func(part share.Part, offset int64) { n.Keep(names[part.Topic], part.Index, offset) })
+			}
+		})
+		if code == kerr.None {
+			n.Covered[topicname.ShareState] = append(n.Covered[topicname.ShareState], shard.Partition())
+		}
+	}
 }

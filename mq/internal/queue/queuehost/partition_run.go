@@ -14,17 +14,21 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
-// This file is a partition's goroutine. It claims the group's state from the store (the share coordinator), which
-// fences the previous owner. Then it runs the timers of the core, a share.Partition, and saves the core's changes one
-// at a time. Requests change the core meanwhile (partition.go), and wait until their change is saved.
+// This file is the goroutine of a partition, which serves one share group in one log. The group's state is durable in
+// the store (the share coordinator). Its working copy is the core, a share.Partition.
 //
-// Unless a leader "retires" the state, by saving that it hands out no more records, the next leader takes the records
-// in flight for suspects of a crash.
+//  1. claim takes the state from the store, which fences the previous leader, and builds the core.
+//  2. Requests change the core (partition.go), and so do its timers (step).
+//  3. save sends those changes to the store, one at a time, and storeResponded wakes the requests that wait for them.
+//     If the store is on this broker, an acknowledgement may send its change itself, and save only retries it.
+//  4. end removes the partition, when it is unused, is fenced, or has lost its leadership.
 
 // run is the partition's goroutine.
 func (p *partition) run() {
 	if ownsState := p.serve(); ownsState {
-		p.handOver() // retires the state if the leadership has moved
+		// If the leadership has moved, save that this leader has stopped in good order ("retired"). The next one would
+		// otherwise assume a crash, and suspect the records in flight of causing it.
+		p.handOver()
 	}
 }
 
@@ -36,7 +40,7 @@ func (p *partition) serve() (ownsState bool) {
 	if !p.claim() {
 		return false
 	}
-	alarm := time.NewTimer(time.Hour)
+	alarm := time.NewTimer(time.Hour) // reset before each wait
 	defer alarm.Stop()
 
 	for p.alive() {
@@ -70,8 +74,8 @@ func (p *partition) claim() bool {
 	var failures retry.Lasting
 	for p.alive() {
 		code := kerr.None
-		// Consuming a topic may copy its records to the dead-letter topic. That needs a permission, unless the group
-		// has no list of allowed topics and already has a state in this one.
+		// The group's failed records get copied to its dead-letter topic, so it needs a permission to consume this
+		// topic (letter_sources.go). If no member or setting gives that permission, earlier progress here may.
 		if !p.isAdmittedLetterSource(set) {
 			code = p.s.admitIfGroupHasState(p.s.ctx, set, p.group, p.Topic)
 		}
@@ -106,9 +110,11 @@ func (p *partition) claimOnce(set *share.Settings, start int64) kerr.Code {
 		return cmp.Or(end.Code, kerr.OffsetNotAvailable)
 	}
 	owner := random() | 1 // 0 would mean no owner
+	// A new group reads nothing before start, not even to recall the message ids by which it detects duplicates.
+	initial := share.State{Next: start, Recall: start}
 	resp := p.s.callStoreOnce(p.s.ctx, &share.Call{
 		Op: share.Claim, Group: p.group, Part: p.Part, LeaderEpoch: p.epoch, Owner: owner,
-		End: end.Offset, State: share.State{Next: start, Recall: start},
+		End: end.Offset, State: initial,
 	})
 	if resp.Code != kerr.None {
 		return resp.Code
@@ -118,16 +124,26 @@ func (p *partition) claimOnce(set *share.Settings, start int64) kerr.Code {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now, paused := p.s.cfg.Clock.ReadPaused()
-	p.mu.clockLevel = now.Level // the sum of the wall clock's jumps so far
+	// nowLocked tells the core of the clock's jumps and the process's pauses. These are the totals that it starts from.
+	p.mu.clockLevel = now.Level
 	p.mu.paused = paused
-	p.mu.core = share.NewPartition(now.Now, p.group, set, resp.State.Corrected(dateOf(now)))
+	state := resp.State.Corrected(dateOf(now)) // adjusts the due times that a slow clock has set
+	p.mu.core = share.NewPartition(now.Now, p.group, set, state)
 	p.mu.core.Topic = topic
-	p.mu.core.Recover(now.Now, resp.State, inherited)
-	if p.s.retired.Load() { // the broker is stopping
+	p.mu.core.Recover(now.Now, resp.State, inherited) // suspects what a crashed leader may have handed out
+	if p.s.retired.Load() {                           // the broker is stopping
 		p.mu.core.Retire()
 	}
-	p.mu.change = share.Call{Op: share.Save, Group: p.group, Part: p.Part, Owner: owner}
+	p.mu.change = share.Call{Op: share.Save, Group: p.group, Part: p.Part, Owner: owner} // changeLocked fills it in
 	return kerr.None
+}
+
+// inheritedEnd returns the first offset that was appended under this leader, or end if that is unknown.
+func (p *partition) inheritedEnd(end int64) int64 {
+	if code, _, offset := p.log.EpochEnd(p.epoch, p.epoch-1); code == kerr.None && offset >= 0 {
+		return offset
+	}
+	return end
 }
 
 // startOf returns the first offset of a group without a state, or -1 while the leader cannot tell.
@@ -145,20 +161,20 @@ func (s *Service) startOf(log backend.Partition, epoch int32, set *share.Setting
 
 // step advances the core's clock. It returns a change to save, or else when to call it again.
 func (p *partition) step() (*share.Call, int64) {
-	p.lock()
+	p.lock() // p.mu.Lock, which also gives the core the newest settings
 	defer p.mu.Unlock()
 	c := p.mu.core
 	if now := p.nowLocked(); now >= c.WakeAt() {
 		c.Tick(now)
 		p.waitQueue.Wake()
 	}
-	if !p.mu.writingLetters && c.HasLetters() {
+	if !p.mu.writingLetters && c.HasLetters() { // dead letters
 		p.mu.writingLetters = true
 		p.s.wg.Go(p.writeLetters)
 	}
 
 	p.mu.wakeAt = c.WakeAt()
-	if p.mu.mustResend {
+	if p.mu.mustResend { // an acknowledgement has sent the change itself, and failed
 		p.mu.mustResend = false
 		return &p.mu.change, 0
 	}
@@ -167,7 +183,7 @@ func (p *partition) step() (*share.Call, int64) {
 	}
 	if len(p.mu.sessions) == 0 && c.Idle() {
 		p.ended.Store(true)
-		p.work.Wake()
+		p.work.Wake() // so that serve notices the end
 	}
 	return nil, p.mu.wakeAt
 }
@@ -180,29 +196,6 @@ func (p *partition) changeLocked() *share.Call {
 	c.Number++
 	p.mu.changeSentAt = time.Now()
 	return c
-}
-
-// confirmTimeout bounds how long a renewal, and the verdicts behind it, wait for Config.StillLeads.
-const confirmTimeout = 200 * time.Millisecond
-
-// completeWithoutWrite completes a change that only renews durable locks, and reports whether it has. Such a change
-// only needs the proof that no later leader exists, which Config.StillLeads gives.
-func (p *partition) completeWithoutWrite(c *share.Call) bool {
-	p.mu.Lock()
-	nothingToStore := p.mu.nothingToStore
-	p.mu.Unlock()
-	if !nothingToStore || p.s.cfg.StillLeads == nil {
-		return false
-	}
-
-	ctx, cancel := context.WithTimeout(p.s.ctx, confirmTimeout)
-	defer cancel()
-	if !p.s.cfg.StillLeads(ctx, p.topicName(), p.Index, p.epoch) || !p.alive() {
-		return false
-	}
-	c.Number-- // the store never sees this change
-	p.storeResponded(share.Response{Code: kerr.None})
-	return true
 }
 
 // save sends a change that needs a write until the store accepts it. It returns false if the partition is to end.
@@ -224,7 +217,30 @@ func (p *partition) save(c *share.Call) bool {
 	}
 }
 
-// storeResponded handles the store's response to a change. After a failure, run sends the change again.
+// confirmTimeout bounds how long completeWithoutWrite holds up the changes that follow.
+const confirmTimeout = 200 * time.Millisecond
+
+// completeWithoutWrite completes a change that has nothing to store, and reports whether it has. A member that renews a
+// lock may cause such a change, only for the proof that no later leader exists. Config.StillLeads gives that proof too.
+func (p *partition) completeWithoutWrite(c *share.Call) bool {
+	p.mu.Lock()
+	nothingToStore := p.mu.nothingToStore
+	p.mu.Unlock()
+	if !nothingToStore || p.s.cfg.StillLeads == nil {
+		return false
+	}
+
+	ctx, cancel := context.WithTimeout(p.s.ctx, confirmTimeout)
+	defer cancel()
+	if !p.s.cfg.StillLeads(ctx, p.topicName(), p.Index, p.epoch) || !p.alive() {
+		return false
+	}
+	c.Number-- // the store never sees this change
+	p.storeResponded(share.Response{Code: kerr.None})
+	return true
+}
+
+// storeResponded handles the store's response to a change. After a failure, step returns the change again.
 func (p *partition) storeResponded(resp share.Response) {
 	var givenUp []share.GivenUp
 	p.mu.Lock()
@@ -234,13 +250,13 @@ func (p *partition) storeResponded(resp share.Response) {
 		wasConfirmed := p.stateConfirmedLocked()
 		givenUp = p.mu.core.Saved(p.nowLocked())
 		p.wakeSaveWaitersLocked()
-		if !wasConfirmed && p.stateConfirmedLocked() { // all fetches were held back until now
+		if !wasConfirmed && p.stateConfirmedLocked() { // reconfirmState has held back all fetches until this save
 			p.waitQueue.wakeAll()
 		} else {
 			p.waitQueue.Wake()
 		}
 	}
-	p.unlock()
+	p.unlock() // p.mu.Unlock, which also wakes serve if it has work
 	p.notifySweeper()
 	for _, g := range givenUp {
 		p.s.cfg.Logger.Warn("the broker gives up messages", "queue", p.group, "topic", p.topicName(), "partition", p.Index,
@@ -270,7 +286,7 @@ func (p *partition) wakeSaveWaitersLocked() {
 func (p *partition) end() {
 	p.ended.Store(true)
 	p.s.limits.forget(p)
-	p.dispatcher.removeSleeper(p)
+	p.dispatcher.removeSleeper(p) // the dispatcher reads the log for many groups, and goes with the last one
 	p.log.Unwatch(&p.waitQueue)
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()
@@ -286,12 +302,4 @@ func (p *partition) end() {
 	p.keepPagesLocked(0) // drops all cached records
 	p.wakeSaveWaitersLocked()
 	p.waitQueue.wakeAll()
-}
-
-// inheritedEnd returns the first offset that was appended under this leader, or end if that is unknown.
-func (p *partition) inheritedEnd(end int64) int64 {
-	if code, _, offset := p.log.EpochEnd(p.epoch, p.epoch-1); code == kerr.None && offset >= 0 {
-		return offset
-	}
-	return end
 }

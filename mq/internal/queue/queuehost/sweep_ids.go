@@ -26,6 +26,9 @@ import (
 //  4. publishIDNeeds frees the records in the gaps between those times, from 9:15 to 11:50. Otherwise one delayed
 //     message would keep a whole day's records on disk.
 
+// transitMillis is how long a message may take from its timestamp until it can be read.
+const transitMillis = 2000
+
 // forgetOldIDs takes the four steps. due has the logs of this sweep. It returns when it should run again, or
 // share.Never.
 func (k *sweeper) forgetOldIDs(img *metadata.Image, due []*sweptLog) (wakeAt int64) {

@@ -11,10 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// This file keeps the sweeper's list of logs in step with the metadata image. The list has each partition that this
-// broker leads and that declared queues read. Each log has a watch for each queue, with that queue's progress.
-//
-// A queue declares a "base" topic, and has a further topic for each higher priority.
+// The sweeper (sweep.go) expires messages and deletes finished records, even while no receiver fetches. This file keeps
+// its list of logs in step with the metadata image. The list has each partition that this broker leads and that a
+// declared queue reads: a share group whose configuration names the topic.
 
 // sweptLog is a partition of a topic with declared queues, for one leader epoch.
 type sweptLog struct {
@@ -22,8 +21,8 @@ type sweptLog struct {
 	topic           *metadata.Topic
 	log             backend.Partition
 	epoch           int32
-	start, end      int64
-	watches         map[string]*watch // by group
+	start, end      int64             // offsets, as of the last readBounds
+	watches         map[string]*watch // the sweeper's state for each queue, such as its progress; by group
 	deletesFinished bool              // the topic is configured to delete what all its queues have finished
 	workAt          int64             // when the sweeper looks at the log even if it has not changed
 	deleteAt        int64             // no deletion is tried before this time
@@ -32,7 +31,7 @@ type sweptLog struct {
 	work            *backend.Waiter   // wakes the sweeper
 }
 
-// Wake implements backend.Watcher.
+// Wake implements backend.Watcher. The log calls it when there may be more to read.
 func (l *sweptLog) Wake() {
 	if !l.changed.Load() {
 		l.changed.Store(true)
@@ -40,14 +39,15 @@ func (l *sweptLog) Wake() {
 	}
 }
 
-// Note implements backend.Watcher.
+// Note implements backend.Watcher. The sweeper ignores the changes that can wait.
 func (l *sweptLog) Note() {}
 
 // findLogs brings the list of logs and their watches up to date. Unless all is set, it visits only the topics that have
 // changed, or whose queues have.
 func (k *sweeper) findLogs(img *metadata.Image, all bool) {
 	before := k.img
-	topics := k.unready // the topics to look at, beginning with those whose replicas were not ready last time
+	// 1. Pick the topics whose replicas were not ready last time, and those that have changed.
+	topics := k.unready
 	k.img = img
 	k.unready = map[string]bool{}
 	for _, name := range img.ChangedTopics(before) {
@@ -60,6 +60,8 @@ func (k *sweeper) findLogs(img *metadata.Image, all bool) {
 		}
 	}
 
+	// 2. Add the old and new topics of the queues whose configuration has changed. A queue declares only a "base"
+	// topic, and has a further one for each higher priority level.
 	bases := map[string]bool{}
 	for _, group := range img.ChangedGroups(before) {
 		for _, base := range slices.AppendSeq(slices.Collect(declaredTopics(before, group)), declaredTopics(img, group)) {
@@ -77,10 +79,13 @@ func (k *sweeper) findLogs(img *metadata.Image, all bool) {
 		}
 	}
 
+	// 3. Update the logs of those topics.
 	declared := k.s.declared(img)
 	for name := range topics {
 		k.findLogsOf(before.Topics.Get(name), img.Topics.Get(name), declared.of(name), reconfigured[name])
 	}
+
+	// 4. Keep a visit of all topics scheduled exactly while the list has logs. min replaces an earlier Never.
 	k.findLogsAt = min(k.findLogsAt, k.s.now()+backoffMillisMax)
 	if len(k.logs) == 0 {
 		k.findLogsAt = share.Never
@@ -96,20 +101,20 @@ func (k *sweeper) findLogsOf(before, t *metadata.Topic, groups []string, reconfi
 	}
 	for i := 0; t != nil && i < len(t.Partitions); i++ {
 		part := share.Part{Topic: t.ID, Index: int32(i)}
-		// Sweeping waits until all brokers run a release that combines the receivers' configurations.
+		// ReceiverConfigs is a feature that earlier releases lack. Nothing is swept until all brokers have it.
 		swept := len(groups) > 0 && k.img.Leader(&t.Partitions[i]) == k.s.cfg.Self && k.img.ReceiverConfigs()
 		if !swept {
 			k.dropLog(part)
 			continue
 		}
-		l := k.logOf(part)
+		l := k.currentOrNewLog(part)
 		if l == nil {
 			k.unready[t.Name] = true // the image names this broker, but the replica does not lead yet
 			k.dropLog(part)
 			continue
 		}
 		l.setQueues(k.s, t, groups, reconfigured)
-		if k.logs[part] != l {
+		if k.logs[part] != l { // l is new, and replaces any outdated entry
 			k.dropLog(part)
 			k.logs[part] = l
 		}
@@ -120,13 +125,14 @@ func (k *sweeper) findLogsOf(before, t *metadata.Topic, groups []string, reconfi
 func (k *sweeper) dropLog(part share.Part) {
 	if l := k.logs[part]; l != nil {
 		l.log.Unwatch(l)
-		k.s.idNeeds.drop(part)
+		k.s.idNeeds.drop(part) // which of its records the queues need to detect duplicates
 		delete(k.logs, part)
 	}
 }
 
-// logOf returns the log of a partition in its present epoch, or nil.
-func (k *sweeper) logOf(part share.Part) *sweptLog {
+// currentOrNewLog returns a partition's entry in the list, if that is of the present replica and epoch. Otherwise it
+// returns a new entry, which the caller must list. It returns nil if the replica does not lead.
+func (k *sweeper) currentOrNewLog(part share.Part) *sweptLog {
 	log := k.s.cfg.Logs.Replica(part.Topic, part.Index)
 	if log == nil {
 		return nil
@@ -151,7 +157,7 @@ func (l *sweptLog) setQueues(s *Service, t *metadata.Topic, groups []string, rec
 		if l.watches[group] == nil {
 			l.watches[group] = &watch{s: s, sweptLog: l, group: group, settings: settingsCache{topic: l.Topic}}
 		} else if reconfigured || l.topic != t {
-			l.watches[group].resetBackoff()
+			l.watches[group].resetBackoff() // an idle queue is checked ever more rarely; check this one soon
 		}
 	}
 	l.topic = t

@@ -14,9 +14,10 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// The journal is the wal that stores all packed directories. This file recovers from its three kinds of failure:
+// An FS holds small ("packed") directories in memory, and appends their changes to one wal, the journal. This file
+// recovers from the journal's three kinds of failure:
 //
-//   - Its files are damaged while it is open. Scrub finds that, and Erase rewrites them from memory.
+//   - Its files are damaged while it is open. Scrub finds that, and rewrites them from memory.
 //   - It could not be read when it was opened, which FS.Err reports. Discard replaces it with an empty one.
 //   - A write or a sync has failed. Revive reopens it.
 
@@ -57,7 +58,8 @@ func (f *FS) Scrub(budget Budget) (mended, err error) {
 	if !IsDamage(found) {
 		return nil, found
 	}
-	// The flag makes Erase rewrite the journal: now or, if that fails or another rewrite is under way, next time.
+	// Erase rewrites the whole journal if it holds deleted data, so pretend that it does. If this rewrite fails or
+	// another is under way, the flag makes the next Erase do it.
 	f.hasDeadData.Store(true)
 	return found, f.Erase(budget)
 }
@@ -172,7 +174,7 @@ func (f *FS) snapshotAll(log *wal.Log, first uint64, dirs []*Dir) (last uint64, 
 			return 0, err
 		}
 		f.mu.Lock()
-		d.snapshotKey = first
+		d.snapshotKey = first // the journal is kept from this key on, which is before d's snapshot
 		f.mu.Unlock()
 	}
 
