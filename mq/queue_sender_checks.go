@@ -9,10 +9,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// Send stores none of a queue's configuration, and succeeds whether or not anybody receives. So a sender looks at its
-// queue afterwards, in the background, and warns of guarantees that only it asks for, and of jobs that nobody takes. A
-// sender that may not describe the queue goes without these warnings. If the client closes before the checks are
-// due, it runs them while it closes.
+// Send succeeds whether or not anybody receives. It also stores none of the queue's settings, as receivers do. So a
+// Queue that only sends looks for two mistakes in the background, and logs warnings:
+//
+//   - checkGuarantees: the sender has set DuplicateWindow or OrderByKey, but the stored settings lack that guarantee.
+//   - checkReceivers: messages wait, and nobody takes them.
+//
+// runSenderChecks checks the guarantees soon after a Send, and both a minute later. If the client closes before that,
+// checkAtClose runs instead. A sender that may not describe the queue goes without these warnings.
 
 const (
 	// guaranteesCheckAfter is the time from a Send to the first check, in which a receiver that is starting can join.
@@ -29,7 +33,8 @@ func (q *Queue) receives() bool {
 	return len(q.mu.receivers) > 0
 }
 
-// scheduleSenderChecks starts the checks, unless they are under way. It does not block.
+// scheduleSenderChecks starts the checks for a queue that JobQueue has configured or that asks for guarantees, unless
+// they are under way. It does not block.
 func (q *Queue) scheduleSenderChecks() {
 	needed := q.cfg.jobQueue || q.cfg.asksForGuarantees()
 	if !needed || q.receives() {
@@ -41,39 +46,12 @@ func (q *Queue) scheduleSenderChecks() {
 	q.c.pool.Go(func() {
 		err := q.runSenderChecks(q.c.untilShutdown)
 		if !q.c.stopping() { // otherwise the closing client calls checkAtClose
-			q.c.senderChecks.end(q.cfg.Name, err)
+			q.c.senderChecks.end(q.cfg.Name, err) // if err is a denial by an ACL, no more checks begin
 		}
 	})
 }
 
-// checkAtClose replaces the checks that were still due when the client closed. It cannot wait for a receiver to start,
-// so it warns of recent messages only if the queue has never had a receiver.
-func (q *Queue) checkAtClose(ctx context.Context) {
-	// The client counts its receivers twice: when they have begun, and when they have enrolled, that is, stored their
-	// queue's settings.
-	enrolled := q.c.senderChecks.receiversEnrolled.Load() // read first, so that the settings include these receivers
-	configs, err := q.groupSettings(ctx)
-	if err != nil {
-		return
-	}
-	q.warnOfGuarantees(configs)
-
-	begun := q.c.senderChecks.receiversBegun.Load()
-	startCutShort := begun > enrolled // a receiver of this client has not got as far as storing its settings
-	if configs.awaitsFirstReceiver() && !startCutShort {
-		const anyAge = 0
-		_ = q.checkReceivers(ctx, anyAge) // a failure only costs the warning
-	} else if begun == 0 { // otherwise the client's own receiver may just have stopped
-		_ = q.checkReceivers(ctx, receiverCheckAfter)
-	}
-}
-
-// awaitsFirstReceiver reports whether a group's configuration shows that nobody has received from it or declared it.
-// Only vivarium's brokers show that, by an empty list of the queue's topics.
-func (c configsByName) awaitsFirstReceiver() bool {
-	return c.vivarium() && c[share.KeyTopics].Value == ""
-}
-
+// runSenderChecks runs each check when it is due. It stops early if ctx ends, or if q has begun to receive.
 func (q *Queue) runSenderChecks(ctx context.Context) error {
 	if q.c.sleep(ctx, guaranteesCheckAfter) != nil || q.receives() {
 		return nil
@@ -120,6 +98,12 @@ func (q *Queue) warnOfGuarantees(configs configsByName) {
 	}
 }
 
+// awaitsFirstReceiver reports whether a group's configuration shows that nobody has received from it or declared it.
+// Only vivarium's brokers show that, by an empty list of the queue's topics.
+func (c configsByName) awaitsFirstReceiver() bool {
+	return c.vivarium() && c[share.KeyTopics].Value == ""
+}
+
 // checkReceivers warns if messages have waited for ageMin, and nobody can take them.
 func (q *Queue) checkReceivers(ctx context.Context, ageMin time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, diagnosisTimeout)
@@ -141,4 +125,30 @@ func (q *Queue) checkReceivers(ctx context.Context, ageMin time.Duration) error 
 // warnOfPause logs a pause, which outlasts restarts and so may be forgotten.
 func (q *Queue) warnOfPause() {
 	q.c.cfg.Logger.Warn("a queue is paused, so its messages wait", "queue", q.cfg.Name, "cure", "call Queue.Resume")
+}
+
+// checkAtClose replaces the checks that were still due when the client closed. It checks the guarantees as usual. It
+// cannot wait for a receiver to start, so which waiting messages it warns of depends on the queue's past:
+//
+//  1. The queue has never had a receiver, and none was starting in this client: messages of any age.
+//  2. Otherwise, if this client has never started a receiver: messages of the usual age.
+//  3. Otherwise none, since the client's own receiver may just have stopped.
+func (q *Queue) checkAtClose(ctx context.Context) {
+	// A receiver has enrolled once it has stored its queue's settings. The count is read first, so that configs has the
+	// settings of all that are counted.
+	enrolled := q.c.senderChecks.receiversEnrolled.Load()
+	configs, err := q.groupSettings(ctx)
+	if err != nil {
+		return
+	}
+	q.warnOfGuarantees(configs)
+
+	begun := q.c.senderChecks.receiversBegun.Load()
+	receiverWasStarting := begun > enrolled
+	if configs.awaitsFirstReceiver() && !receiverWasStarting { // case 1
+		const anyAge = 0
+		_ = q.checkReceivers(ctx, anyAge) // a failure only costs the warning
+	} else if begun == 0 { // case 2
+		_ = q.checkReceivers(ctx, receiverCheckAfter)
+	}
 }

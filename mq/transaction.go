@@ -22,7 +22,7 @@ import (
 //  4. releaseConsumers tells the consumers the outcome, so that they advance or rewind.
 //
 // The transactor is the producer's state across transactions: it has the id and the epoch, and talks to the
-// coordinator. OnSend and OnHandle are the program's optional hooks around sending and processing a record.
+// coordinator.
 
 // Transaction is what Producer.Transact and Producer.Process pass to their function. It is valid until that function
 // returns. Its methods are safe for concurrent use.
@@ -45,8 +45,8 @@ type Transaction struct {
 		mayBeAtCoordinator bool                        // the coordinator may know of the transaction, which then needs an EndTxn
 		joined             map[*producerPartition]bool // the partitions with records; true once the coordinator has added them
 		consumers          []*Consumer                 // whose records it consumes
-		handling           *Record                     // the record that is being processed, if OnHandle has seen it
-		hookedRecords      []hookedRecord              // for OnSend, which learns the transaction's outcome
+		handling           *Record                     // the record that is being processed, if the program's OnHandle hook has seen it
+		hookedRecords      []hookedRecord              // for the program's OnSend hook, which learns the transaction's outcome
 	}
 }
 
@@ -142,7 +142,10 @@ func (p *Producer) process(ctx context.Context, c *Consumer, fn func(*Transactio
 // Send adds records to the transaction. It may return before they are written; Transact reports whether they were. It
 // blocks as Producer.Send does, until the context of Transact ends. After an error, the transaction can only be
 // aborted. The transaction owns the records until it has ended; see Record. For messages, see Queue.SendIn.
-func (tx *Transaction) Send(records ...*Record) error { return tx.send(records, false, nil) }
+func (tx *Transaction) Send(records ...*Record) error {
+	const ofMessages = false
+	return tx.send(records, ofMessages, nil)
+}
 
 // send adds records to the transaction. ofMessages is set for Queue.SendIn, whose records are partitioned as messages
 // are. SendIn has already called the OnSend hook, and calls has the results.
@@ -426,6 +429,9 @@ func (tx *Transaction) mayBeAtCoordinator() bool {
 
 // abort fails the unwritten records and aborts the transaction. It may outlast ctx a little, since readers wait for the
 // end of every transaction. If that time is not enough, the next transaction completes the abort first.
+//
+// The outcome is txnAborted, unless a failed commit has set maybeCommitted. Then it is txnCommitted if the coordinator
+// has nothing left to abort, and txnUnknown if the abort fails in another way.
 func (tx *Transaction) abort(ctx context.Context) txnOutcome {
 	tx.cancel()
 	limit := tx.transactor.p.c.cfg.RequestTimeout
@@ -438,7 +444,7 @@ func (tx *Transaction) abort(ctx context.Context) txnOutcome {
 	tx.transactor.detachSinks(tx) // waits until nothing more is sent for tx
 	outcome := txnAborted
 	if tx.mayBeAtCoordinator() {
-		tx.transactor.endUnconfirmed = true
+		tx.transactor.endUnconfirmed = true // until the coordinator confirms the end
 		outcome, _ = tx.transactor.abortOpen(ctx)
 	}
 	tx.releaseConsumers(outcome)

@@ -9,13 +9,22 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 )
 
-// replyDelayMax is how long a running callback may delay the replies that arrived after its event; they are released
-// after one to two times replyDelayMax. Callbacks take microseconds: the limit is for one that waits for a lock that a
-// caller holds.
+// This file hands events and replies to the program in the order of their arrival, so that the program learns of a
+// change before it sees the changed data.
+//
+//  1. put queues what has arrived. The reply to a synchronous request skips the queue if no event is ahead of it.
+//     Otherwise the reply is held in the queue until that event's callbacks have returned.
+//  2. drain delivers the queued items, on one goroutine at a time. If nobody is draining, the connection's reader
+//     drains what it has just put. For items from elsewhere (add), the delivery goroutine (run) does so.
+//  3. A callback may block. checkSlow, on a timer, then releases the held replies. If the callback runs on the
+//     connection's reader, checkSlow also starts a new reader.
+
+// replyDelayMax is the period of checkSlow, so a reply is held for one to two times that at most. Callbacks take
+// microseconds: the limit is for one that waits for a lock that the reply's caller holds.
 const replyDelayMax = 100 * time.Millisecond
 
 // deliveryItem is one thing to deliver: an event to watches, a state to its watchers, or a finished request to its
-// caller. It is an event if it has watches or state watchers.
+// caller. The first two count as events, and have no request r.
 type deliveryItem struct {
 	ev            Event
 	watchers      []*watcher
@@ -28,41 +37,32 @@ func (it *deliveryItem) isEvent() bool { return it.r == nil }
 // hasWaitingCaller reports whether the item is a synchronous request, which is delivered without a callback.
 func (it *deliveryItem) hasWaitingCaller() bool { return it.r != nil && it.r.callback == nil }
 
-// delivery runs a client's callbacks in order, on one goroutine at a time: its own or, while that is idle, a
-// connection's reader; see clientConn.deliver. Its queue is unbounded, so it never blocks the connection and never
-// drops an item. The program itself limits the queue: each one-shot watch that it sets yields one event.
-//
-// delivery also orders events before newer data. A reply that arrived after an event is queued behind it, and reaches
-// its caller when the event's callbacks have returned. There are two exceptions: a reply that a callback waits for
-// (request.urgent), and one that a slow callback has delayed for replyDelayMax.
-//
-// The goroutine that sets draining delivers items until the queue is empty, and then clears the flag. Meanwhile a timer
-// runs checkSlow, which detects a stuck callback by seeing that no further item was taken. After close, the delivery
-// goroutine ends when the queue is empty, and a later item starts it again.
+// delivery is a client's queue of items. It is unbounded, so it never blocks the connection and never drops an item.
+// The program itself limits the queue: each one-shot watch that it sets yields one event.
 type delivery struct {
 	gid    atomic.Uint64              // id of the goroutine that runs callbacks, or did last
 	reader atomic.Pointer[clientConn] // the connection whose reader last ran callbacks, if any
 
 	mu struct {
 		sync.Mutex
-		queue         []deliveryItem
-		head          int // queue[:head] has been taken
-		events        int // in the queue or running
-		closed        bool
-		exited        bool   // the delivery goroutine has returned
-		draining      bool   // a goroutine is in drain, or about to be
-		inItem        bool   // that goroutine is delivering an item
-		itemIsSlow    bool   // replies are not held for that item
-		takenCount    uint64 // items taken so far
-		timerSet      bool
-		takenAtCheck  uint64      // takenCount when the timer was set
-		queuedAtCheck uint64      // items queued so far, as of the last checkSlow
-		timer         *time.Timer // runs checkSlow
+		queue  []deliveryItem
+		head   int // queue[:head] has been taken
+		events int // events that are queued or being delivered
+
+		// Each of these flags spans a part of the one before it.
+		draining   bool // from when put or begin picks a goroutine to drain, until next finds the queue empty
+		inItem     bool // from when next takes an item, until the following call of next
+		itemIsSlow bool // from when checkSlow finds that item stuck, until the following call of next
+
+		closed bool // set by close: the delivery goroutine ends when the queue is empty
+		exited bool // it has ended; put clears this, and starts it again for a late item
+
+		slow slowCheck
 	}
 
 	c       *Client
-	wake    chan struct{} // capacity 1
-	done    chan struct{} // closed when the goroutine has returned, the first time
+	wake    chan struct{} // wakes the delivery goroutine; capacity 1
+	done    chan struct{} // closed when the delivery goroutine has returned, the first time
 	endOnce sync.Once
 }
 
@@ -72,14 +72,14 @@ func (d *delivery) init(c *Client) {
 	d.done = make(chan struct{})
 }
 
-// add delivers, in order, the items from one read of the connection or one change of state. It does not block.
+// add is put for a caller that leaves the draining to others. It does not block.
 func (d *delivery) add(items []deliveryItem) {
 	const canDrain = false
 	d.put(items, canDrain)
 }
 
-// put is add, but takes ownership of items and returns an empty slice for reuse. A caller that offers to deliver the
-// items itself sets canDrain, and must then call drain if put returns true.
+// put queues items, takes ownership of them, and returns an empty slice for reuse. A caller that offers to deliver
+// the items itself sets canDrain, and must then call drain if put returns true.
 func (d *delivery) put(items []deliveryItem, canDrain bool) (spare []deliveryItem, drain bool) {
 	if len(items) == 0 {
 		return items, false
@@ -120,7 +120,7 @@ func (d *delivery) wakeCallersLocked(items []deliveryItem) []deliveryItem {
 			d.mu.events++
 		}
 		holdReplies := d.mu.events > 0 && !d.mu.itemIsSlow && !d.mu.closed
-		if it.hasWaitingCaller() && (!holdReplies || it.r.urgent) {
+		if it.hasWaitingCaller() && (!holdReplies || it.r.urgent) { // urgent: the caller is itself a callback
 			it.r.ready <- struct{}{}
 			continue
 		}
@@ -146,110 +146,6 @@ func (d *delivery) enqueueLocked(items []deliveryItem) (spare []deliveryItem) {
 }
 
 func (d *delivery) wakeUp() { wake.Up(d.wake) }
-
-// checkSlow detects slow callbacks. It then releases held replies to their callers, and lets another goroutine read the
-// connection. It runs on a timer that is shared by many callbacks, because setting one for each costs too much.
-func (d *delivery) checkSlow() {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if !d.mu.inItem {
-		d.mu.timerSet = false
-		return
-	}
-
-	stuckInOneItem := d.mu.takenCount == d.mu.takenAtCheck
-	if stuckInOneItem {
-		d.mu.timerSet = false
-		d.mu.itemIsSlow = true
-		d.releaseLocked(d.waitingLocked())
-	} else {
-		// The queue moves. Only the items that were in it at the last check have waited too long.
-		if d.mu.queuedAtCheck > d.mu.takenCount {
-			d.releaseLocked(int(d.mu.queuedAtCheck - d.mu.takenCount))
-		}
-		d.mu.takenAtCheck = d.mu.takenCount
-		d.mu.queuedAtCheck = d.mu.takenCount + uint64(d.waitingLocked())
-		d.mu.timer.Reset(replyDelayMax)
-	}
-	d.replaceBusyReader()
-}
-
-// waitingLocked returns the number of items that have not been taken.
-func (d *delivery) waitingLocked() int { return len(d.mu.queue) - d.mu.head }
-
-// replaceBusyReader starts a new reader if the current one is running callbacks.
-func (d *delivery) replaceBusyReader() {
-	if cn := d.reader.Load(); cn != nil {
-		cn.replaceReader()
-	}
-}
-
-// releaseLocked gives held requests to their callers, if they are among the next n items.
-func (d *delivery) releaseLocked(n int) {
-	kept := d.mu.queue[:d.mu.head]
-	for i, it := range d.mu.queue[d.mu.head:] {
-		if i >= n || !it.hasWaitingCaller() {
-			kept = append(kept, it)
-			continue
-		}
-		it.r.ready <- struct{}{}
-	}
-	clear(d.mu.queue[len(kept):])
-	d.mu.queue = kept
-}
-
-// next takes the next item. If there is none it returns false, and another goroutine may drain. eventDone means that
-// the previous item was an event whose callbacks have returned.
-func (d *delivery) next(eventDone bool) (it deliveryItem, found bool) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if eventDone {
-		d.mu.events--
-	}
-	d.mu.inItem = d.waitingLocked() > 0
-	d.mu.itemIsSlow = false
-	if !d.mu.inItem {
-		d.mu.queue = d.mu.queue[:0]
-		d.mu.head = 0
-		if cap(d.mu.queue) > 4096 { // frees the memory of a burst
-			d.mu.queue = nil
-		}
-		d.mu.draining = false
-		if d.mu.closed {
-			d.wakeUp()
-		}
-		return deliveryItem{}, false
-	}
-
-	// A busy queue may never become empty, so the taken items are also dropped once they make up half of a long queue.
-	if d.mu.head >= 1024 && 2*d.mu.head >= len(d.mu.queue) {
-		n := copy(d.mu.queue, d.mu.queue[d.mu.head:])
-		clear(d.mu.queue[n:])
-		d.mu.queue = d.mu.queue[:n]
-		d.mu.head = 0
-	}
-	it = d.mu.queue[d.mu.head]
-	d.mu.queue[d.mu.head] = deliveryItem{}
-	d.mu.head++
-	d.mu.takenCount++
-	d.startSlowCheckLocked()
-	return it, true
-}
-
-// startSlowCheckLocked sets the timer of checkSlow, unless it is set already.
-func (d *delivery) startSlowCheckLocked() {
-	if d.mu.timerSet {
-		return
-	}
-	d.mu.timerSet = true
-	d.mu.takenAtCheck = d.mu.takenCount
-	d.mu.queuedAtCheck = 0
-	if d.mu.timer == nil {
-		d.mu.timer = time.AfterFunc(replyDelayMax, d.checkSlow)
-	} else {
-		d.mu.timer.Reset(replyDelayMax)
-	}
-}
 
 // run is the delivery goroutine. It ends when close has been called and the queue is empty.
 func (d *delivery) run() {
@@ -289,6 +185,14 @@ func (d *delivery) begin() (drain, ended bool) {
 	return d.mu.draining, d.mu.exited
 }
 
+// close lets the goroutine end once it has delivered what is queued.
+func (d *delivery) close() {
+	d.mu.Lock()
+	d.mu.closed = true
+	d.mu.Unlock()
+	d.wakeUp()
+}
+
 // drain delivers the queued items. id identifies the calling goroutine.
 func (d *delivery) drain(id uint64) {
 	d.gid.Store(id)
@@ -320,20 +224,46 @@ func (d *delivery) drain(id uint64) {
 	}
 }
 
-// resumeAfterGoexit lets other goroutines continue after a callback has ended its goroutine, as a test's FailNow does.
-// An interrupted event returns to the queue, with the watchers that have not been called yet.
-func (d *delivery) resumeAfterGoexit(it deliveryItem) {
+// next takes the next item. If there is none it returns false, and another goroutine may drain. eventDone means that
+// the previous item was an event whose callbacks have returned.
+func (d *delivery) next(eventDone bool) (it deliveryItem, found bool) {
 	d.mu.Lock()
-	if it.isEvent() {
-		d.mu.head--
-		d.mu.queue[d.mu.head] = it
+	defer d.mu.Unlock()
+	if eventDone {
+		d.mu.events--
 	}
-	d.mu.inItem = false
-	d.mu.draining = false
-	d.mu.Unlock()
-	d.replaceBusyReader()
-	d.wakeUp()
+	d.mu.inItem = d.waitingLocked() > 0
+	d.mu.itemIsSlow = false
+	if !d.mu.inItem {
+		d.mu.queue = d.mu.queue[:0]
+		d.mu.head = 0
+		if cap(d.mu.queue) > 4096 { // frees the memory of a burst
+			d.mu.queue = nil
+		}
+		d.mu.draining = false
+		if d.mu.closed {
+			d.wakeUp() // the delivery goroutine may end now
+		}
+		return deliveryItem{}, false
+	}
+
+	// A busy queue may never become empty, so the taken items are also dropped once they make up half of a long queue.
+	if d.mu.head >= 1024 && 2*d.mu.head >= len(d.mu.queue) {
+		n := copy(d.mu.queue, d.mu.queue[d.mu.head:])
+		clear(d.mu.queue[n:])
+		d.mu.queue = d.mu.queue[:n]
+		d.mu.head = 0
+	}
+	it = d.mu.queue[d.mu.head]
+	d.mu.queue[d.mu.head] = deliveryItem{}
+	d.mu.head++
+	d.mu.slow.takenCount++
+	d.startSlowCheckLocked()
+	return it, true
 }
+
+// waitingLocked returns the number of items that have not been taken.
+func (d *delivery) waitingLocked() int { return len(d.mu.queue) - d.mu.head }
 
 // call runs an event's callbacks. It removes each one first, so that resumeAfterGoexit repeats none.
 func (it *deliveryItem) call() {
@@ -351,19 +281,97 @@ func (it *deliveryItem) call() {
 	}
 }
 
-// close lets the goroutine end once it has delivered what is queued.
-func (d *delivery) close() {
+// resumeAfterGoexit lets other goroutines continue after a callback has ended its goroutine, as a test's FailNow does.
+// An interrupted event returns to the queue, with the watchers that have not been called yet.
+func (d *delivery) resumeAfterGoexit(it deliveryItem) {
 	d.mu.Lock()
-	d.mu.closed = true
+	if it.isEvent() {
+		d.mu.head--
+		d.mu.queue[d.mu.head] = it
+	}
+	d.mu.inItem = false
+	d.mu.draining = false
 	d.mu.Unlock()
+	d.replaceBusyReader()
 	d.wakeUp()
 }
 
-// runsCallback reports whether a callback may be running.
-func (d *delivery) runsCallback() bool {
+// slowCheck is the state of checkSlow. Setting a timer for each callback costs too much, so one timer serves many, and
+// checkSlow measures progress by counting items.
+type slowCheck struct {
+	timer    *time.Timer // runs checkSlow
+	timerSet bool
+
+	takenCount    uint64 // items that next has taken so far
+	takenAtCheck  uint64 // takenCount when the timer was last set
+	queuedAtCheck uint64 // takenCount plus the waiting items at the last check; 0 before the first check
+}
+
+// startSlowCheckLocked sets the timer of checkSlow, unless it is set already.
+func (d *delivery) startSlowCheckLocked() {
+	if d.mu.slow.timerSet {
+		return
+	}
+	d.mu.slow.timerSet = true
+	d.mu.slow.takenAtCheck = d.mu.slow.takenCount
+	d.mu.slow.queuedAtCheck = 0
+	if d.mu.slow.timer == nil {
+		d.mu.slow.timer = time.AfterFunc(replyDelayMax, d.checkSlow)
+	} else {
+		d.mu.slow.timer.Reset(replyDelayMax)
+	}
+}
+
+// checkSlow releases the replies that have been held for a whole period. Say that at the last check 10 items had been
+// taken and 5 more waited, so takenAtCheck is 10 and queuedAtCheck is 15.
+//
+//  1. No item is being delivered: the timer rests until the next one is taken.
+//  2. takenCount is still 10: one callback is stuck. All held replies are released, and the timer rests too.
+//  3. takenCount is 12: the queue moves, but its first 3 items waited at the last check already. The replies among
+//     them are released, and the check is repeated.
+func (d *delivery) checkSlow() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.mu.inItem
+	if !d.mu.inItem { // case 1
+		d.mu.slow.timerSet = false
+		return
+	}
+
+	stuckInOneItem := d.mu.slow.takenCount == d.mu.slow.takenAtCheck
+	if stuckInOneItem { // case 2
+		d.mu.slow.timerSet = false
+		d.mu.itemIsSlow = true
+		d.releaseLocked(d.waitingLocked())
+	} else { // case 3
+		if d.mu.slow.queuedAtCheck > d.mu.slow.takenCount {
+			d.releaseLocked(int(d.mu.slow.queuedAtCheck - d.mu.slow.takenCount))
+		}
+		d.mu.slow.takenAtCheck = d.mu.slow.takenCount
+		d.mu.slow.queuedAtCheck = d.mu.slow.takenCount + uint64(d.waitingLocked())
+		d.mu.slow.timer.Reset(replyDelayMax)
+	}
+	d.replaceBusyReader()
+}
+
+// releaseLocked gives held requests to their callers, if they are among the next n items.
+func (d *delivery) releaseLocked(n int) {
+	kept := d.mu.queue[:d.mu.head]
+	for i, it := range d.mu.queue[d.mu.head:] {
+		if i >= n || !it.hasWaitingCaller() {
+			kept = append(kept, it)
+			continue
+		}
+		it.r.ready <- struct{}{}
+	}
+	clear(d.mu.queue[len(kept):])
+	d.mu.queue = kept
+}
+
+// replaceBusyReader starts a new reader if the current one is running callbacks.
+func (d *delivery) replaceBusyReader() {
+	if cn := d.reader.Load(); cn != nil {
+		cn.replaceReader()
+	}
 }
 
 // keepReadingIfCallback is for a caller that is about to wait for a response. If that caller is a callback, it makes
@@ -374,4 +382,11 @@ func (d *delivery) keepReadingIfCallback() (isCallback bool) {
 	}
 	d.replaceBusyReader()
 	return true
+}
+
+// runsCallback reports whether a callback may be running.
+func (d *delivery) runsCallback() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.mu.inItem
 }

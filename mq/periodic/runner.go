@@ -16,8 +16,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// A tick is a time at which the schedule is due. The state, a record in the schedule's own topic, has the time up to
-// which all ticks are sent or skipped (Through). A tick that is more than lateMax late counts as missed.
+// This file sends a schedule's message once for each tick, a time at which the schedule is due. A record in the
+// schedule's own topic, the state, has the time up to which all ticks are dealt with (Through). A tick that is more
+// than lateMax late counts as missed, and Config.Missed says whether it is sent or skipped.
 
 const (
 	// standbyDelay is how long the other processes wait after a tick before they check that it was sent. Jitter can
@@ -37,6 +38,8 @@ const (
 //  2. A standby wakes a little later, and reads the state. If the tick is missing, it creates a producer, which fences
 //     the active runner, and does step 1.
 //  3. After an error, a runner closes its producer and stands by.
+//
+// A new runner first validates its message, and then takes over at once.
 type runner struct {
 	cfg      Config
 	schedule *schedule
@@ -212,15 +215,16 @@ func (r *runner) validateMessage(ctx context.Context) error {
 func (r *runner) resumeAfter(stored *state) time.Time {
 	const lookBack = lateMax / 2 // ticks this recent are sent in both cases
 
-	// The state was dated by a clock that had been reset, as to 1970.
+	// 1. The state was dated by a clock that had been reset, as to 1970.
 	now := time.Now()
 	if slowclock.LooksReset(stored.Through.UnixMilli(), now.UnixMilli()) {
 		return now.Add(-lookBack)
 	}
 
-	// The schedule has changed, so its ticks begin with this runner.
+	// 2. The schedule has changed, so its ticks begin with this runner.
 	uptime := now.Sub(r.started) // monotonic, so it holds even if the clock was set since
-	begin := now.Add(-uptime).Add(-lookBack)
+	startedByCurrentClock := now.Add(-uptime)
+	begin := startedByCurrentClock.Add(-lookBack)
 	if stored.Schedule != r.schedule.text && stored.Through.Before(begin) {
 		return begin
 	}
@@ -266,7 +270,9 @@ func (r *runner) sendDue(ctx context.Context, tx *mq.Transaction) (through time.
 // checkWritten returns an error if the record of a new state must not be committed. The record's offset shows whether
 // the log had states that the read did not see. Its timestamp shows whether this process's clock is ahead.
 func checkWritten(record *mq.Record, readEnd int64, through time.Time) error {
-	if record.Offset > readEnd+1 { // one marker may come late, but a state and its marker take two offsets
+	// The record normally lands at readEnd, where the read saw the log end. One offset between may be a late
+	// transaction marker. Two could be an unseen state with its marker.
+	if record.Offset > readEnd+1 {
 		return errors.New("the state was read from a broker that no longer leads its partition")
 	}
 	if ahead := through.Sub(record.Timestamp); ahead > lateMax { // that state would silence all other processes

@@ -11,6 +11,10 @@ import (
 
 // This file has the files of Mem, the in-memory file system. Beside its current content, each file keeps an undo
 // history of the changes since its last Sync, from which a simulated crash derives what the disk may hold.
+//
+// A successful Sync normally empties the history. A failed Sync may lose its writes instead (loseWrites): reads still
+// see them, as in a page cache, but they never become durable. They stay in the history, and so do all later changes,
+// even synced ones, until dropCache rebuilds the content without the lost writes.
 
 const (
 	chunkBytes = 64 << 10
@@ -316,7 +320,8 @@ func (f *memFile) Truncate(size int64) error {
 	f.lock()
 	defer f.unlock()
 	granted := f.m.allocate(f.ino, size)
-	counted := max(granted, f.ino.size) // in the used space, which is corrected to the actual size on return
+	// The disk's used space now counts the file at this size. If the file ends up smaller, correctUsed frees the rest.
+	counted := max(granted, f.ino.size)
 	defer f.m.correctUsed(f.ino, counted)
 	if granted < size {
 		return &fs.PathError{Op: "truncate", Path: f.name, Err: syscall.ENOSPC}

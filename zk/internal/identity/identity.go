@@ -11,8 +11,13 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// A "history" is a server's snapshot and log. A "property" is a named value that is replicated with the tree, but is no
-// znode. A "move" changes the ensemble id, to separate servers at new addresses from any that remain at the old ones.
+// This file finds the id of the ensemble that a server's history, its snapshot and log, belongs to. The id comes from a
+// property, a named value that is replicated with the tree but is no znode. There are three cases:
+//
+//  1. The snapshot's tree has EnsembleProperty or SecretProperty. That gives the id, which is committed (OfTree).
+//  2. The tree has seen no transaction. The id is unknown until FindID finds the log entry that sets such a property.
+//  3. The tree has data but neither property, because an old version imported it. A hash of the tree stands in, so
+//     that equal imports get equal ids, until FindID finds such an entry.
 
 // SecretProperty holds the key from which session passwords are derived. The first leader generates it. It is
 // replicated, so that every server can check every password.
@@ -31,6 +36,7 @@ type EnsembleID [16]byte
 // String returns the first bytes in hexadecimal, for messages.
 func (id EnsembleID) String() string { return hex.EncodeToString(id[:4]) }
 
+// deriveID hashes parts, each with its length, to an id.
 func deriveID(parts ...[]byte) (id EnsembleID) {
 	h := sha256.New()
 	for _, p := range parts {
@@ -50,9 +56,11 @@ type State struct {
 	// of the tree.
 	Imported bool
 
-	Moves []Move     // the latest moves, oldest first
+	// A move changes ID when the servers start at new addresses. moves.go keeps the remaining fields.
+	Moves []Move     // the latest committed moves, oldest first
 	root  EnsembleID // what ID was before the first move; unset without moves
-	// PendingMoves is the value of MovesProperty in the entry PendingMovesAt of the log, which may not be committed.
+	// PendingMoves is an encoded list of moves, which waits until its log entry, PendingMovesAt, is known to be
+	// committed.
 	PendingMoves   []byte
 	PendingMovesAt zab.Zxid
 }
@@ -71,21 +79,19 @@ func PropertyID(name string, value []byte) (id EnsembleID, ok bool) {
 	return id, false
 }
 
-// OfTree returns the identity of a committed tree. Old versions imported trees without an ensemble id. Such a
-// tree's id is a hash of its contents, so equal imports get equal ids. That id is certain only until the first write,
-// after which peers may derive the id from the session secret.
+// OfTree returns what a committed tree tells of its ensemble.
 func OfTree(t *tree.Tree) State {
 	for _, name := range []string{EnsembleProperty, SecretProperty} {
-		if id, ok := PropertyID(name, t.Property(name)); ok {
+		if id, ok := PropertyID(name, t.Property(name)); ok { // case 1
 			i := State{ID: id, Committed: true}
 			i.ApplyMoves(t.Property(MovesProperty))
 			return i
 		}
 	}
-	if t.Applied() == 0 {
+	if t.Applied() == 0 { // case 2
 		return State{}
 	}
-	return State{ID: HashTree(t), Imported: true}
+	return State{ID: HashTree(t), Imported: true} // case 3
 }
 
 // HashTree derives an ensemble id from a tree's contents.
@@ -94,8 +100,8 @@ func HashTree(t *tree.Tree) EnsembleID {
 	return deriveID([]byte("state"), t.Property(EnsembleProperty), t.Property(SecretProperty), binary.BigEndian.AppendUint64(state, t.Digest()))
 }
 
-// FindID looks for the ensemble id in log entries, for a server whose snapshot has none. A later entry of a client
-// proves that the id is committed, because servers accept no client before that.
+// FindID scans log entries, for a server whose snapshot has no id. It first looks for the entry that sets the id
+// (SetAt), and then for a later entry that proves the first one committed. A further call continues the scan.
 func (i *State) FindID(entries []zab.Entry) {
 	for k := range entries {
 		if i.Committed {
@@ -106,8 +112,8 @@ func (i *State) FindID(entries []zab.Entry) {
 			return // applying the entry reports the error
 		}
 		if i.SetAt != 0 { // the id is found, so look for a proof that its entry is committed
-			fromClient := env.Seq != 0
-			leaderHadApplied := env.DigestZxid >= i.SetAt // the entry carries the leader's digest of the tree at DigestZxid
+			fromClient := env.Seq != 0                    // servers accept no client before the id is committed
+			leaderHadApplied := env.DigestZxid >= i.SetAt // the leader had applied its log up to DigestZxid
 			i.Committed = fromClient || leaderHadApplied
 			continue
 		}

@@ -23,9 +23,7 @@ import (
 //     (startOverIfDiverged).
 //  3. A restarts the protocol, and the leader synchronizes it.
 //
-// B and C cannot know which epochs A has used, and one zxid must never name two entries. So an election that gives up
-// waiting for a voter after a start skips hundreds of epochs. That is an "epoch gap". "Disks that go back" in DESIGN.md
-// has the limits of all this.
+// "Disks that go back" in DESIGN.md has the limits of this.
 
 // tailPruneInterval is the time between two checks for saved tails that are old enough to delete.
 const tailPruneInterval = time.Hour
@@ -33,32 +31,8 @@ const tailPruneInterval = time.Hour
 // divergedState is the loop's state for histories that differ between servers.
 type divergedState struct {
 	diverged     *zab.DivergedError // why the protocol has failed, until startOverIfDiverged has restarted it
-	pruneTailsAt time.Duration      // an uptime
-	awaited      []zab.ServerID     // voters that elections have been waiting for since the start
-}
-
-// proposeEpochGap records in the history that this new leader's election has skipped epochs, if it has. A server that
-// returns later finds from the record which of its entries the ensemble lacks.
-func (s *loop) proposeEpochGap() {
-	last := s.lead.inheritedZxid // the last entry of earlier epochs
-	// Only an election that has given up waiting for a voter skips EpochGapMin epochs or more.
-	if last == 0 || s.role.Epoch-last.Epoch() < zab.EpochGapMin {
-		return
-	}
-	// The property lists the gaps, oldest first, each as the last zxid before it and the epoch after it.
-	old := s.tree.Load().Property(gapsProperty)
-	keptBytes := min(len(old), (gapsMax-1)*gapBytes) // the newest gaps, with space for one more
-	value := slices.Clone(old[len(old)-keptBytes:])
-	value = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(value, uint64(last)), s.role.Epoch)
-	s.proposeInternal(&tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: gapsProperty, Value: value})
-}
-
-// pruneTailsIfDue deletes old saved tails. It first does so right after the start.
-func (s *loop) pruneTailsIfDue(now time.Duration) {
-	if now >= s.pruneTailsAt && !s.diskTaskRunning {
-		s.pruneTailsAt = now + tailPruneInterval
-		s.startDiskTask(s.disk.pruneTails, func(*loop) {})
-	}
+	pruneTailsAt time.Duration      // the uptime at which pruneTailsIfDue next acts
+	awaited      []zab.ServerID     // voters that elections wait for after a start; kept to log that once
 }
 
 // recoverableDivergence returns err as a DivergedError if the server may start over because of it, and otherwise nil.
@@ -77,9 +51,15 @@ func (s *loop) recoverableDivergence(err error) *zab.DivergedError {
 	return d
 }
 
-// storeInUse reports whether a write, a snapshot or a task is in progress.
-func (s *loop) storeInUse() bool {
-	return s.outstandingWrite != nil || s.snapshots.busy || s.diskTaskRunning
+// mayYieldTo reports whether the server may give up its history for that of a peer, whose info may be nil. It may
+// if the peer belongs to its ensemble, or if no client can have written to this server's history.
+func (s *loop) mayYieldTo(info *peer.Info) bool {
+	own := &s.identity
+	// An ensemble's id is an entry of its history, and clients can write only once that entry is committed. The
+	// exception is an imported history, which has writes from before it got an id.
+	noClientWrites := !own.Committed && !own.Imported
+	// An ensemble takes a new id when it is relocated. MovedFrom is not 0 if the peer's ensemble once had own.ID.
+	return info != nil && (info.Ensemble == own.ID || info.MovedFrom(own.ID) != 0 || noClientWrites)
 }
 
 // startOverIfDiverged sets aside the entries that the leader lacks, empties the data directory and the tree, and
@@ -90,7 +70,7 @@ func (s *loop) startOverIfDiverged() {
 		return
 	}
 	s.diverged = nil
-	rec, _ := s.zab.Recovered()
+	rec, _ := s.zab.Recovered() // the state with which the protocol can start again
 	if !s.mayYieldTo(s.peerInfos[d.Leader]) {
 		s.startProtocol(rec) // the leader has gone meanwhile: the next one decides
 		return
@@ -112,6 +92,11 @@ func (s *loop) startOverIfDiverged() {
 	s.startProtocol(zab.Recovered{HasVoterMark: rec.HasVoterMark, AcceptedEpoch: d.Epoch})
 }
 
+// storeInUse reports whether a write, a snapshot or a task is in progress.
+func (s *loop) storeInUse() bool {
+	return s.outstandingWrite != nil || s.snapshots.busy || s.diskTaskRunning
+}
+
 // saveTailAndClear saves the entries that the leader lacks, and then empties the store, which keeps only epochs.
 func (s *loop) saveTailAndClear(d *zab.DivergedError, epochs zab.Epochs) error {
 	tail := txnlog.Tail{After: d.After, Gaps: gapsOf(d.Snapshot), Committed: d.Committed, Epoch: d.Epoch}
@@ -121,13 +106,27 @@ func (s *loop) saveTailAndClear(d *zab.DivergedError, epochs zab.Epochs) error {
 	return s.writeBlocking(func() error { return s.disk.store.Load().Clear(epochs) })
 }
 
-// mayYieldTo reports whether the server may give up its history for that of a peer, whose info may be nil. It may
-// if the peer belongs to its ensemble, or if no client can have written to this server's history.
-func (s *loop) mayYieldTo(info *peer.Info) bool {
-	own := &s.identity
-	// An ensemble's id is an entry of its history, and clients can write only once that entry is committed. The
-	// exception is an imported history, which has writes from before it got an id.
-	noClientWrites := !own.Committed && !own.Imported
-	// An ensemble takes a new id when it is relocated. MovedFrom is not 0 if the peer's ensemble once had own.ID.
-	return info != nil && (info.Ensemble == own.ID || info.MovedFrom(own.ID) != 0 || noClientWrites)
+// pruneTailsIfDue deletes old saved tails. It first does so right after the start.
+func (s *loop) pruneTailsIfDue(now time.Duration) {
+	if now >= s.pruneTailsAt && !s.diskTaskRunning {
+		s.pruneTailsAt = now + tailPruneInterval
+		s.startDiskTask(s.disk.pruneTails, func(*loop) {})
+	}
+}
+
+// proposeEpochGap is the part of the new leader, B or C above. It cannot know which epochs A has used, and one zxid
+// must never name two entries. So an election that gives up waiting for a voter after a start skips hundreds of epochs.
+// proposeEpochGap records such a gap in the history, from which A later finds which of its entries the ensemble lacks.
+func (s *loop) proposeEpochGap() {
+	last := s.lead.inheritedZxid // the last entry of earlier epochs
+	// Only an election that has given up waiting for a voter skips EpochGapMin epochs or more.
+	if last == 0 || s.role.Epoch-last.Epoch() < zab.EpochGapMin {
+		return
+	}
+	// The property lists the gaps, oldest first, each as the last zxid before it and the epoch after it.
+	old := s.tree.Load().Property(gapsProperty)
+	keptBytes := min(len(old), (gapsMax-1)*gapBytes) // the newest gaps, with space for one more
+	value := slices.Clone(old[len(old)-keptBytes:])
+	value = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(value, uint64(last)), s.role.Epoch)
+	s.proposeInternal(&tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: gapsProperty, Value: value})
 }

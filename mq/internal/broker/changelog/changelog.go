@@ -82,7 +82,9 @@ func New(self int32, log *slog.Logger) *Log {
 	return &Log{self: self, log: log, wake: make(chan struct{}, 1), byTopic: map[changeKey]*change{}}
 }
 
-// ImageChanged takes a new image, in which these topics differ from before.
+// ImageChanged notes what has changed in img, a new image of the cluster's metadata. topics names the topics that
+// differ from the previous image, before. img is compared with the baseline, which is normally that previous image, but
+// an older one after a time without a controller.
 func (c *Log) ImageChanged(before, img *metadata.Image, topics []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

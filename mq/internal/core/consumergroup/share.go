@@ -10,9 +10,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// The methods here do no I/O. Each request has a token, under which its reply goes out: at once (Respond), or when the
-// records that the request writes to __consumer_offsets are replicated. A "receiver configuration" is the settings that
-// one of our own clients asks of its queue; other clients send none.
+// This file keeps the membership of share groups: members join, stay and leave by ShareHeartbeat.
+//
+// The methods do no I/O. Each request has a token, under which its reply goes out: at once (Respond), or when the
+// records that the request writes to __consumer_offsets are replicated (write).
 
 // shareGroup holds the members of a share group (KIP-932). Each is assigned every partition of its topics: locks keep
 // members apart (package share), so there is no rebalance, and no record waits while a member is idle. The group keeps
@@ -20,12 +21,12 @@ import (
 type shareGroup struct {
 	epoch   int32
 	members map[string]*shareMember
-	// hasGroupRecord says that the log had the group's own record when it was loaded.
-	hasGroupRecord bool
 	// writeCount counts the group's writes, so that a deletion can tell whether one followed it.
 	writeCount int
-	// hadPlainMember means that a member without a receiver configuration has joined under this coordinator.
-	hadPlainMember bool
+
+	// Either flag shows that the group has been used (share_receivers.go).
+	hasGroupRecord bool // the log had the group's own record when it was loaded
+	hadPlainMember bool // a member without a receiverConfig has joined under this coordinator
 }
 
 type shareMember struct {
@@ -37,11 +38,12 @@ type shareMember struct {
 	timeout                    int64   // the session timeout at the last heartbeat
 	saved                      bool    // the member's state is replicated, so a heartbeat needs no write
 	renewed                    renewal // what RenewShare last checked, so that it can skip the same checks
-	receiverConfig             uint64  // identifies the settings that the member asks of its queue; 0: none
+	receiverConfig             uint64  // identifies the queue settings that our own client asks for; 0: none
 	firstSeenAt                int64   // when this coordinator first heard of the member
 }
 
-// heardFrom reports whether this coordinator has handled a heartbeat of the member. The log has no member epochs.
+// heardFrom reports whether this coordinator has handled a heartbeat of the member. If not, the member is just
+// joining, or was loaded from the log, which has no member epochs.
 func (m *shareMember) heardFrom() bool { return m.epoch != 0 }
 
 // ShareLimits holds the limits of one share group. Times are in milliseconds.

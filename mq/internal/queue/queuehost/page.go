@@ -11,11 +11,11 @@ import (
 )
 
 // A queue locks and filters single records, but the log stores batches, often compressed. A page is a range of the log
-// that is decoded into records, without transaction markers. This file reads pages, and caches a few for each
-// partition.
+// that is decoded into records, without transaction markers. A fetch looks for its page in three places:
 //
-// A page covers the offsets from From to before To. If its Only is not nil, it has just the records at those offsets.
-// That serves retries, which are scattered over the log.
+//  1. The cache of its partition, which is one group's view of a log (pageLocked).
+//  2. The one page that all groups on the log share (dispatcher.read).
+//  3. The log (readPage).
 
 const (
 	// pageBytes is about the decompressed size of a page. A first batch may exceed it, but never pageRecordsMax.
@@ -28,22 +28,117 @@ const (
 	pagesMax = 3
 	// pageAgeMax bounds how long a page is cached, in milliseconds, so that deleted records do not live on in it.
 	pageAgeMax = 1000
+	// sharedPageRecordsMin is the number of records from which a page is worth keeping for other groups.
+	sharedPageRecordsMin = 64
 )
 
 // page is a share.Page with the batches that hold its records. It is immutable.
+//
+// A page covers the offsets from From to before To. If its Only is not nil, it has just the records at those offsets.
+// That serves retries, which are scattered over the log.
 type page struct {
 	share.Page
 	batches       []pageBatch
 	committed     bool  // it was read as read_committed
-	belowLogStart bool  // the page stands for offsets below the start of the log
-	endsMidBatch  bool  // the page ends within a batch
+	belowLogStart bool  // the page has no records, and leads a fetch over deleted offsets to the log start
+	endsMidBatch  bool  // the page has reached pageRecordsMax within a batch
 	bytes         int   // its memory
-	readAt        int64 // by the steady clock, if the page may be cached
+	readAt        int64 // by the steady clock; set by dispatcher.read
 }
 
 type pageBatch struct {
 	batch.Header
 	whole []byte
+}
+
+func (g *page) includes(offset int64) bool {
+	inRange := g != nil && g.From <= offset && offset < g.To
+	return inRange && g.Covers(offset)
+}
+
+// pageLocked returns a page that includes an offset: justRead, which may be nil, or else a cached page, or else nil.
+func (p *partition) pageLocked(offset int64, committed bool, justRead *page) *page {
+	if justRead.includes(offset) && justRead.committed == committed {
+		if justRead.Only == nil { // a page of retries is of no use to the next fetch
+			p.cachePageLocked(justRead)
+		}
+		return justRead
+	}
+
+	staleUpTo := p.s.cfg.Clock.Steady() - pageAgeMax
+	for i, pg := range p.mu.pages {
+		if pg.includes(offset) && pg.committed == committed && pg.readAt > staleUpTo {
+			p.mu.pages = append(slices.Delete(p.mu.pages, i, i+1), pg) // the most recently used page is the last
+			return pg
+		}
+	}
+	if n := len(p.mu.pages); n > 0 && p.mu.pages[n-1].readAt <= staleUpTo { // an idle partition frees its cache
+		p.keepPagesLocked(0)
+	}
+	return nil
+}
+
+// cachePageLocked keeps a page for later fetches. If the service's budget is exceeded, it empties this cache instead.
+func (p *partition) cachePageLocked(pg *page) {
+	p.mu.pages = append(p.mu.pages, pg)
+	if total := p.s.cachedPageBytes.Add(int64(pg.bytes)); total > p.s.cfg.CacheBytesMax {
+		p.keepPagesLocked(0)
+	}
+	p.keepPagesLocked(pagesMax)
+}
+
+// keepPagesLocked drops all but the n most recently used pages.
+func (p *partition) keepPagesLocked(n int) {
+	for len(p.mu.pages) > n {
+		p.s.cachedPageBytes.Add(-int64(p.mu.pages[0].bytes))
+		p.mu.pages = slices.Delete(p.mu.pages, 0, 1)
+	}
+}
+
+// dropPages frees the cache. Otherwise only a fetch does so, and fetches may wait for minutes.
+func (p *partition) dropPages() {
+	p.dispatcher.sharedPage.Store(nil)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.keepPagesLocked(0)
+}
+
+// readForFetch reads the page that a fetch needs. retries lists the only offsets that matter, or is nil if all do.
+func (p *partition) readForFetch(from int64, committed bool, retries []int64) (*page, kerr.Code) {
+	if retries != nil {
+		return readPageOf(p.log, p.epoch, from, pageBytes, committed, retries)
+	}
+	return p.dispatcher.read(p.s.cfg.Clock.Steady(), from, committed)
+}
+
+// read returns a page with the offset from: the shared page if that is recent, or else one from the log. Groups that
+// start together all need the same page, so a long page becomes the shared one if the log has many groups. now is by
+// the steady clock.
+func (d *dispatcher) read(now, from int64, committed bool) (*page, kerr.Code) {
+	last := d.sharedPage.Load()
+	if last.includes(from) && last.committed == committed && last.readAt > now-pageAgeMax {
+		return last, kerr.None
+	}
+	pg, code := readPage(d.log, d.epoch, from, pageBytes, committed)
+	if pg == nil {
+		return nil, code
+	}
+	if !pg.belowLogStart { // such a page stays undated, so that the caches take it for stale
+		pg.readAt = now
+	}
+	worthSharing := len(pg.Records) >= sharedPageRecordsMin && d.users.Load() >= dispatchGroupsMin
+	if !worthSharing {
+		return pg, code
+	}
+
+	d.sharedPage.Store(pg)
+	// If pg only continues a small page, neither stays shared, so that the next group reads both as one page. The bound
+	// is above pageBytes because a page's bytes include its decoded records.
+	continuesSmallPage := last != nil && last.To == from && last.bytes < 4*pageBytes
+	if continuesSmallPage {
+		d.sharedPage.Store(nil)
+	}
+	return pg, code
 }
 
 // readPage reads a page from an offset on. It returns nil at the end of the log, and on an error.
@@ -73,7 +168,8 @@ func readPageOf(log backend.Partition, epoch int32, from int64, bytes int, commi
 	if only == nil {
 		pg.presize(buf)
 	}
-	err := pg.addBatches(buf, pg.bytes+bytes, &res.Aborted)
+	bytesMax := pg.bytes + bytes // buf itself, and what decompression may add
+	err := pg.addBatches(buf, bytesMax, &res.Aborted)
 	if err != nil && pg.To == from { // otherwise the page ends before the damaged batch, and the next read reports it
 		return nil, kerr.CorruptMessage
 	}
@@ -145,7 +241,7 @@ func (g *page) addAll(b pageBatch, section []byte) error {
 	records := slices.Grow(g.Records, min(int(b.Count), pageRecordsMax))
 	to := b.NextOffset()
 	r := batch.NewReader(b.Header, section)
-	for raw := section; r.Next(); raw = r.Rest() {
+	for raw := section; r.Next(); raw = r.Rest() { // raw begins with the current record's encoding
 		rec := r.Record()
 		if len(records) == pageRecordsMax {
 			g.endsMidBatch = true
@@ -183,6 +279,7 @@ func (g *page) addListed(b pageBatch, section []byte, offsets []int64) error {
 		if !r.Next() {
 			break
 		}
+		// If the wanted offset has no record, the reader is at a later one, which may or may not be listed.
 		passed, listed := slices.BinarySearch(offsets, r.Record().Offset)
 		if listed {
 			records = append(records, share.Record{Record: r.Record(), Raw: raw[:len(raw)-len(r.Rest())], Batch: len(g.batches)})
@@ -198,93 +295,4 @@ func (g *page) addListed(b pageBatch, section []byte, offsets []int64) error {
 	g.To = b.NextOffset()
 	g.batches = append(g.batches, b)
 	return nil
-}
-
-func (g *page) includes(offset int64) bool {
-	inRange := g != nil && g.From <= offset && offset < g.To
-	return inRange && g.Covers(offset)
-}
-
-// readForFetch reads the page that a fetch needs. retries lists the only offsets that matter, or is nil if all do.
-func (p *partition) readForFetch(from int64, committed bool, retries []int64) (*page, kerr.Code) {
-	if retries != nil {
-		return readPageOf(p.log, p.epoch, from, pageBytes, committed, retries)
-	}
-	return p.dispatcher.read(p.s.cfg.Clock.Steady(), from, committed)
-}
-
-// cachePageLocked keeps a page for later fetches. If the service's budget is exceeded, it empties this cache instead.
-func (p *partition) cachePageLocked(pg *page) {
-	p.mu.pages = append(p.mu.pages, pg)
-	if total := p.s.cachedPageBytes.Add(int64(pg.bytes)); total > p.s.cfg.CacheBytesMax {
-		p.keepPagesLocked(0)
-	}
-	p.keepPagesLocked(pagesMax)
-}
-
-// pageLocked returns a page that includes an offset: justRead, which may be nil, or else a cached page, or else nil.
-func (p *partition) pageLocked(offset int64, committed bool, justRead *page) *page {
-	if justRead.includes(offset) && justRead.committed == committed {
-		if justRead.Only == nil { // a page of retries is of no use to the next fetch
-			p.cachePageLocked(justRead)
-		}
-		return justRead
-	}
-
-	fresh := p.s.cfg.Clock.Steady() - pageAgeMax
-	for i, pg := range p.mu.pages {
-		if pg.includes(offset) && pg.committed == committed && pg.readAt > fresh {
-			p.mu.pages = append(slices.Delete(p.mu.pages, i, i+1), pg)
-			return pg
-		}
-	}
-	if n := len(p.mu.pages); n > 0 && p.mu.pages[n-1].readAt <= fresh { // an idle partition frees its cache
-		p.keepPagesLocked(0)
-	}
-	return nil
-}
-
-// dropPages frees the cache. Otherwise only a fetch does so, and fetches may wait for minutes.
-func (p *partition) dropPages() {
-	p.dispatcher.sharedPage.Store(nil)
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.keepPagesLocked(0)
-}
-
-// keepPagesLocked drops all but the n most recently used pages.
-func (p *partition) keepPagesLocked(n int) {
-	for len(p.mu.pages) > n {
-		p.s.cachedPageBytes.Add(-int64(p.mu.pages[0].bytes))
-		p.mu.pages = slices.Delete(p.mu.pages, 0, 1)
-	}
-}
-
-// sharedPageRecordsMin is the number of records from which a page is worth keeping for other groups.
-const sharedPageRecordsMin = 64
-
-// read returns a page with the offset from: the shared page if that is recent, or else one from the log. now is the
-// monotonic time. The shared page is the last long one that was read, since groups that start together all need it.
-func (d *dispatcher) read(now, from int64, committed bool) (*page, kerr.Code) {
-	last := d.sharedPage.Load()
-	if last.includes(from) && last.committed == committed && last.readAt > now-pageAgeMax {
-		return last, kerr.None
-	}
-	pg, code := readPage(d.log, d.epoch, from, pageBytes, committed)
-	if pg == nil {
-		return nil, code
-	}
-	if !pg.belowLogStart {
-		pg.readAt = now
-	}
-	if len(pg.Records) < sharedPageRecordsMin || d.users.Load() < dispatchGroupsMin {
-		return pg, code
-	}
-
-	d.sharedPage.Store(pg)
-	continuesSmallPage := last != nil && last.To == from && last.bytes < 4*pageBytes // bytes includes decoded records
-	if continuesSmallPage {
-		d.sharedPage.Store(nil) // so that the next group reads both as one page
-	}
-	return pg, code
 }

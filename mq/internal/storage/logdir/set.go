@@ -17,8 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// A used directory has an identity file with its own id, its broker's and its cluster's. A registration is the list of
-// directories that a broker has stored in ZooKeeper.
+// This file opens a broker's data directories as a Set, and decides in which of them each replica lives.
 
 // preferredMax bounds the entries that Prefer remembers.
 const preferredMax = 10_000
@@ -57,6 +56,8 @@ func Open(cfg *Config, rng *rand.Rand) (*Set, error) {
 	set.mu.replicaCounts = map[*Dir]int{}
 	set.mu.openErrors = map[Key]error{}
 
+	// A used directory has an identity file with its own id, its broker's and its cluster's. Opening an empty one
+	// claims it for this broker.
 	disk, dirs := cfg.FS, cfg.Dirs
 	var all, used, empty []*Dir
 	for _, dir := range dirs {
@@ -132,14 +133,16 @@ func (set *Set) Each(do func(*Dir) error) (err error) {
 	return err
 }
 
-// Among reports whether a registration lists one of the online directories.
+// Among reports whether one of the online directories is in a registration, the list of directories that a broker has
+// stored in ZooKeeper.
 func (set *Set) Among(all []zklayout.Directory) bool {
 	return slices.ContainsFunc(set.Online(), func(d *Dir) bool { return d.among(all) })
 }
 
 // JoinCluster checks that the used directories belong to this cluster, and only then claims the new ones for it (R12).
 func (set *Set) JoinCluster(id string) error {
-	if err := set.changeCluster(id); err != nil { // does nothing without a recorded consent to the new id
+	// Used directories take a new cluster id only if the operator has consented to that (consent.go).
+	if err := set.changeCluster(id); err != nil {
 		return err
 	}
 	dirs := set.Online()

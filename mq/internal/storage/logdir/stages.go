@@ -12,8 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// stagesFile lists the partitions whose files in this directory are not the replica, because of a move between
-// directories.
+// While a replica moves between two data directories, both have files of its partition, but only one set of files is
+// the replica. Each directory's stagesFile lists the partitions whose files there are not.
 const (
 	stagesFile     = "moves"
 	stagesBytesMax = 64 << 20
@@ -41,7 +41,8 @@ const (
 type stages struct {
 	lock chan struct{}                 // held while they change
 	all  atomic.Pointer[map[Key]Stage] // replaced with each change
-	// ready are the copies that were in StageReady at the start.
+	// ready are the copies that were in StageReady at the start. If the source of such a copy is gone,
+	// Scan.adoptReady takes the copy as the replica.
 	ready []Key
 	// fileDamaged says that the start found the file damaged.
 	fileDamaged bool
@@ -114,7 +115,8 @@ func encodeStages(all map[Key]Stage) []byte {
 func (d *Dir) mendStages() error {
 	d.stages.lock <- struct{}{}
 	defer func() { <-d.stages.lock }()
-	return d.mendFile(stagesFile, encodeStages(d.Staged()), encodeStages(nil))
+	empty := encodeStages(nil) // a missing file counts as holding this
+	return d.mendFile(stagesFile, encodeStages(d.Staged()), empty)
 }
 
 // Staged returns the partitions that are not in StageCurrent. The caller must not change the map.

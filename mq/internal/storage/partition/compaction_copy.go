@@ -27,7 +27,7 @@ const beforeFirstBatch = noEpoch - 1
 // copyTo writes the batches that stay to r, the segments that will replace the compacted ones.
 func (c *compaction) copyTo(r *wal.Replacement) error {
 	splits := splitsByAge(r.Segments(), c.settings.Compaction.MergeSpan)
-	return c.each(c.from, func(h *batch.Header, b []byte) (bool, error) {
+	return c.each(c.from, func(h *batch.Header, b []byte) (more bool, _ error) {
 		for ; len(splits) > 0 && h.BaseOffset >= splits[0]; splits = splits[1:] {
 			r.Roll()
 		}
@@ -103,6 +103,7 @@ func (c *compaction) reduce(h *batch.Header, b []byte) []byte {
 		return b
 	}
 
+	// Rebuild the batch with the n records that stay, compressed if that makes it smaller.
 	outCodec := batch.None
 	if n > 0 && h.Codec() != batch.None {
 		packed, err := codec.Compress(c.packed[:0], records, h.Codec(), 0)
@@ -123,7 +124,8 @@ func (c *compaction) keeps(rec *batch.Record) bool {
 	if rec.Key == nil {
 		return true
 	}
-	// The first pass has filled only one of these two.
+	// The first pass has left its result in one of two forms: the numbers of the superseded records, counted in log
+	// order, or the last offset of each key.
 	if c.supersededNumbers.Has(number) || (c.lastOffsetOfKey != nil && c.lastOffsetOfKey[c.hasher.Hash(rec.Key)] > rec.Offset) {
 		c.removed++
 		return false
@@ -158,6 +160,7 @@ func (c *compaction) drops(*batch.Record) bool {
 // batch of its transaction does. So does a current producer's last marker, which recovery needs.
 func (c *compaction) dropMarkerIfExpired(h *batch.Header) bool {
 	t := &c.txns
+	// The map has an entry if the copy has met batches of this transaction, which is true if any of them has stayed.
 	keptTxnBatch, sawTxnBatch := t.keepsBatchOfTxn[h.ProducerID]
 	mayBeProducersLast := t.knownProducers[h.ProducerID] && t.lastMarkerOffset[h.ProducerID] <= h.BaseOffset
 	if keptTxnBatch || mayBeProducersLast {

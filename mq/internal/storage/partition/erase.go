@@ -11,17 +11,20 @@ import (
 // Records that have left the log may still be in its files, and file.delete.delay.ms bounds for how long. Such records
 // are called dead here. Invariant: after erasure, a replay gives the same epochs and producers as before.
 //
-//  1. Erase waits for Settings.EraseWait, since retention often frees the segment anyway.
-//  2. It replaces the head, which is the segments that begin below the log start, with a copy (erase_head.go). Below
-//     the log start the copy has only markers and empty batches: the last ones of each producer, and the last of all.
-//  3. It purges the wal's leftover files.
+// Dead records are in the head, which is the segments that begin below the log start, and in files that the wal reuses.
+//
+//  1. If the wal is not open, eraseUnopened opens it briefly and purges it. If the head is clean, that is all.
+//  2. eraseHeadAfter lets Settings.EraseWait pass, over several calls, since retention often frees the head anyway.
+//  3. rewriteHead replaces the head with a copy (erase_head.go). Below the log start the copy has only markers and
+//     empty batches: the last ones of each producer, and the last of all.
+//  4. wal.Log.Purge clears the reused files.
 
 // eraseWaitMax keeps EraseWait within the range of a time.Duration.
 const eraseWaitMax = 100 * 365 * 24 * time.Hour
 
 // EraseWait returns how long dead records are left in one place. It is a third of the delay, because they may pass
-// through three places: the segment that holds the log start, the wal's spare file, and the journal of packed
-// partitions.
+// through three places: the segment that holds the log start, the file that the wal keeps for reuse, and the journal
+// that small partitions share.
 func (s *Settings) EraseWait() time.Duration {
 	return time.Duration(min(s.DeleteDelay/3, eraseWaitMax.Milliseconds())) * time.Millisecond
 }
@@ -38,13 +41,15 @@ type Eraser struct {
 }
 
 // eraseProgress is what Erase remembers between calls. It is not stored: after Open, whatever is dead is overdue.
+//
+// Say the log start moves from 0 to 100. The next call sets waitingBelow to 100, and the wait begins. A further move to
+// 150 does not prolong it. When the wait is over, all records below 150 are erased, and erasedBelow becomes 150.
 type eraseProgress struct {
-	backlogErased bool   // the records that were dead at Open have been erased
-	gen           uint64 // the log's generation; a truncation outdates the offsets that follow
-	erasedBelow   int64  // the segments have no records below this offset
-	// The records below waitingBelow are the next to be erased. waitingSince is when they were first found dead.
-	waitingBelow int64
-	waitingSince time.Time
+	backlogErased bool      // a call has succeeded since Open, so later calls wait
+	gen           uint64    // the log's generation, which a truncation changes; the offsets below belong to it
+	erasedBelow   int64     // the segments have no records below this offset
+	waitingBelow  int64     // the log start when the wait began
+	waitingSince  time.Time // when the wait began
 }
 
 // Erase removes dead records from the log's files, once they have been dead for Settings.EraseWait. The first call
@@ -58,8 +63,8 @@ func (er *Eraser) Erase(budget packfs.Budget) (left bool, err error) {
 	}
 	defer er.store.compactMu.unlock()
 
-	er.store.changeMu.lock()
-	er.live.mu.Lock()
+	er.store.changeMu.lock() // for dirExists
+	er.live.mu.Lock()        // for the log start and its generation
 	exists := er.store.dirExists
 	start := er.live.logStart.Load()
 	gen := er.live.generation
@@ -94,7 +99,7 @@ func (er *Eraser) Erase(budget packfs.Budget) (left bool, err error) {
 	return left, nil
 }
 
-// eraseFiles does the work of Erase for a partition that has files.
+// eraseFiles does the work of Erase for a partition that has files. start is the log start offset.
 func (er *Eraser) eraseFiles(start int64, budget packfs.Budget) (left bool, err error) {
 	done, err := er.eraseUnopened(start, budget)
 	if done || err != nil {
@@ -105,7 +110,7 @@ func (er *Eraser) eraseFiles(start int64, budget packfs.Budget) (left bool, err 
 		return true, err
 	}
 
-	var wait time.Duration
+	var wait time.Duration // none for what was dead at Open
 	if er.progress.backlogErased {
 		wait = er.store.settings.Load().EraseWait()
 	}
@@ -116,6 +121,25 @@ func (er *Eraser) eraseFiles(start int64, budget packfs.Budget) (left bool, err 
 
 	filesLeft, purgeErr := l.Purge(wait)
 	return outcome == headPending || filesLeft, errors.Join(headErr, purgeErr)
+}
+
+// eraseUnopened purges a log that has not been used since a clean start, and leaves it closed. It reports whether that
+// was all there is to do.
+func (er *Eraser) eraseUnopened(start int64, budget packfs.Budget) (done bool, err error) {
+	er.store.openMu.lock()
+	defer er.store.openMu.unlock()
+	if er.store.log.Load() != nil { // the wal is open
+		return false, nil
+	}
+	l, err := er.store.openLog(&er.store.cfg)
+	if err != nil {
+		return false, err
+	}
+	if _, err := l.Purge(0); err != nil {
+		return false, errors.Join(err, l.Close())
+	}
+	dead, err := logHead{l, start, budget, er.store.isClosed}.hasDead()
+	return !dead, errors.Join(err, l.Close())
 }
 
 // headOutcome says what an attempt to erase has done about the log's head.
@@ -160,31 +184,12 @@ func (er *Eraser) eraseHeadAfter(wait time.Duration, l *wal.Log, start int64, bu
 	return headRewritten, nil
 }
 
-// eraseUnopened purges a log that has not been used since a clean start, and leaves it closed. It reports whether that
-// was all there is to do.
-func (er *Eraser) eraseUnopened(start int64, budget packfs.Budget) (done bool, err error) {
-	er.store.openMu.lock()
-	defer er.store.openMu.unlock()
-	if er.store.log.Load() != nil {
-		return false, nil
-	}
-	l, err := er.store.openLog(&er.store.cfg)
-	if err != nil {
-		return false, err
-	}
-	if _, err := l.Purge(0); err != nil {
-		return false, errors.Join(err, l.Close())
-	}
-	dead, err := logHead{l, start, budget, er.store.isClosed}.hasDead()
-	return !dead, errors.Join(err, l.Close())
-}
-
 // rewriteHead replaces the head with a copy that has no dead records.
 func (er *Eraser) rewriteHead(head logHead) error {
 	if err := head.budget.Reserve(0); err != nil { // gives up early if the budget allows no writing
 		return err
 	}
-	if err := er.store.markDirty(); err != nil {
+	if err := er.store.markDirty(); err != nil { // so that a start after a crash recovers the log
 		return err
 	}
 	// A small log shares a journal with others. It gets its own files if erasing there would rewrite much of theirs.
@@ -208,7 +213,7 @@ func (er *Eraser) rewriteHead(head logHead) error {
 
 // commitHead swaps the replacement in, unless the log was truncated since Erase began.
 func (er *Eraser) commitHead(l *wal.Log, r *wal.Replacement, start int64) error {
-	er.store.upkeepMu.lock()
+	er.store.upkeepMu.lock() // keeps truncations out
 	defer er.store.upkeepMu.unlock()
 	er.live.mu.Lock()
 	truncated := er.live.generation != er.progress.gen
@@ -217,8 +222,8 @@ func (er *Eraser) commitHead(l *wal.Log, r *wal.Replacement, start int64) error 
 		return wal.ErrGone
 	}
 
-	// The last checkpoint may end with a batch that is removed now. It would become unusable, and the producers of
-	// deleted segments would be lost with it.
+	// A checkpoint saves the log's state as of one batch. If that batch is removed now, the checkpoint becomes
+	// unusable, and the producers of deleted segments are lost with it. So a new one is written first.
 	if err := er.checkpoints.writeNow(); err != nil {
 		return err
 	}
@@ -229,7 +234,7 @@ func (er *Eraser) commitHead(l *wal.Log, r *wal.Replacement, start int64) error 
 	if err := r.Commit(); err != nil {
 		return err
 	}
-	er.cursors.closeIdle()
+	er.cursors.closeIdle() // they were opened before the swap
 	refreshed, err := er.refreshLastCRC(l, start)
 	if !refreshed || err != nil {
 		return err

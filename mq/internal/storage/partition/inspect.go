@@ -12,6 +12,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
 )
 
+// A leader inspects batches before it appends them: their size, checksum and header (inspectBatch), and then their
+// records (inspectRecords). Most batches pass as they are, or with a corrected header. One kind is replaced: if the
+// sender's clock is far off (share.Skewed), a queue's records are "stamped" with a record header that has the time of
+// their append.
+
 // Inspected holds one or more whole batches that Inspect has accepted.
 type Inspected struct {
 	records  []byte
@@ -68,7 +73,7 @@ func (p *Partition) inspect(records []byte, now int64, from origin, budget *code
 		switch {
 		case err != nil:
 			return Inspected{}, err
-		case stamped != nil && rebuilt == nil:
+		case stamped != nil && rebuilt == nil: // the copy begins with all batches before this one
 			rebuilt = slices.Concat(records[:len(records)-len(rest)], stamped)
 		case stamped != nil:
 			rebuilt = append(rebuilt, stamped...)
@@ -84,8 +89,7 @@ func (p *Partition) inspect(records []byte, now int64, from origin, budget *code
 	return Inspected{records: records, settings: s}, nil
 }
 
-// inspectBatch validates the batch b with header h. It usually returns nil. If a skewed clock has dated a queue's
-// records, it returns a stamped batch to replace b, in which they carry the time of their append (share.Stamp).
+// inspectBatch validates the batch b with header h. It returns a stamped batch to replace b, or nil if b stays.
 func inspectBatch(h *batch.Header, b []byte, s *Settings, now int64, from origin, budget *codec.Budget) ([]byte, error) {
 	// A dead letter or a redriven record may exceed the limit by its slack: the bytes that it has gained since it was
 	// first accepted.
@@ -101,7 +105,7 @@ func inspectBatch(h *batch.Header, b []byte, s *Settings, now int64, from origin
 
 	claimsAppendTime := h.IsLogAppendTime()
 	h.Attributes &^= batch.LogAppendTime // the topic decides the timestamp type, not the producer
-	latest, replacement, err := inspectRecords(h, b, s, now, budget)
+	latest, stamped, err := inspectRecords(h, b, s, now, budget)
 	if err != nil {
 		return nil, err
 	}
@@ -109,7 +113,7 @@ func inspectBatch(h *batch.Header, b []byte, s *Settings, now int64, from origin
 	if wrongHeader && !s.LogAppendTime { // with LogAppendTime the append overwrites the timestamp anyway
 		batch.SetCreateTime(b, latest)
 	}
-	return replacement, nil
+	return stamped, nil
 }
 
 func validateHeader(h *batch.Header, from origin) error {
@@ -157,6 +161,7 @@ func inspectRecords(h *batch.Header, b []byte, s *Settings, now int64, budget *c
 	if err != nil {
 		return 0, nil, invalidAsSent(err)
 	}
+	// A compressed record has its own size limit, with the same slack as in inspectBatch.
 	if most := s.DecompressedRecordBytesMax; most > 0 && len(section) > most && h.Codec() != batch.None {
 		if n := batch.LargestRecord(section); n > most && n-most > s.slack(h, section) {
 			return 0, nil, fmt.Errorf("%w: a record has %d bytes, and max.decompressed.message.bytes is %d", ErrInvalidRecord, n, most)

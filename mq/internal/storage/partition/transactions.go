@@ -18,7 +18,9 @@ type Transactions struct {
 
 	// live.mu guards these fields, so that an append needs no second lock.
 	guards txnGuards
-	hw     int64 // the highest high watermark that was passed to LastStable
+	// hw is the offset below which markers are known to be replicated. LastStable raises it to the high watermark, and
+	// a truncation lowers it.
+	hw int64
 }
 
 // Producers describes the producers of the log, in no particular order.
@@ -89,7 +91,8 @@ func (tx *Transactions) check(q *producer, h *batch.Header, guard uint64) error 
 
 	tx.live.mu.Lock()
 	defer tx.live.mu.Unlock()
-	return tx.guards.check(h, guard, q != nil)
+	knownProducer := q != nil
+	return tx.guards.check(h, guard, knownProducer)
 }
 
 // DropGuard invalidates a guard whose producer epoch the coordinator has refused. A guard with an epoch that was never
@@ -138,7 +141,8 @@ func (tx *Transactions) StableEnd() int64 {
 	return tx.live.state.txns.lastStable(end)
 }
 
-// markerAppended invalidates the guard of the transaction that a marker has ended.
+// markerAppended invalidates the guard of the transaction that a marker has ended. strict says that each marker raises
+// the producer's epoch (KIP-890), so that a guard with the marker's epoch is for the next transaction, and stays.
 func (tx *Transactions) markerAppended(producer int64, producerEpoch int16, strict bool) {
 	tx.live.mu.Lock()
 	defer tx.live.mu.Unlock()

@@ -9,19 +9,19 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/backlog"
 )
 
-// A client that is behind may need records that the index lacks. A consumer for each such client would read the log
-// thousands of times, so clients share a few readers, the replays. The tail is the reader of new records (feed.go), and
-// the index is the cache of messages for stored sessions (from_index.go).
+// One reader, the tail (feed.go), reads new records and offers them: it queues each for the clients whose subscriptions
+// match. A client that is behind the tail is served from the index, a cache of messages (from_index.go). What the index
+// lacks must be read from the log again. A consumer for each client would do that thousands of times, so clients share
+// a few further readers, the replays. In one partition:
 //
-// Invariant: in each partition a replay offers only the records below the tail's offset. The tail offers all others.
+//	replay.next            replay.indexedFrom           tail.next
+//	    |-- the replay reads --|-- the index has the matches --|-- the tail offers -->
+//
 //  1. catchUpLocked puts the client on the waiting list, and starts a goroutine unless replaysMax are running.
-//  2. nextReplay groups the longest waiting client with the clients that are about as far behind.
-//  3. replay reads until the tail or the index can take over, or until its turn ends while others wait.
+//  2. nextReplay makes the longest waiting client, and those that are about as far behind, the members of a replay.
+//  3. replay reads until the index or the tail can take over in all partitions, or its turn ends while others wait.
+//     What it reads also fills the index. It never offers a record at or above tail.next.
 //  4. endReplay passes each member to the index and the tail, or puts it back on the waiting list.
-//
-// To offer a record is to queue it for the clients whose subscriptions match. Offsets are kept by log, which is a
-// topic's name with its id, and by partition. A client needs no record below its position.floor. A replay reads from
-// its next offsets, and may stop at indexedFrom, since the index has the later matches.
 
 const (
 	// replaysMax bounds the concurrent replays. replayTurn is how long a replay may run while other clients wait.
@@ -59,7 +59,7 @@ func (f *feed) catchUpLocked(c *conn) {
 
 // runReplays runs one replay after another, until no client waits.
 func (f *feed) runReplays() {
-	<-f.indexLoading.Done()
+	<-f.indexLoading.Done() // see loadWait
 	for {
 		r, starts := f.nextReplay()
 		if r == nil {
@@ -67,16 +67,6 @@ func (f *feed) runReplays() {
 		}
 		f.replay(r, starts)
 	}
-}
-
-// lagLocked returns how many offsets lie between a waiting client and the tail.
-func (f *feed) lagLocked(c *conn) (lag int64) {
-	for log, list := range f.mu.tail.next {
-		for p, next := range list {
-			lag += max(next-c.position.floor.At(log, int32(p)), 0)
-		}
-	}
-	return lag
 }
 
 // nextReplay returns a replay for the longest waiting client and the clients that are about as far behind, with the
@@ -110,6 +100,8 @@ func (f *feed) nextReplay() (*reader, map[mq.TopicPartition]int64) {
 		return similarLag
 	})
 
+	// The replay reads only the partitions in which a member is behind. Each stays in belowTail until the replay has
+	// reached the tail there.
 	starts := f.startsOf(r.next)
 	maps.DeleteFunc(starts, func(tp mq.TopicPartition, start int64) bool {
 		return start >= f.mu.tail.next.At(f.logs[tp.Topic], tp.Partition)
@@ -120,14 +112,26 @@ func (f *feed) nextReplay() (*reader, map[mq.TopicPartition]int64) {
 	return r, starts
 }
 
+// lagLocked returns how many offsets lie between a waiting client's floor, below which it needs no record, and the
+// tail. Offsets are kept by log, which is a topic's name with its id, and then by partition.
+func (f *feed) lagLocked(c *conn) (lag int64) {
+	for log, list := range f.mu.tail.next {
+		for p, next := range list {
+			lag += max(next-c.position.floor.At(log, int32(p)), 0)
+		}
+	}
+	return lag
+}
+
 // joinReplayLocked makes a client a member of a replay that has not started. It widens the replay's range, from r.next
 // to r.indexedFrom, to the records that the client needs and the index lacks.
 func (f *feed) joinReplayLocked(c *conn, r *reader) {
 	f.moveLocked(c, r)
-	subs := c.plainSubscriptions()
+	subs := c.plainSubscriptions() // all but the shared ones
 	for log, next := range r.next {
 		for p := range next {
 			next[p] = min(next[p], c.position.floor.At(log, int32(p)))
+			// From this offset up to the tail, the index has all of the client's matches.
 			indexed := f.mu.index.Since(subs, backlog.Partition{Log: log, Number: int32(p)}, f.mu.tail.next[log][p])
 			r.indexedFrom[log][p] = max(r.indexedFrom[log][p], indexed)
 		}
@@ -141,7 +145,7 @@ func (f *feed) replay(r *reader, starts map[mq.TopicPartition]int64) {
 		return
 	}
 
-	f.noteUnreadable(r, starts)
+	f.noteUnreadable(r, starts) // the first records may have been deleted from the log
 	consumer, err := f.replayConsumer(r, starts)
 	if err != nil {
 		f.b.cancel(err)
@@ -164,31 +168,6 @@ func (f *feed) replay(r *reader, starts map[mq.TopicPartition]int64) {
 	}
 }
 
-// takeReplayed handles a replay's next record, and reports whether the replay should keep reading.
-func (f *feed) takeReplayed(r *reader, record *mq.Record) bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	tp := mq.TopicPartition{Topic: record.Topic, Partition: record.Partition}
-	mustOffer := f.advanceLocked(r, tp, record.Offset)
-	if mustOffer {
-		f.offerLocked(r, f.logs[tp.Topic], record)
-		f.advanceLocked(r, tp, record.Offset+1)
-	}
-	return f.hasWorkLocked(r)
-}
-
-// followConsumerLocked moves a replay to its consumer's position, which may lie beyond transaction markers and gaps,
-// and reports that progress to the members' sessions.
-func (f *feed) followConsumerLocked(r *reader, consumer *mq.Consumer) {
-	for tp := range r.belowTail {
-		at, _ := consumer.Position(tp) // negative with an error
-		f.advanceLocked(r, tp, at)
-	}
-	for c := range r.members {
-		f.reportOfferedLocked(c)
-	}
-}
-
 // replayConsumer returns a consumer for a replay. If the index lacks only a few records, a fetch of the usual size
 // would mostly bring those that it has.
 func (f *feed) replayConsumer(r *reader, starts map[mq.TopicPartition]int64) (*mq.Consumer, error) {
@@ -200,22 +179,21 @@ func (f *feed) replayConsumer(r *reader, starts map[mq.TopicPartition]int64) (*m
 	return f.b.smallConsumer(starts)
 }
 
-// hasWorkLocked reports whether a replay still has records that neither the tail nor the index can offer. A replay
-// without members continues to fill the index. Devices disconnect as soon as they have their messages, so otherwise
-// each device would need its own replay.
-func (f *feed) hasWorkLocked(r *reader) bool {
-	for tp := range r.belowTail {
-		p := backlog.Partition{Log: f.logs[tp.Topic], Number: tp.Partition}
-		next := r.next.At(p.Log, p.Number)
-		if next < r.indexedFrom.At(p.Log, p.Number) && (len(r.members) > 0 || f.mu.index.Lacks(p, next)) {
-			return true
-		}
+// takeReplayed handles a replay's next record, and reports whether the replay should keep reading.
+func (f *feed) takeReplayed(r *reader, record *mq.Record) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	tp := mq.TopicPartition{Topic: record.Topic, Partition: record.Partition}
+	mustOffer := f.advanceLocked(r, tp, record.Offset) // up to the record, over any gap
+	if mustOffer {
+		f.offerLocked(r, f.logs[tp.Topic], record)
+		f.advanceLocked(r, tp, record.Offset+1) // past the record
 	}
-	return false
+	return f.hasWorkLocked(r)
 }
 
-// advanceLocked moves a replay forward to an offset. It reports whether the replay, and not the tail, must offer the
-// record at that offset.
+// advanceLocked moves a replay forward to an offset, and tells the index that it has seen all records on the way. It
+// reports whether the replay, and not the tail, must offer the record at that offset.
 func (f *feed) advanceLocked(r *reader, tp mq.TopicPartition, offset int64) (mustOffer bool) {
 	log := f.logs[tp.Topic]
 	next := &r.next[log][tp.Partition]
@@ -230,6 +208,33 @@ func (f *feed) advanceLocked(r *reader, tp mq.TopicPartition, offset int64) (mus
 		delete(r.belowTail, tp)
 	}
 	return r.belowTail[tp]
+}
+
+// followConsumerLocked moves a replay to its consumer's position, which may lie beyond transaction markers and gaps,
+// and reports that progress to the members' sessions.
+func (f *feed) followConsumerLocked(r *reader, consumer *mq.Consumer) {
+	for tp := range r.belowTail {
+		at, _ := consumer.Position(tp) // negative with an error, which advanceLocked ignores
+		f.advanceLocked(r, tp, at)
+	}
+	for c := range r.members {
+		f.reportOfferedLocked(c)
+	}
+}
+
+// hasWorkLocked reports whether a replay still has records that neither the tail nor the index can offer. A replay
+// without members continues to fill the index. Devices disconnect as soon as they have their messages, so otherwise
+// each device would need its own replay.
+func (f *feed) hasWorkLocked(r *reader) bool {
+	for tp := range r.belowTail {
+		p := backlog.Partition{Log: f.logs[tp.Topic], Number: tp.Partition}
+		next := r.next.At(p.Log, p.Number)
+		belowIndexed := next < r.indexedFrom.At(p.Log, p.Number)
+		if belowIndexed && (len(r.members) > 0 || f.mu.index.Lacks(p, next)) {
+			return true
+		}
+	}
+	return false
 }
 
 // endReplay hands the members to the index and the tail, or has them wait for another replay.
