@@ -67,8 +67,7 @@ func encodeIndex(x *sparseIndex, id uint64) []byte {
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
 }
 
-// decodeIndex decodes the index of the segment with the given id; the error
-// says what is wrong.
+// decodeIndex decodes the index of the segment with the given id; the error says what is wrong.
 func decodeIndex(b []byte, id uint64) (x sparseIndex, err error) {
 	if len(b) < indexHeaderBytes+4 {
 		return x, fmt.Errorf("index of %d bytes is too short", len(b))
@@ -111,7 +110,7 @@ func (l *Log) loadIndexLocked(s *segment) {
 		return
 	}
 	s.indexFileTried = true
-	gapless := s.index.denseStart == 0
+	gapless := s.index.denseStart == 0 // entries may be missing before denseStart, a file offset
 	complete := gapless && s.index.indexedEnd == s.end
 	if complete || !l.indexFiles[s.fileNum] {
 		return

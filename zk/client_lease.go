@@ -12,13 +12,13 @@ import (
 )
 
 // A response proves only that its server lived when it sent the response. The server may have lost its leader, and the
-// response may have been under way for long. So our servers send leases (see jute.LeasePath): times on this
-// client's clock at which the session was renewed. The client gives a connection up when its lease is two thirds of the
-// session timeout old. With other servers it counts from the last response.
+// response may have been under way for long. So our servers send leases (jute.LeasePath). A lease is a time on
+// the client's clock: a leader has renewed the session then or later. The client gives a connection up when its lease
+// is two thirds of the session timeout old. With other servers it counts from the last response.
 
 var errLeaseOver = errors.New("the server has not confirmed the session for two thirds of its timeout")
 
-// clientLease is a connection's lease. Its times are nanoseconds since clientConn.openedAt.
+// clientLease is a connection's lease. Times are nanoseconds since the connection opened; cn.age() is the present.
 type clientLease struct {
 	enabled bool  // the server sends leases; the handshake sets enabled and origin
 	origin  int64 // when the client asked for leases: the zero of times on the wire
@@ -38,7 +38,8 @@ func (cn *clientConn) extendLease(body *jute.Reader) bool {
 	return true
 }
 
-// leaseAge returns the time since the last renewal, or since floor if that is later. It is 0 without leases.
+// leaseAge returns the time since the last renewal, or since floor (such as the last ping) if that is later. It is 0
+// without leases.
 func (cn *clientConn) leaseAge(now, floor int64) time.Duration {
 	if !cn.lease.enabled {
 		return 0

@@ -102,7 +102,7 @@ type metered struct {
 	began        time.Time
 	requestPause time.Duration // the longest pause that a quota demands for the request, without its response
 	// sessionPausedUntil is where chargeResponse stores the end of a share session's pause, as the server's
-	// uptime. It is nil if the response pauses no session.
+	// uptime. It is set only for a ShareFetch that opens its session or gets records.
 	sessionPausedUntil *atomic.Int64
 }
 
@@ -166,7 +166,7 @@ func (m *metered) admit(cl *call) bool {
 	}
 
 	// A response gets at most one second's quota, so that pauses are short. A client in debt gets no records in a new
-	// session, or it could evade its pause by reconnecting.
+	// session (epoch 0) or without one (-1), or it could evade its pause by reconnecting.
 	bytesMax := int32(min(max(limit, 1), math.MaxInt32))
 	switch req := cl.req.(type) {
 	case *kmsg.FetchRequest:

@@ -36,15 +36,14 @@ func (l *leadership) removeSession(id int64) {
 	delete(l.sessionOwners, id)
 }
 
-// admitSession decides whether a server may submit this transaction for a session now. Only the server that the client
-// is attached to may write for it. A session moves when the move is proposed, so no write from the old server follows
-// the move, and the next leader finds the move in the history. An unknown session may be one that this leader has not
-// applied yet, so applying the entry decides.
+// admitSession refuses a transaction that does not come from the owner of its session. A move changes the owner as soon
+// as it is proposed, so no write from the old server follows it in the log. A session without a known owner is
+// admitted: its creation may not be applied yet, and the tree checks the session when it applies the transaction.
 func (l *leadership) admitSession(from zab.ServerID, txn *tree.Txn, now int64) jute.Code {
 	switch owner, known := l.sessionOwners[txn.Session]; {
 	case txn.Kind == tree.KindAttachSession:
 		l.sessionOwners[txn.Session] = from
-	case txn.Kind == tree.KindCreateSession, txn.Features&tree.FeatureLocalSession != 0: // no entry records its server
+	case txn.Kind == tree.KindCreateSession, txn.Features&tree.FeatureLocalSession != 0: // no owner or timer here
 		return jute.CodeOK
 	case known && owner != from:
 		return jute.CodeSessionMoved
@@ -53,7 +52,8 @@ func (l *leadership) admitSession(from zab.ServerID, txn *tree.Txn, now int64) j
 	return jute.CodeOK
 }
 
-// expireSessions proposes to close the sessions that have timed out. They end when that is committed, not before (E4).
+// expireSessions proposes to close the sessions that have timed out. They end when that is committed, not before
+// (E4 in .github/IDS.md).
 func (s *loop) expireSessions() {
 	if s.lead == nil {
 		return

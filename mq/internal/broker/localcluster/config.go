@@ -118,7 +118,7 @@ func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 		}
 	}
 	if proxy, ok := c.network.(*faultproxy.Network); ok { // the same over TCP, by proxying what the broker dials
-		cfg.Network = proxy.Through(datadir.BrokerName(m.id), proxy)
+		cfg.Network = proxy.Through(datadir.BrokerName(m.id), proxy) // the second argument is the network to wrap
 		cfg.Zookeeper.Network = proxy.Through(datadir.BrokerName(m.id), cfg.Zookeeper.Network)
 	}
 	c.mu.Lock()
@@ -144,7 +144,7 @@ func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 // Token returns a random value. A client sends it to tell the brokers that the client cannot outlive the cluster.
 func (c *Cluster) Token() string { return c.token }
 
-// owner returns what each broker is told about the cluster that runs it.
+// owner returns what each broker is told about the cluster that runs it. brokercfg.Owner explains the fields.
 func (c *Cluster) owner() brokercfg.Owner {
 	o := brokercfg.Owner{
 		Token: c.token, Cluster: true, Running: c.runningTime, Holds: c.holds,

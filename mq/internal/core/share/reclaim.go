@@ -15,8 +15,7 @@ import (
 //  3. The member sends that leader its Lock, and Reclaim locks the record for it again. That also works after the wait,
 //     until the record is delivered again.
 //
-// A record with a claimant is saved before its next delivery, so the store never names a former holder of a running
-// job.
+// If the record goes to another member instead, its entry is saved first, so that the old claimant cannot reclaim it.
 
 // ReclaimWait is how long a new leader reserves records, in milliseconds, unless locks are shorter.
 const ReclaimWait = 5000
@@ -37,8 +36,8 @@ func ClaimantOf(member string) Claimant {
 
 // claimantOf returns the claimant of the records that a fetch locks, or 0 if their locks cannot be reclaimed.
 func (p *Partition) claimantOf(f *Fetch) Claimant {
-	// All brokers must support reclaims (LongJobs), and locks must be renewable. The member must also be one that
-	// isolates records which are suspected of crashing their process.
+	// LongJobs: all brokers support reclaims. Renew: locks can be extended. isolates: the fetch is neither Plain nor
+	// Relaying.
 	if p.settings.LongJobs && p.settings.Renew && f.Mode.isolates() {
 		return f.Claimant
 	}
@@ -87,35 +86,34 @@ func (p *Partition) reserveInherited(now int64, e *entry) {
 }
 
 // ReclaimReadOffset reports whether the log must be read before the record at offset can be reclaimed, and from where.
-// The caller reads a page of records there, and passes it to ReadForReclaim. There are two reasons:
+// The caller reads a page of records there, and passes it to ReadForReclaim. The first read that applies is next:
 //
-//  1. The record's entry is starved: the queue keeps order by key, and must first read the next records of that key.
-//  2. The record has no entry, because the last leader handed it out in its window, and this one has not read that far.
-//
-// Before either read, a new leader rereads older records for the message ids by which it detects duplicates
-// (rereadsIDs). idsReadTo is its position in that, and afterwards equals firstUnread.
+//  1. From idsReadTo, before read 2 or 3: a new leader rereads old records for the ids that detect duplicates.
+//  2. From starvedAt, if the entry is starved: with order by key, the next records of its key must be read first.
+//  3. From firstUnread, if the record has no entry yet: the last leader handed it out unsaved (see anyClaimant).
 func (p *Partition) ReclaimReadOffset(offset int64) (int64, bool) {
 	e := p.findEntry(offset)
-	isStarved := e != nil && e.phase == starved // reason 1
+	isStarved := e != nil && e.phase == starved
 	switch {
-	case isStarved && p.rereadsIDs():
+	case isStarved && p.rereadsIDs(): // read 1
 		return p.idsReadTo, true
-	case isStarved:
+	case isStarved: // read 2
 		return p.backlogs.starvedAt(), true
 	}
 
-	// Reason 2. The window ends at suspectsEnd. A group that is AtLimit has no space for more entries.
+	// Read 1 or 3: once read 1 is done, idsReadTo equals firstUnread. The records that the last leader may have handed
+	// out unsaved end at suspectsEnd. A group that is AtLimit has no space for their entries.
 	unreadInWindow := offset >= p.firstUnread && offset < p.window.suspectsEnd
 	return p.idsReadTo, unreadInWindow && !p.AtLimit()
 }
 
 // ReadForReclaim reads the page that ReclaimReadOffset has just asked for.
 func (p *Partition) ReadForReclaim(now, offset int64, page *Page) {
-	if offset < p.firstUnread && !p.rereadsIDs() { // reason 1
+	if offset < p.firstUnread && !p.rereadsIDs() { // read 2
 		p.refillBacklogs(page)
 		return
 	}
-	p.ReadAhead(now, page, p.window.suspectsEnd) // for the message ids, or for reason 2
+	p.ReadAhead(now, page, p.window.suspectsEnd) // read 1 or 3
 }
 
 // reclaimableBy reports whether a member's lock is that of the entry's last delivery. e.deliveries counts the
@@ -156,8 +154,8 @@ func (p *Partition) Reclaim(now int64, h Holder, claimant Claimant, r Reclaim) (
 	e.holder = h
 	e.claimant = claimant
 	e.alone = false // until the member reports again that nothing else runs in its process
-	// A locked entry has the mode of its fetch. No fetch has made this lock, so take the one that would have: Alone for
-	// a record that must run by itself after several crashes, and otherwise the ordinary StopAtSuspect.
+	// A locked entry has the mode of its fetch, but a reclaim has no fetch. StopAtSuspect is the ordinary mode, and
+	// Alone is for a record that must run by itself because it is suspected of several crashes.
 	e.mode = StopAtSuspect
 	if e.runsAlone() {
 		e.mode = Alone

@@ -111,8 +111,8 @@ func (ch *Channel) checkNewConsumer(tag string) error {
 	return nil
 }
 
-// admitConsumer returns an error if the memory budget has no space for a consumer and its receiver. It reserves
-// nothing. The check comes before register, because to unregister a refused consumer would delete an auto-delete queue.
+// admitConsumer returns an error if the memory budget has no space for a consumer and its receiver. It charges nothing;
+// start does. A refusal in start would be too late, since the unregister after it deletes an auto-delete queue.
 func (c *Connection) admitConsumer(k *consumer, queue string) error {
 	bytes := k.bytes()
 	name := cmp.Or(oneLine(queue), k.ch.lastQueue) // in AMQP, no name means the channel's last declared queue
@@ -155,7 +155,7 @@ func (k *consumer) start(ctx context.Context, ok func(tag string)) (err error) {
 	ch.c.account.Charge(k.bytes())
 	ch.consumers[k.tag] = k
 	k.s.consumers = append(k.s.consumers, k)
-	q.cachedCount = 0 // the number of ready messages is unknown from now on
+	q.cachedCount = 0 // 0 means that the number of ready messages is unknown
 	q.consumerStarted = time.Now()
 	ok(k.tag)
 	k.s.dispatchLocked()
@@ -361,7 +361,7 @@ func (k *consumer) unregister(ctx context.Context) error {
 // Otherwise the next consumer would get newer messages first.
 func (q *queue) awaitHandover(ctx context.Context) {
 	q.b.mu.Lock()
-	until := q.surplusUntilLocked(exceptNone)
+	until := q.surplusUntilLocked(exceptNone) // over all of the queue's sources
 	// The consumer that has ended still has its znode, so a count of 1 means that it was the only one.
 	keepsOrder := (q.consumersLocked() == 1 || q.options().SingleActive) && !q.gone
 	q.b.mu.Unlock()

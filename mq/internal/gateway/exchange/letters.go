@@ -19,17 +19,17 @@ import (
 //     queue is shared, that is, a topic with a share group, item.stored is the locked record. Otherwise it is nil.
 //   - takeLetterLocked takes a record from the topic to which the Kafka brokers write dead letters (brokerLetters).
 
-// deadLetterItemLocked dead-letters an item, or drops it if the queue has no dead-letter exchange. The next request of
-// waiter waits until a drop is saved, but not until a dead letter is routed.
+// deadLetterItemLocked dead-letters an item, or drops it if the queue has no dead-letter exchange. waiter matters only
+// for a drop: the next request of that connection waits until the brokers have saved it.
 func (s *source) deadLetterItemLocked(it *item, reason string, waiter *Connection) {
 	if s.q.options().DeadLetterExchange == nil || s.q.deletedLocked() {
 		s.q.b.counters.dropped.Add(1)
 		s.acceptLocked([]*item{it}, waiter)
 		return
 	}
-	// If the source stops before the letter is routed, the record goes back to the brokers. That should count as a
-	// delivery only if a client has had the message, and s.rejected lists those items. After a record's third fetch,
-	// stored.Deliveries is 3, while it.deliveries is 2 until a client gets the message.
+	// If the source stops before the letter is routed, the record goes back to the brokers, and counts as delivered
+	// only if it is in s.rejected. stored.Deliveries includes the fetch by this gateway; it.deliveries is one less
+	// until the gateway passes the message to a client.
 	reachedClient := it.stored != nil && it.deliveries >= it.stored.Deliveries
 	if reachedClient {
 		s.rejected[it] = struct{}{}
@@ -66,8 +66,7 @@ func (q *queue) deadLetterLocked(original *Message, reason string, from origin) 
 		m.setHeaders(p.Headers.Without("CC"))
 	}
 
-	// The letter is routed with the rights of the queue's declarer, who needs no right to an exchange that a policy
-	// names.
+	// The rights of the queue's declarer (Principal) apply. Admitted waives them for an exchange that a policy names.
 	env := envelope{VirtualHost: q.def.VirtualHost, Exchange: m.Exchange, Principal: q.def.Principal, Admitted: o.LettersByPolicy, DiedIn: q.def.Name}
 	env.Served = from.servedBefore // the destinations that an earlier attempt has dealt with
 
@@ -143,12 +142,14 @@ func (l *brokerLetters) awaitRouted(ctx context.Context, group string) error {
 		return err
 	}
 
+	// Then the gateways must route them. All queues share the topic, so it may never be empty. It is enough that its
+	// oldest letter (Oldest is an age) has arrived over a second after this moment.
 	written := time.Now()
 	return withQueue(l.own, ownQueue(l.topic), func(letters *mq.Queue) error {
 		return pollQueue(ctx, func() (bool, error) {
 			// Queue.Info, unlike Client.Queues, counts the letters even if no gateway has begun to read them.
 			info, err := letters.Info(ctx)
-			onlyNewerLeft := info.Oldest+time.Second < time.Since(written) // other queues keep adding letters
+			onlyNewerLeft := info.Oldest+time.Second < time.Since(written)
 			return info.Unfinished() == 0 || onlyNewerLeft, err
 		})
 	})

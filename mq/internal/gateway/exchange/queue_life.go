@@ -44,7 +44,7 @@ func (c *Connection) createShared(ctx context.Context, def topology.Queue) error
 	if !b.catalog.entry(topology.QueuesDir, q.znode()).isQueue(def.ID) {
 		return nil // an exclusive queue, which needs no lock, has taken the name
 	}
-	q.applyPolicies(b.catalog.host(def.VirtualHost)) // a later change of the policies finds the znode, and prepares the queue
+	q.applyPolicies(b.catalog.host(def.VirtualHost)) // only now: whoever changes a policy later sees the znode
 
 	created, err := c.createTopics(ctx, q, existing)
 	if err != nil {
@@ -153,7 +153,7 @@ func (q *queue) removeZnodes(ctx context.Context) error {
 }
 
 // createSharedQuickly is a fast path for createShared, with only two writes to ZooKeeper. It applies if the queue has
-// one topic, all releases read its znode, and nothing of it exists. Otherwise it returns false and no error.
+// one topic, uses no feature that older gateways lack, and nothing of it exists. Otherwise it returns false, nil.
 func (c *Connection) createSharedQuickly(ctx context.Context, def topology.Queue) (created bool, _ error) {
 	b := c.b
 	def.State = topology.Creating
@@ -182,9 +182,9 @@ func (c *Connection) createSharedQuickly(ctx context.Context, def topology.Queue
 	if err := b.catalog.sync(ctx); err != nil {
 		return false, err
 	}
-	q.applyPolicies(b.catalog.host(def.VirtualHost)) // a later change of the policies finds the znode, and prepares the queue
+	q.applyPolicies(b.catalog.host(def.VirtualHost)) // only now: whoever changes a policy later sees the znode
 
-	err := q.writeMarked(func(settings []mq.ConfigChange) error {
+	err := q.writeMarked(func(settings []mq.ConfigChange) error { // settings mark the topic with the queue's id
 		return c.user.kafka.CreateTopic(ctx, newTopic(def.Topic, settings))
 	})
 	if errors.Is(err, mq.ErrTopicAlreadyExists) { // createShared decides whether the queue may adopt the topic

@@ -18,7 +18,7 @@ import (
 //  3. The log (readPage).
 
 const (
-	// pageBytes is about the decompressed size of a page. A first batch may exceed it, but never pageRecordsMax.
+	// pageBytes is about the decompressed size of a page. Only pageRecordsMax cuts a batch short.
 	pageBytes      = 128 << 10
 	pageRecordsMax = 16 << 10
 	// recordBytes is about the size of a share.Record.
@@ -53,7 +53,7 @@ type pageBatch struct {
 
 func (g *page) includes(offset int64) bool {
 	inRange := g != nil && g.From <= offset && offset < g.To
-	return inRange && g.Covers(offset)
+	return inRange && g.Covers(offset) // Only is nil, or lists the offset
 }
 
 // pageLocked returns a page that includes an offset: justRead, which may be nil, or else a cached page, or else nil.
@@ -132,8 +132,8 @@ func (d *dispatcher) read(now, from int64, committed bool) (*page, kerr.Code) {
 	}
 
 	d.sharedPage.Store(pg)
-	// If pg only continues a small page, neither stays shared, so that the next group reads both as one page. The bound
-	// is above pageBytes because a page's bytes include its decoded records.
+	// Take that back if pg continues a small page. The next group then finds no shared page, and reads both ranges as
+	// one. The bound is above pageBytes because a page's bytes include its decoded records.
 	continuesSmallPage := last != nil && last.To == from && last.bytes < 4*pageBytes
 	if continuesSmallPage {
 		d.sharedPage.Store(nil)

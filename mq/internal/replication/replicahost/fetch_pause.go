@@ -56,7 +56,7 @@ func (ps *fetchPauses) add(p *Replica, epoch int32, code kerr.Code) {
 
 	pause.longPauses++
 	pause.until = time.Now().Add(retry.Backoff{First: fetchRetryPause, Max: fetchRetryPauseMax}.Delay(pause.longPauses))
-	ps.retryWithin(fetchRetryPause)
+	ps.retryWithin(fetchRetryPause) // resume polls at this interval until the pause is over
 }
 
 // holds reports whether a partition is paused.

@@ -48,10 +48,10 @@ const (
 
 // fetchLoop is the state that only a fetcher's own goroutine uses.
 //
-// A request lists a partition once, and again only after the leader has responded for it or its fetch position has
-// changed (KIP-227; package api has the leader's side). Leaders of the first releases keep no sessions, and get all
-// partitions in every request. When a position changes while a request waits at the leader, the fetcher sends an empty
-// second request, which makes the leader respond at once.
+// The leader remembers positions in a fetch session (KIP-227), so a request lists only new ones. inspect puts a
+// position into unsent, and request moves it to sent. It stays there, over any number of requests, until the leader
+// has news for the partition (takePartition). Leaders of the first releases keep no sessions, so after each of their
+// responses all positions return to unsent (resendAll).
 type fetchLoop struct {
 	*fetcher // the part that other goroutines share
 	conn     *peer.Conn
@@ -109,7 +109,7 @@ func (f *fetchLoop) run(ctx context.Context) {
 			continue
 		}
 
-		// requestedAt tells the broker's watchdog since which tick the fetcher waits, plus one, since 0 means no wait.
+		// For the broker's watchdog: requestedAt is the tick at which this wait began plus 1, and 0 without a wait.
 		f.requestedAt.CompareAndSwap(0, f.ticks.Load()+1) // a retry keeps the tick of the first attempt
 		if err := f.fetch(ctx); err != nil {
 			if ctx.Err() == nil {
@@ -155,7 +155,6 @@ func (f *fetchLoop) waitSynced(ctx context.Context) {
 	}
 }
 
-// inspectDirty inspects the dirty replicas.
 func (f *fetchLoop) inspectDirty() {
 	f.dirty = f.takeDirty(f.dirty[:0])
 	for _, s := range f.dirty {
@@ -203,6 +202,7 @@ func (f *fetchLoop) latestPosition(key logdir.Key) *position {
 }
 
 // queuePosition puts a position into the next request, unless it is unchanged, or its replica is paused or throttled.
+// verified is false while the replica waits for a leader to confirm its log, after a start or a repair.
 func (f *fetchLoop) queuePosition(next position, verified bool) {
 	p := next.p
 	old := f.latestPosition(p.key)
@@ -210,6 +210,7 @@ func (f *fetchLoop) queuePosition(next position, verified bool) {
 	if unchanged || f.pauses.holds(p) {
 		return
 	}
+	// Each response with records removes the position (takePartition), so the throttle is asked after each of them.
 	if old == nil && next.outsideISR && f.throttle.exhausted(p.key) {
 		f.pauses.add(p, next.req.LeaderEpoch, kerr.ThrottlingQuotaExceeded)
 		return
@@ -237,7 +238,6 @@ func (f *fetchLoop) drop(p *Replica) {
 	delete(f.unsent, key)
 }
 
-// connect makes sure that there is a connection.
 func (f *fetchLoop) connect(ctx context.Context) error {
 	if f.conn != nil {
 		return nil
@@ -292,8 +292,7 @@ func (f *fetchLoop) fetch(ctx context.Context) error {
 		stopGuard := c.Guard(ctx, f.view.Image, f.leader)
 		defer stopGuard()
 	}
-	// A silent leader is noticed by this deadline for the beginning of the response, and then by the connection's
-	// Patience.
+	// The response must begin by this deadline. After that, its bytes may pause for at most c.Patience.
 	began := time.Now()
 	deadline := began.Add(2*f.cfg.ReplicaFetchWaitMax + peer.DialTimeout)
 	_ = c.Net.SetReadDeadline(deadline)
@@ -451,7 +450,7 @@ func (f *fetchLoop) warm(resp *kmsg.FetchResponse) (withRecords int) {
 	var cold bulkio.Group
 	for i := range resp.Topics {
 		t := &resp.Topics[i]
-		cold.Expect(max(len(resp.Topics), len(t.Partitions))) // an estimate: with many calls, Go runs none on this goroutine
+		cold.Expect(max(len(resp.Topics), len(t.Partitions))) // if many, all run on workers and share disk syncs
 		for j := range t.Partitions {
 			index := t.Partitions[j].Partition
 			size := len(t.Partitions[j].RecordBatches)
@@ -468,6 +467,7 @@ func (f *fetchLoop) warm(resp *kmsg.FetchResponse) (withRecords int) {
 	return withRecords
 }
 
+// takePartition applies a partition's response. Any news, such as records or an error, uses up the position q.
 func (f *fetchLoop) takePartition(q *position, rp *kmsg.FetchResponseTopicPartition, syncNow bool) {
 	if backend.EndsFetch(rp) {
 		delete(f.sent, q.p.key) // inspect adds the next position

@@ -58,8 +58,8 @@ func (f *FS) Scrub(budget Budget) (mended, err error) {
 	if !IsDamage(found) {
 		return nil, found
 	}
-	// Erase rewrites the whole journal if it holds deleted data, so pretend that it does. If this rewrite fails or
-	// another is under way, the flag makes the next Erase do it.
+	// Erase rewrites the whole journal, but only if hasDeadData is set. If this rewrite fails or another is under way,
+	// the flag makes the next Erase do it.
 	f.hasDeadData.Store(true)
 	return found, f.Erase(budget)
 }
@@ -150,7 +150,7 @@ func (f *FS) Revive() error {
 		return errors.Join(err, log.Close())
 	}
 
-	j.log.Store(log) // not earlier, because a sync of the new log counts for all earlier records
+	j.log.Store(log) // only after the snapshots, or journal.sync would report the lost records as durable
 	j.lastKey.Store(last)
 	j.size.Store(log.Size())
 	return nil

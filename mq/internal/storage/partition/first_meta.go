@@ -30,7 +30,7 @@ func (d *directory) beginMeta() error {
 		}
 	}
 	// A topic with flush.messages above 1 may never sync its log. After a loss of power, only these two files then show
-	// that the partition had records, which may be lost (R9).
+	// that the partition had records, which may be lost (R9 in .github/IDS.md). One sync covers both names.
 	if err := vfs.SyncName(d.cfg.FS, d.path(metaFile)); err != nil {
 		return err
 	}
