@@ -95,8 +95,8 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 		items = items[n:]
 	}
 
-	// Meanwhile the member may have lost a partition, got it back in the same epoch, and fetched its offset before this
-	// commit arrived. From now on such a fetch waits for the transaction's end.
+	// Check again: a partition that was revoked and reassigned during the requests may have restarted at its old
+	// offset, and would repeat the records. From now on the coordinator withholds that offset until the outcome.
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.txn.lostPartitions {
@@ -131,7 +131,7 @@ func (g *consumerGroup) commitIn(ctx context.Context, tx *Transaction, generatio
 	build := func(items []commitItem, byID bool) kmsg.Request {
 		return g.txnCommitRequest(tx, generation, member, items, byID)
 	}
-	mayUseIDs := tx.joinsImplicitly // the version with ids also joins the transaction
+	mayUseIDs := tx.joinsImplicitly // the request version with topic ids implies KIP-890
 	return asRebalanceError(tx.retry(ctx, &g.coordinator, func(ctx context.Context) error {
 		return g.coordinator.commitOnce(ctx, items, mayUseIDs, build)
 	}))
@@ -150,7 +150,7 @@ func (g *consumerGroup) txnCommitRequest(tx *Transaction, generation int32, memb
 	if byID {
 		req.SetVersion(txnOffsetCommitVersionByID)
 	} else if tx.joinsImplicitly {
-		req.SetVersion(txnOffsetCommitVersionV2)
+		req.SetVersion(txnOffsetCommitVersionV2) // V2 is the transaction protocol of KIP-890
 	}
 
 	for i, it := range items {
@@ -177,7 +177,7 @@ func (c *Consumer) leaveTransaction(outcome txnOutcome) {
 	switch outcome {
 	case txnCommitted:
 		for _, it := range c.txn.items {
-			it.markCommittedLocked()
+			it.markCommittedLocked() // raises txnRewindOffset
 			topicRecreated := it.outdatedLocked()
 			if !topicRecreated && it.pp.consumedOffset.Load() < it.offset.Offset {
 				c.setConsumedLocked(it.pp, it.offset.Offset)
@@ -214,7 +214,7 @@ func (c *Consumer) rewindLocked(pp *consumerPartition, o CommittedOffset) {
 
 // reloadOffsetsLocked handles a transaction with an unknown outcome. Its partitions pause until the group's offsets are
 // stable, and then continue from those. Meanwhile they commit nothing: their positions would skip the records of an
-// aborted transaction, and their start offsets would undo the offsets of a committed one.
+// aborted transaction, and their txnRewindOffsets would undo the offsets of a committed one.
 func (c *Consumer) reloadOffsetsLocked() {
 	seekCounts := make(map[*consumerPartition]int)
 	for _, pp := range c.mu.partitions {
@@ -268,7 +268,7 @@ func (c *Consumer) resumeAt(committed map[TopicPartition]CommittedOffset, ids to
 		start, found := committed[pp.tp]
 		if found && ids.match(pp) && !pp.hasResetAwayFrom(start.Offset) {
 			pp.committed = start
-			pp.uncommittedReset = noOffset
+			pp.uncommittedReset = noOffset // the group's offset supersedes any result of AutoOffsetReset
 		} else {
 			start = CommittedOffset{Offset: pp.txnRewindOffset, LeaderEpoch: unknownEpoch}
 			wake.Up(c.resetResolved) // wakes the goroutine that commits the result of AutoOffsetReset, if there is one

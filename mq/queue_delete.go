@@ -34,12 +34,12 @@ func (q *Queue) Purge(ctx context.Context) (int64, error) {
 }
 
 func (q *Queue) purge(ctx context.Context) (int64, error) {
-	const what = "purging a queue"
+	const what = "purging a queue" // for error messages
 	queue, known, err := q.lookUp(ctx, what)
 	if err != nil {
 		return 0, err
 	}
-	if !known {
+	if !known { // declare the queue, but leave its filter and guarantees to the first receiver
 		if err := q.declarePlaceholder(ctx); err != nil {
 			return 0, err
 		}
@@ -76,9 +76,9 @@ func (q *Queue) Delete(ctx context.Context) (kept []string, _ error) {
 func (q *Queue) delete(ctx context.Context) (kept []string, _ error) {
 	const what = "deleting a queue"
 
-	// One request deletes a queue whose topics are gone. If the coordinator declines, the steps below do it.
+	// A shortcut for a queue without dead letters whose topics are gone. The coordinator declines it for any other.
 	if q.cfg.DeadLetters == "" {
-		err := q.tryAtCoordinator(ctx, queueadmin.DeleteOrphan, queueadmin.Queue{Topics: q.topics[:1]}) // that of priority 0
+		err := q.tryAtCoordinator(ctx, queueadmin.DeleteOrphan, queueadmin.Queue{Topics: q.topics[:1]}) // the topic of priority 0
 		if errors.Is(err, ErrNonEmptyGroup) {
 			return nil, err
 		}

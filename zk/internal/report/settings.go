@@ -10,7 +10,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/membership"
 )
 
-// settings are the values that conf and the AdminServer's command configuration report.
+// settings are the values that the four-letter command "conf" and the AdminServer's "configuration" report.
 type settings struct {
 	clientPort, securePort   int // -1: none
 	dataDir, logDir          string
@@ -54,7 +54,7 @@ func (s *State) settings() settings {
 	return out
 }
 
-// environment returns the values that envi reports.
+// environment returns the values that the four-letter command "envi" reports.
 func environment() [][2]string {
 	host, err := os.Hostname()
 	if err != nil {

@@ -9,11 +9,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
-// The leader of a partition of Topic saves its progress as a record in that same log, and the next leader continues
-// from the last such record. A message has "left" once the leader has taken it from the log for delivery.
+// Delayed messages wait in an internal topic. The leader of each of its partitions saves a Plan as a record in that
+// same log, and the next leader continues from the last such record.
 //
-// Topic is the internal topic in which delayed messages wait. Progress says which of them have left; all below its
-// Floor have. A pending batch has left, but may not have reached its destination partition yet.
+// A message has "left" once the leader has taken it from the log for delivery. Progress says which have left; all below
+// the offset Floor have. A pending batch has left, but may not have reached its destination partition yet.
 
 // The keys of a Plan's record, which has no headers, so that no client can write one. Its value is the six numbers of
 // the Progress, big-endian. Under planKey the pending batches follow, each as varints (batch id, partition, not before,

@@ -11,7 +11,7 @@ import (
 // An elected replica may have lost records while its broker was down. Say broker 1 restarts with a log that ends at 90
 // instead of 100, is still in the ISR, and is elected. If it led, brokers 2 and 3 would truncate ten acknowledged
 // records. So a replica is "unverified" from its start until it has caught up with a leader, or has won a comparison of
-// the logs. Invariant: an unverified replica leads only if no replica that reports has a better log (R17).
+// the logs. Invariant: an unverified replica leads only if no replica that reports has a better log.
 //
 //  1. handleElection puts the elected replica into the role Comparing, in which it serves nobody.
 //  2. The other replicas (r.members) fetch from it as usual. Each fetch is refused, but is that replica's "report": it
@@ -58,9 +58,8 @@ func (r *Replica) acceptLoss() {
 
 // noteReport takes a follower's fetch as its part in the comparison, and returns the code that refuses the fetch.
 //
-// After NotLeaderOrFollower the broker holds the fetch until the role changes. So a fetch that does not count needs
-// another code, or its follower would never report. That happens to a new replica if the state of a reassignment
-// arrives here before the assignment does.
+// A fetch that counts gets NotLeaderOrFollower, on which the broker holds it until the role changes. Any other, as from
+// a new replica whose assignment has not arrived here yet, gets checkMember's code, so that its follower asks again.
 func (r *Replica) noteReport(req FetchRequest) kerr.Code {
 	if code := r.checkMember(req); code != kerr.None {
 		return code
@@ -81,7 +80,7 @@ func (r *Replica) reviewTrust() {
 		return
 	}
 	comparing := r.role.Kind == Comparing
-	// Lost knows only the high watermark from before the restart. An elected replica heeds its last leader's too.
+	// The log ends below the high watermark from before the restart (Lost), or, once elected, below its last leader's.
 	lacksRecords := r.Lost() > 0 || (comparing && r.knownCommitted() > r.end)
 	switch {
 	case len(r.state.ISR) > 1 && lacksRecords:
@@ -160,7 +159,7 @@ func (r *Replica) decide() {
 	case r.state.Pending != "":
 		r.setPending("", Confirm)
 	default:
-		// Unless its log has beaten all others with its true position, the leader may need state.Inherited; see rank.
+		// provenBest says that no replica has a better log: all have reported, and rank has not altered this position.
 		rankedAsItIs := all[0].log == r.Position() // all[0] is this replica
 		provenBest := len(absent) == 0 && rankedAsItIs
 		r.lead(provenBest)
@@ -216,7 +215,7 @@ func bestOf(all []candidate) []candidate {
 	})
 }
 
-// proposeBestAsISR ends the epoch, and reduces the ISR to the best candidates. If none of them is in the ISR, one joins
+// proposeBestAsISR writes a state with a new epoch, whose ISR keeps only the best candidates. If it has none, one joins
 // it. A replica that is absent, or whose records may differ from theirs, is listed as overruled.
 func (r *Replica) proposeBestAsISR(all, best []candidate, absent []int32, reason Reason) {
 	s := r.state.Clone()
@@ -236,7 +235,7 @@ func (r *Replica) proposeBestAsISR(all, best []candidate, absent []int32, reason
 		}
 	}
 
-	// The elected replica is in the ISR. So if no best candidate is, all of them are other replicas.
+	// If no best candidate is in the ISR, one must join. Its member is not nil, since this replica is in the ISR.
 	var joins []Join
 	if len(s.ISR) == 0 {
 		i := slices.IndexFunc(best, r.mayJoin)
@@ -276,7 +275,7 @@ func (r *Replica) overruledIn(next zklayout.PartitionState, all []candidate, bes
 	overruled := append(next.Overruled, r.absentOrDamaged(absent)...)
 	for _, c := range all {
 		otherEpoch := c.log.Epoch >= 0 && c.log.Epoch != best.log.Epoch
-		electedUncleanly := c.broker == r.cfg.Broker && next.Pending != "" // the caller has cleared PendingRecords
+		electedUncleanly := c.broker == r.cfg.Broker && next.Pending != "" // only PendingUnclean can be left
 		if otherEpoch || electedUncleanly {
 			overruled = append(overruled, c.broker)
 		}

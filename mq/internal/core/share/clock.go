@@ -21,8 +21,8 @@ const (
 	// HeaderAppended holds "A@T": the record with the timestamp T was appended at the time A. On a record with another
 	// timestamp, such as one that a program has forwarded with its headers, it means nothing.
 	HeaderAppended = HeaderPrefix + "appended"
-	// HeaderDelayed holds for how many milliseconds before its timestamp a record with an id has waited as a delayed
-	// message.
+	// HeaderDelayed holds the milliseconds that a delayed message with an id has waited. A broker writes such a message
+	// anew with the present as its timestamp, so the timestamp minus this value is when it was sent.
 	HeaderDelayed = HeaderPrefix + "delayed.ms"
 	// SkewMax is by how many milliseconds a timestamp may differ from the time of the append and still stand for it.
 	SkewMax = 250

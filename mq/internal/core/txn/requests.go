@@ -14,15 +14,14 @@ import (
 // retry of a request that has itself raised the epoch, and whose response was lost. A Transaction keeps PreviousEpoch
 // and PreviousProducer to recognize those.
 //
-// Epochs have 16 bits. After LastEpoch the producer gets a new id, with epoch 0. The markers of its last transaction
-// still carry the old id, so a bump may store LastEpoch+1, which is never granted. That comes about in three ways:
+// LastEpoch is the highest epoch that is granted. After it the producer gets a new id, with epoch 0. But the markers
+// of its last transaction need the old id, so the stored epoch may first rise to LastEpoch+1. Two fields of the
+// Transaction then tell what happened. None is -1, for no id or no epoch, whereas kerr.None means no error.
 //
 //	the transaction was ended by         PreviousEpoch  NextProducer  the producer gets its new id
 //	a bumping producer's End (decide)    LastEpoch      the new id    from that End
-//	the coordinator (abortForProducer)   LastEpoch      None          from its next Init or End (awaitsNewID)
-//	the coordinator (fence)              None           None          never: it is a zombie
-//
-// None is -1, for no id or no epoch. kerr.None means no error.
+//	an abort on the producer's behalf    LastEpoch      None          from its next Init or End (awaitsNewID)
+//	an abort that fences the producer    None           None          never: it is a zombie
 
 // Init is an InitProducerId request: a producer takes over a transactional id, or resumes after an error.
 type Init struct {
@@ -44,11 +43,10 @@ type Granted struct {
 	Epoch    int16
 }
 
-// refused returns a Granted that carries only an error.
 func refused(code kerr.Code) Granted { return Granted{code, None, None} }
 
-// Init replies with Granted. An ongoing transaction is aborted first. While a record or the markers of the
-// transactional id are being written, the request is parked: it waits, and is then handled again.
+// Init replies with Granted to the request that token identifies. An ongoing transaction is aborted first. While a new
+// state or the markers of the transactional id are being written, the request is parked, to be handled again later.
 func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 	m.now = now
 	if r.Timeout <= 0 || r.Timeout > m.cfg.TimeoutMax {
@@ -64,14 +62,14 @@ func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 
 	again := func() { m.Init(m.now, token, r) }
 	refuse := func(code kerr.Code) any { return refused(code) }
-	// A mismatch proves a zombie only during a transaction. Otherwise it may be a retry, which successor finds out.
+	// A mismatch proves a zombie only during a transaction. Otherwise it may be a retry, which e.successor finds out.
 	zombie := r.Epoch != None && (r.Producer != e.Producer || r.Epoch != e.Epoch)
 	switch {
-	case e.stateInFlight != nil: // a record is being written
+	case e.stateInFlight != nil: // a new state is being written to the log
 		m.park(e, token, again, refuse)
 	case !e.mayBeOwner(r.Producer, r.Epoch):
 		m.Respond(token, refused(kerr.ProducerFenced))
-	case e.State == Ongoing && zombie: // a zombie must not abort its successor's work
+	case e.State == Ongoing && zombie: // a zombie must not abort the present producer's work
 		m.Respond(token, refused(kerr.ProducerFenced))
 	case e.State == Ongoing && r.Epoch != None: // the producer resumes after an error (KIP-360), and must not fence itself
 		m.abortForProducer(e)
@@ -89,12 +87,13 @@ func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 		}
 		e.inOtherProcess = !r.InProcess
 		next.Timeout = r.Timeout
-		next.Updated = m.Date(now)
+		next.Updated = m.Date(now) // now is monotonic; Date converts it to the wall clock
 		m.grant(e, next, token, Granted{kerr.None, next.Producer, next.Epoch})
 	}
 }
 
-// findOrAdd returns the entry of a request's transactional id. A new entry has a producer id, but no epoch yet.
+// findOrAdd returns the entry of a request's transactional id, which embeds its last replicated Transaction. A new
+// entry has a producer id, but no epoch yet.
 func (m *Transactions) findOrAdd(r Init) (*entry, kerr.Code) {
 	if e := m.byID[r.ID]; e != nil {
 		return e, kerr.None
@@ -311,8 +310,8 @@ func (e *entry) checkEndSender(r End) kerr.Code {
 	return kerr.None
 }
 
-// wasBumpedBy reports whether r counts as the retry of the End that made the last bump. Being one step behind is not
-// enough: the stored transaction must be of the bumping kind too, or no End has made that step.
+// wasBumpedBy reports whether r counts as the retry of the End that made the last bump. Say r has epoch 4, and t has 5.
+// That is a retry only if t.Bumps is set, because otherwise no End can have raised the epoch.
 func (t *Transaction) wasBumpedBy(r End) bool { return t.Bumps && t.precedesBump(r) }
 
 // precedesBump reports whether an End of a bumping producer has the id and epoch from just before the current ones. A

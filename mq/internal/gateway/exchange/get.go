@@ -22,8 +22,9 @@ import (
 // Get takes one message, if one is ready, and passes it to deliver with the number of messages that are left. Like the
 // methods of a Handler, deliver runs with the backend's mutex held.
 func (ch *Channel) Get(ctx context.Context, name string, noAck bool, deliver func(d Delivery, left int)) (found bool, _ error) {
-	c, b := ch.c, ch.c.b
-	err := c.do(ctx, func(ctx context.Context) error {
+	c, b := ch.c, ch.c.b // the connection, and the gateway's backend
+
+	err := c.do(ctx, func(ctx context.Context) error { // runs after the client's earlier publications and acks
 		q, err := ch.useQueue(ctx, name, mq.ACLRead)
 		if err != nil {
 			return err
@@ -81,7 +82,7 @@ func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, 
 	// Finding nothing does not prove an empty queue: a source may still hold a surplus, or the share group may have
 	// reached its limit of locked messages. An exactCount waits for the surplus. Unless it shows an empty queue,
 	// takeDespiteLocks tries again, and raises that limit if it can.
-	if !b.slowCounts.isSlow() {
+	if !b.slowCounts.isSlow() { // skip the count while an unresponsive broker would hold it up
 		if n, err := q.count(ctx, exactCount); n == 0 {
 			return nil, err
 		}
@@ -168,7 +169,7 @@ func (q *queue) estimate(ctx context.Context, taken *item) (n int, _ error) {
 		if err != nil {
 			return 0, err
 		}
-		n += int(max(ends[0].Offset-starts[0].Offset, 0))
+		n += int(max(ends[0].Offset-starts[0].Offset, 0)) // a level's topic is created with one partition
 	}
 	return n, nil
 }

@@ -167,27 +167,27 @@ func (m *mover) load() error {
 
 // step takes the six steps at the top of this file once.
 func (m *mover) step(work *backend.Waiter, alarm *time.Timer) error {
-	if err := m.flush(nil); err != nil { // nil: flush rereads the batches' records from the log
+	if err := m.flush(nil); err != nil { // step 1; with nil, flush rereads the batches' records from the log
 		return err
 	}
 	began := m.s.now()
 	indexed := m.Schedule.Indexed()
-	if err := m.scan(indexed, m.index); err != nil {
+	if err := m.scan(indexed, m.index); err != nil { // step 2
 		return err
 	}
 
-	if err := m.serveCancel(); err != nil {
+	if err := m.serveCancel(); err != nil { // step 3
 		return err
 	}
 	m.publishStatus(began)
-	if err := m.unstageCommitted(work); err != nil {
+	if err := m.unstageCommitted(work); err != nil { // step 4
 		return err
 	}
 
-	now := m.followClock(indexed)
+	now := m.followClock(indexed) // step 5
 	trimAt := m.trim()
 	wakeAt := min(trimAt, m.Schedule.WakeAt(now), m.outbox.WakeAt(now))
-	if m.Schedule.BeginRound(now) {
+	if m.Schedule.BeginRound(now) { // step 6
 		return m.deliverDue()
 	}
 	select {
@@ -198,15 +198,15 @@ func (m *mover) step(work *backend.Waiter, alarm *time.Timer) error {
 	return nil
 }
 
-// followClock returns the date for the next round. A message is due at its timestamp plus its wait, which goes wrong
+// followClock returns the time of the wall clock. A message is due at its timestamp plus its wait, which goes wrong
 // when the wall clock jumps. The next round must then redate the waiting messages: append them again with new
 // timestamps. The messages below the offset indexed were appended before the last call.
 func (m *mover) followClock(indexed int64) int64 {
 	now := m.s.cfg.Clock.Read()
-	steppedBack := m.clockLevels.Observe(now.Level, indexed, m.firstNeeded())
+	steppedBack := m.clockLevels.Observe(now.Level, indexed, m.firstNeeded()) // Level is the sum of all jumps
 	if steppedBack {
 		m.Schedule.Redate()
-		// These two deadlines were set by the old clock, and would come too late.
+		// The next trim and the next cleanup of the status were timed by the old clock, and would come too late.
 		m.trimAt = 0
 		m.status.pruneAt = 0
 	}
@@ -274,8 +274,8 @@ func (m *mover) trim() int64 {
 	}
 	m.trimAt = now + trimPeriod
 
-	// A deletion itself writes to the disk (cost, in bytes), and may write a fixed amount for each record that it
-	// deletes (allowance). trimBudget postpones a deletion that would exceed that by too much.
+	// A deletion itself writes cost bytes to the disk, which is wasteful for a few records. So each deleted record
+	// earns an allowance of bytes, and trimBudget postpones the deletion if the costs run far ahead of the allowances.
 	start, _ := m.appender.Bounds()
 	cost := m.log.DeletionCost(floor)
 	allowance := (floor - start) * bytesPerDelayRecord

@@ -44,11 +44,11 @@ var writeBackoff = retry.Backoff{First: retryPause, Max: 10 * time.Second}
 // as long as its letter cannot be written.
 func (p *partition) writeLetters() {
 	for p.alive() {
-		set := p.lock()
+		set := p.lock() // locks p.mu, and returns the group's settings
 		letters, batchID := p.mu.core.Letters(lettersMax)
 		p.mu.writingLetters = len(letters) > 0 // once false, the partition starts writeLetters again for new letters
 		p.mu.Unlock()
-		p.noLetterTopic.Store(false) // each attempt finds out anew
+		p.noLetterTopic.Store(false) // countOrWriteLetters sets it again if the dead-letter topic is missing
 		if len(letters) == 0 {
 			return
 		}
@@ -69,7 +69,7 @@ const noBatchID share.BatchID = 0
 // noteLetterOutcome passes the result of countOrWriteLetters to the core. A batch that may have arrived keeps its id.
 func (p *partition) noteLetterOutcome(letters int, batchID share.BatchID, err error) {
 	p.lock()
-	defer p.unlock()
+	defer p.unlock() // unlike p.mu.Unlock, this wakes the goroutine that saves changes
 	core := p.mu.core
 	outcome := outcomeOf(err)
 	rejected := outcome == delay.Refused || outcome == delay.Fenced // package delay names the outcomes of any append

@@ -36,7 +36,7 @@ func (s *Service) Retire(ctx context.Context) {
 	w := backend.NewWaiter()
 	for _, pending := range changes {
 		for {
-			if _, known := pending.p.saveOutcome(pending.change, w); known {
+			if _, known := pending.p.saveOutcome(pending.change, w); known { // otherwise the partition wakes w later
 				break
 			}
 			select {
@@ -106,8 +106,8 @@ func awaitVerdicts(ctx context.Context, partitions []*partition) {
 	}
 }
 
-// isBoundJob reports whether a lock is that of a job which cannot go on under another leader: its member
-// cannot reclaim the lock, or no other replica is in sync. A message that a gateway relays does not count as a job.
+// isBoundJob reports whether a lock is that of a job which cannot go on under another leader: its receiver cannot
+// ask that leader for the lock (Reclaimable), or no other replica is in sync. A gateway's message (Relayed) is no job.
 func (p *partition) isBoundJob(l share.HeldLock) bool {
 	if !l.Reclaimable {
 		return !l.Relayed

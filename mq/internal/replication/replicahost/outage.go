@@ -24,9 +24,9 @@ import (
 //     offline in their partitions' state znodes. An ISR's last member that may have lost records is also listed as
 //     "untrusted", which keeps it from being elected.
 //  2. closeReplicas closes each replica once its state znode shows the failure. The high watermarks stay in memory, to
-//     reveal a log that comes back shorter (R17).
+//     reveal a log that comes back shorter.
 //  3. awaitReturn tries to open the directory, until the path leads to the same directory again and takes writes.
-//  4. admit decides which replicas can be trusted (R9), and hands the directory to Host.run, the goroutine that opens
+//  4. admit decides which replicas can be trusted, and hands the directory to Host.run, the goroutine that opens
 //     replicas. As after a start, they catch up or compare their logs with the others' before they lead.
 
 // dirSupervisor takes failed data directories out of use, and brings them back.
@@ -41,8 +41,8 @@ type dirSupervisor struct {
 
 	saveWatermarks func(*logdir.Dir) error
 	stopFetchers   func(*logdir.Dir)
-	shrinkLogs     func()
-	moveSoon       func()
+	shrinkLogs     func() // frees disk space
+	moveSoon       func() // wakes the goroutine that moves replicas between directories
 }
 
 // applyLoop is the goroutine that opens and closes replicas; see Host.run.
@@ -206,7 +206,7 @@ func (sup *dirSupervisor) closeReplicas(o *outage, session *zksession.Session) b
 	defer unlock()
 	for _, p := range closed {
 		if sup.replicas.byKey(p.key) == p {
-			sup.loop.closeForReopening(p)
+			sup.loop.closeForReopening(p) // the host forgets the closed replica, but keeps its high watermark
 		}
 	}
 	if len(sup.replicas.inDir(o.dir)) > 0 {
@@ -233,16 +233,16 @@ func (sup *dirSupervisor) admit(o *outage, session *zksession.Session, back *log
 	if err := sup.trust.acceptComplete(ctx, o.ends, session, back.Dir); err != nil {
 		return err
 	}
-	if err := sup.trust.leaveUntrusted(ctx, session, back.Judge); err != nil {
+	if err := sup.trust.leaveUntrusted(ctx, session, back.Judge); err != nil { // Judge says what a replica may have lost
 		return err
 	}
 	if err := back.Dir.NoteBoot(); err != nil {
 		return err
 	}
 
+	// Commit puts the directory in the place of the offline one. The lock keeps that between two passes of Host.run,
+	// which must record in the directory which topics do not sync their records before it opens a log there.
 	unlock := sup.loop.lockApplying()
-	// Host.run must not meet the directory in the middle of a pass: before it opens a log there, it has to record in
-	// the directory which topics do not sync their records.
 	deleted, duplicates := back.Commit()
 	sup.repairs.Forget(o.dir)
 	// Topics may have been reassigned or deleted during the outage, so the deleter looks for files that are left over.
@@ -252,7 +252,7 @@ func (sup *dirSupervisor) admit(o *outage, session *zksession.Session, back *log
 	for _, id := range deleted {
 		sup.deleter.deletedWhileOffline.Add(id)
 	}
-	sup.loop.ChangedAll()
+	sup.loop.ChangedAll() // Host.run visits all topics again, and so opens the replicas
 	unlock()
 	sup.moveSoon()
 

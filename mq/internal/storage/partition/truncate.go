@@ -9,15 +9,15 @@ import (
 // A follower removes the records that its leader does not have, and other records then take their offsets. Invariant:
 // after a crash at any point, no file describes a removed record as part of the log.
 //
-//  1. The files beside the log are lowered to the new end: ages, meta, inherited producers and checkpoints.
-//  2. The wal is truncated.
-//  3. The state is rebuilt by a replay, and published as a new generation.
+//  1. The files beside the log are lowered to the new end: the ages (when batches were appended), the meta file (the
+//     log start and the progress of compaction), the inherited producers (of batches below the log start, which no
+//     replay can find), and the checkpoints.
+//  2. The wal is truncated. Each batch is one wal record, whose key is its base offset.
+//  3. The state in memory is rebuilt by a replay of the remaining batches.
 //
 // That is truncate. If no batch would remain, startAt empties the log instead, and needs no replay.
 //
-// The ages say when batches were appended. The meta file has the log start and the progress of compaction. Inherited
-// producers are those of the batches below the log start, which no replay can find. Each batch is one wal record, whose
-// key is its base offset. upkeepMu keeps checkpoints and other upkeep out, and changeMu keeps appends out.
+// Meanwhile upkeepMu keeps checkpoints and other upkeep out, and changeMu keeps appends out.
 
 // TruncateTo durably removes every batch that ends above offset, for a follower in the given epoch. It returns the new
 // log end, which is below offset if that lies inside a batch. An offset at or above the log end only drops the epochs
@@ -127,8 +127,8 @@ func (p *Partition) truncate(offset int64) error {
 	return nil
 }
 
-// lastBatchBelow returns base and end of the last batch that ends at or below
-// offset, -1 if there is none.
+// lastBatchBelow returns the base offset and the end of the last batch that ends at or below offset; base is -1 if
+// there is none. It finds the last batch that begins below offset, and steps back if offset lies inside that batch.
 func lastBatchBelow(l *wal.Log, offset int64) (base, end int64, err error) {
 	for at := offset; at > 0; at = base {
 		key, ok, err := l.Floor(uint64(at - 1))

@@ -34,9 +34,9 @@ import (
 // text. So the tombstone for an expired message cannot delete a later message of the same topic.
 type retained struct {
 	b      *backend
-	log    string
-	ends   offsetFinder
-	loaded atomic.Bool // the copy has what the topic had at the start
+	log    string       // the Kafka topic's name and a part of its id
+	ends   offsetFinder // looks up the topic's end offset
+	loaded atomic.Bool  // the copy has what the topic had at the start
 	// probed is the start time of the last successful probe.
 	probed atomic.Pointer[time.Time]
 
@@ -157,8 +157,8 @@ func (t *retained) take(r *mq.Record) bool {
 
 // applyLocked applies a record with the given key to the retained message of the MQTT topic name:
 //
-//  1. A tombstone for the unique key of an earlier message is only sweep's cleanup, and the current message stays. So
-//     it does after a record with an invalid name.
+//  1. A tombstone for the unique key of an earlier message is only sweep's cleanup, and the current message stays.
+//     A record with an invalid name is skipped too.
 //  2. Any other record ends the current message. If that had another unique key, compaction will not remove it, so the
 //     key is noted for sweep.
 //  3. A record with a value becomes the new message.
@@ -250,7 +250,7 @@ func (t *retained) matching(topicFilter string) (matches []*session.Message) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	for _, m := range t.mu.names.Matching(topicFilter) {
-		if m.Sender == "" || !isSystemTopic(m.Topic) { // earlier releases let clients publish there
+		if m.Sender == "" || !isSystemTopic(m.Topic) { // omit what earlier releases let clients publish under $SYS
 			matches = append(matches, m)
 		}
 	}
@@ -352,7 +352,7 @@ func (t *retained) sweep(ctx context.Context) error {
 	expiring := len(t.mu.expiring) > 0
 	t.mu.RUnlock()
 	if expiring {
-		t.b.refreshDate(ctx)
+		t.b.refreshDate(ctx) // reads the ZooKeeper ensemble's clock, which dates compares with the local one
 	}
 
 	now := t.b.dates.now()
