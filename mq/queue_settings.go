@@ -24,10 +24,10 @@ import (
 // A broker describes every key that it knows, so a group's configuration also shows the broker's features. An entry
 // without a Name is a key that the broker lacks. There are three kinds of brokers:
 //
-//	broker              vivarium()  hasRegistry()  who sets the filter and the guarantees
+//	broker              vivarium()  hasRegistry()  who sets Filter, OrderByKey and the like
 //	Apache Kafka        false       false          nobody: asking for them is an error
 //	an earlier release  true        false          this client (selectionSettings)
-//	this release        true        true           the coordinator, from the configurations of all receivers
+//	this release        true        true           the coordinator, from its "registry" of all receivers' configs
 
 // groupSettings returns the group's configuration. It first checks that a broker supports ShareFetch.
 func (q *Queue) groupSettings(ctx context.Context) (configsByName, error) {
@@ -92,8 +92,7 @@ func (q *Queue) letterSettings(configs configsByName) []queueSetting {
 	return out
 }
 
-// selectionSettings returns the filter and the guarantees as settings, for brokers that do not combine receiver
-// configs.
+// selectionSettings returns Filter, OrderByKey and the like as settings, for brokers without a registry.
 func (q *Queue) selectionSettings(configs configsByName) []queueSetting {
 	if configs.hasRegistry() {
 		return nil
@@ -275,7 +274,7 @@ func (q *Queue) configsAt(ctx context.Context, broker int32, kind kmsg.ConfigRes
 		if err != nil {
 			q.c.cluster.RefreshSoon()
 		}
-		return resp, final(err)
+		return resp, final(err) // final keeps describeConfigs from retrying
 	}, keys...)
 	return byName(entries), err
 }

@@ -7,21 +7,20 @@ import "slices"
 // be a day behind. Code that computes an age first passes the stored date to Correct, and gets Tuesday.
 //
 // A Tracker watches the local clock and produces the History. It calls a clock "suspect" while that clock may be slow,
-// for example because it shows an earlier date than it has shown before. A peer is another server of the cluster. A
-// date is a reading of a wall clock, and now is always the local clock's. All times are in milliseconds.
+// for example after it was set back. A date is a wall clock's reading in milliseconds; now is always the local clock's.
 
-// Period says that the dates in [From, To) may come from a clock that was slow by Lag. A correct clock may have shown
-// the same dates at another time. Its records cannot be told apart, so they are shifted too, and expire late.
+// Period says that the dates in [From, To) may come from a slow clock, this server's or a peer's, and then lie Lag
+// behind the local clock as it is set now. The same dates from a correct clock are shifted too, and expire late.
 type Period struct {
 	From int64 `json:"from"`
 	To   int64 `json:"to"`
 	Lag  int64 `json:"lag"`
-	// Running is set while the slow clock has not been corrected. The period then keeps growing, and To is unused.
+	// Running is set while the slow clock still writes dates. The period then keeps growing, and To is unused.
 	Running bool `json:"running,omitempty"`
 }
 
-// end returns To. For a running period it returns the date that the slow clock shows at the date now, plus a margin for
-// jumps of that clock that are too small to be noticed.
+// end returns To, or for a running period what the slow clock shows now, plus a margin for unnoticed jumps. If the slow
+// clock is the local one, Lag is still 0. If it is a peer's, which shows 09:00 when now is 12:00, Lag is 3 h.
 func (p Period) end(now int64) int64 {
 	if p.Running {
 		return now - p.Lag + margin
@@ -33,15 +32,15 @@ func (p Period) end(now int64) int64 {
 type History struct {
 	periods     []Period
 	suspect     bool  // the local clock may be slow
-	since       int64 // the date since which a suspect clock has run without a jump
+	since       int64 // the date since which the local clock, if suspect, has run without a jump
 	peerSuspect bool  // a running peer's clock may be slow
 	correctedAt int64
 }
 
-// Suspect reports whether the clock may be slow at present.
+// Suspect reports whether the local clock may be slow at present.
 func (h *History) Suspect() bool { return h != nil && h.suspect }
 
-// AnySuspect reports whether the clock, or that of a running peer, may be slow at present.
+// AnySuspect reports whether the local clock, or that of a running peer, may be slow at present.
 func (h *History) AnySuspect() bool { return h != nil && (h.suspect || h.peerSuspect) }
 
 // CorrectedAt returns the date at which the last suspicion ended, here or at a peer, or 0.
@@ -67,14 +66,15 @@ func (h *History) Lag(first, last, now int64) int64 {
 		return 0
 	}
 	if h.suspect && h.since <= first && last <= now+margin {
-		return 0 // the clock has not jumped since it wrote these dates, so their ages are right
+		return 0 // the local clock has not jumped since it showed these dates, so their ages are right
 	}
 
 	lag := int64(0)
 	for _, p := range h.periods {
 		overlaps := p.From <= last && first < p.end(now)
-		// If the local clock is trusted and it is still that Monday, a record with Monday's date may be brand new. So
-		// under a trusted clock a period applies only once it lies in the past.
+		// A period that ends after now may contain the dates of brand-new records, which must not be shifted. For a
+		// suspect clock the return above has dealt with those dates, so any period may apply. A trusted clock has no
+		// h.since to tell them by, so there a period applies only once it lies in the past.
 		applies := h.suspect || p.end(now) <= now
 		if overlaps && applies {
 			lag = max(lag, p.Lag)

@@ -38,9 +38,9 @@ type conn struct {
 	librdkafka      bool             // the client is that library
 	followerSession *fetchSession    // the fetch session, if the client is a follower
 	consumerSession *consumerSession // the fetch session, if it is a consumer
-	fetch           *fetchOp         // the state of other fetches
+	fetch           *fetchOp         // the state of one Fetch, which beginFetch reuses for the next
 	polls           chan func()      // passes work to the goroutine of startPolls; the reader closes it at its end
-	shares          *shareWaits      // set if share sessions may depend on the connection
+	shares          *shareWaits      // runs waiting ShareFetch and ShareAcknowledge requests; set by the first
 	relay           *relayLink       // for publish and subscribe without storage; set by the first such request
 
 	// A shared connection carries many share sessions (shared.go). The reader owns shared and overQuota.

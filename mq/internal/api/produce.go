@@ -52,7 +52,7 @@ const produceTimeoutMax = 10 * time.Minute
 // as acks demands, or at the timeout. acks=0 gets no response: as in Kafka, a failure closes the connection instead.
 func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 	op := &produceOp{cl: cl}
-	// inline lets the goroutine that responds block on this client's socket, which only the connection's own may do.
+	// Another goroutine may respond, and must not block on this client's socket, as it could for an inline call.
 	cl.inline = false
 	onePartition := len(req.Topics) == 1 && len(req.Topics[0].Partitions) == 1
 	onlyProduce := s.producing.Add(1) == 1
@@ -294,7 +294,7 @@ func (op *produceOp) expire() {
 		}
 	}
 	op.mu.Unlock()
-	op.respond(acksAll)
+	op.respond(acksAll) // any value but 0 makes respond send the response
 }
 
 // respond sends the response. The caller must be the last goroutine that uses op.resp.

@@ -84,7 +84,7 @@ func (b *Broker) joinFirst(ctx context.Context, s *zksession.Session) error {
 	b.replicas.ResumeMoves()
 	b.onRegistered()
 	s.AwaitRegistrations(ctx)         // or, as the controller, it would drop unseen brokers from their ISRs
-	b.clockWatch.AwaitComparison(ctx) // with the brokers that start at the same time
+	b.clockWatch.AwaitComparison(ctx) // compares clocks again, with the brokers that have registered meanwhile
 	s.Start()
 	return nil
 }
@@ -156,8 +156,8 @@ func (b *Broker) tryRejoin() (*zksession.Session, error) {
 // replicas whose data cannot be trusted leave their ISRs.
 func (b *Broker) registerFirst(ctx context.Context, s *zksession.Session) error {
 	own := zksession.Registration{Endpoints: b.listeners.Endpoints(), Lock: b.dirs.Lock()}
-	// CheckCluster refuses a cluster of Apache Kafka, and the id of a live broker. Lock, a fingerprint of the directory
-	// locks, and Among let it tell this broker's former process from another broker.
+	// CheckCluster refuses a cluster of Apache Kafka, and the id of a live broker. It recognizes this broker's former
+	// process by a fingerprint of the directory locks (Lock), and by the directories that were registered (Among).
 	if err := s.CheckCluster(ctx, &own, b.dirs.Among); err != nil {
 		return err
 	}

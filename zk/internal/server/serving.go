@@ -42,7 +42,7 @@ func (s *loop) onRole(r *zab.Role) {
 	}
 	// Drop what belonged to the former role. becomeLeader and openFence set up the new one.
 	s.lead = nil
-	s.fence = fence{}
+	s.fence = fence{}    // the exchange with a leader that must precede any request to it
 	s.historyReads = nil // the log may lose what was read
 	if r.State != zab.Leading {
 		s.digests.DropWanted() // forgets the learners that wait for a snapshot
@@ -91,7 +91,7 @@ func (s *loop) checkServing() {
 }
 
 // dropClientsIfLeaderless closes clients' connections when there has been no leader for a third of their timeout:
-// another server may have one (R7).
+// another server may have one (zk/DESIGN.md, "Elections").
 func (s *loop) dropClientsIfLeaderless(now time.Duration) {
 	if s.role.Established {
 		return

@@ -35,13 +35,14 @@ type refreshStreak struct {
 	lastRefresh time.Time
 }
 
-// run refreshes until the pool's context ends.
+// run refreshes until the pool's context ends. A round waits until a refresh is due, pauses if that continues a streak,
+// makes one attempt, and counts it in the streak.
 func (c *Cluster) run() {
 	ctx := c.pool.ctx
 	streak := refreshStreak{lastRefresh: time.Now()}
 	lastFullRefresh := time.Now()
 
-	// One timer for the outage warning runs from an attempt until the next success.
+	// The outage warning's timer starts before an attempt, which may hang, and runs through failures until a success.
 	failing := false
 	stopWarning := func() {}
 	defer func() { stopWarning() }()
@@ -56,11 +57,10 @@ func (c *Cluster) run() {
 		if !failing {
 			stopWarning = retry.WhileWaiting(c.warnOfOutage)
 		}
-		// If refreshes have not helped for a while, the broker that serves them may have stale metadata. rotate
-		// sends this refresh to the next broker in turn.
+		// Rotate to the next broker if this one may be stale: crossCheck says so, or a second of refreshes was no help.
 		rotationRequested := c.rotateNext.Swap(false)
 		rotate := rotationRequested || time.Since(streak.began) > refreshQuietTime
-		scope, err := c.attempt(ctx, rotate)
+		scope, err := c.attempt(ctx, rotate) // scope says which topics were wanted
 		failing = err != nil
 		if failing {
 			if ctx.Err() != nil {
@@ -72,14 +72,14 @@ func (c *Cluster) run() {
 			stopWarning()
 		}
 
-		if scope.includesAllTopics() {
+		if scope.includesAllTopics() { // for a caller (scope.notifyAll), or for checkAllTopicsSoon
 			lastFullRefresh = time.Now()
 		}
 		streak.lastRefresh = time.Now()
 		streak.length++
-		forNewTopic := scope.hasNewTopic && !scope.notifyAll // notifyAll: a caller has asked for all topics as well
+		forNewTopic := scope.hasNewTopic && !scope.notifyAll // a topic's first refresh, and no caller wants all topics
 		if !failing && forNewTopic {
-			streak.length = 0 // a new topic may take a moment to reach all brokers, so its retries begin with short pauses
+			streak.length = 0 // that was no retry; if the topic is still missing, its retries begin a streak afresh
 		}
 	}
 }

@@ -41,12 +41,12 @@ func (p *Pace) Busy(now int64, handlers int) {
 //   - Otherwise the estimate rises to a higher measurement, or falls half way to a lower one. A new sample begins.
 func (p *Pace) Update(now int64) {
 	p.Busy(now, p.busy)
-	measured := p.work / int64(max(p.Done, p.Handlers))
+	measured := p.work / int64(max(p.Done, p.Handlers)) // a small sample counts as one message for each handler
 	if p.Done < p.Handlers {
 		p.perMessage = max(p.perMessage, measured)
 	} else {
 		p.perMessage = max(measured, (p.perMessage+measured)/2)
-		p.ahead = 2 * (p.ahead + p.Handlers) // grows step by step, up to the limits below
+		p.ahead = 2 * (p.ahead + p.Handlers) // with 4 handlers: 0, 8, 24, 56, until a limit below cuts it
 		p.work = 0
 		p.Done = 0
 	}
@@ -57,8 +57,8 @@ func (p *Pace) Update(now int64) {
 }
 
 // Gather returns how long a receiver may hold its acknowledgements back, to send them with its next fetch. took is the
-// duration of the last full fetch. Waiting pays only if round trips limit the rate, that is, if the handlers finish the
-// messages fetched ahead in less than took. Otherwise the result is 0.
+// duration of a fetch that got all it asked for. Waiting pays only if round trips limit the rate, that is, if the
+// handlers finish the messages fetched ahead in less than took. Otherwise the result is 0.
 func (p *Pace) Gather(took int64) int64 {
 	if p.ahead == 0 || took <= int64(p.ahead)*p.perMessage/int64(p.Handlers) {
 		return 0

@@ -15,10 +15,10 @@ package share
 //  1. announce chooses the window of each change, from the size of recent fetches.
 //  2. prepareForCrash checks each delivery against the window, and says whether it has to wait for a change.
 //  3. Recover, on the next leader, makes suspects of the records within the stored window. It also reserves them: for a
-//     few seconds they go only to a claimant, a member that still runs them and reclaims their locks (reclaim.go).
+//     few seconds they go only to a member that still runs them and reclaims their locks (reclaim.go). A member that is
+//     able to reclaim is the "claimant" of each record that it locks.
 
-// windowMax bounds State.Window.
-const windowMax = 4096
+const windowMax = 4096 // bounds State.Window
 
 // suspectWindow is a Partition's account of its window.
 type suspectWindow struct {
@@ -62,16 +62,16 @@ func (w *suspectWindow) announce(next int64) int64 {
 // the number of lower entries that the fetch has left free. It returns the change that has to be saved before the
 // member gets the record, or 0.
 func (p *Partition) prepareForCrash(f *Fetch, e *entry, leftFree int) (change int64) {
-	// A Plain member knows nothing of suspects, and a durable lock is saved before the delivery anyway.
+	// A member in Plain mode knows nothing of suspects, and a durable lock is saved before the delivery anyway.
 	if f.Mode == Plain || p.settings.DurableLocks {
 		return 0
 	}
-	if e.offset < p.sentFirstUnread { // a change lists newer entries by itself, and older ones only on request
+	if e.offset < p.sentFirstUnread { // read before the last change, so the next lists its lock only on request
 		p.alsoToSave = append(p.alsoToSave, e.offset)
 	}
 
 	// Two kinds of deliveries always wait for a change:
-	//   - a retry or an entry with a claimant, because Recover passes over those;
+	//   - a retry, or an entry that still has an earlier delivery's claimant, because Recover passes over those;
 	//   - a suspect whose member isolates it, that is, runs it alone, because that needs an exact count of crashes.
 	outsideWindow := e.phase == retryable || e.claimant != 0
 	if outsideWindow || (e.suspect() && f.Mode.isolates()) {
@@ -105,8 +105,8 @@ func (p *Partition) positionInWindow(announced announcement, e *entry, leftFree 
 		return e.offset - announced.next + 1, 0
 	}
 	position = p.window.entriesTaken - announced.entriesTaken + 1
-	if p.sentChange > p.savedChange {
-		position += int64(len(p.beingSaved)) // the change in flight may have freed these entries in the Store
+	if p.sentChange > p.savedChange { // a change is in flight
+		position += int64(len(p.beingSaved)) // its entries may be free in the Store already, and take places there
 	}
 	return position, int64(leftFree)
 }
@@ -144,8 +144,8 @@ func (p *Partition) Recover(now int64, s State, end int64) {
 // suspectFreeEntries makes suspects of the lowest s.Window free entries. A leader hands out the lowest offset first, so
 // it cannot have reached the others.
 //
-// A starved entry becomes free as soon as the next records of its key are read, which the last leader may or may not
-// have done. So such an entry is suspected, but takes no place in the window.
+// In a queue ordered by key, an entry is "starved" if it waits only for the key's next records to be read. The last
+// leader may or may not have read them. So such an entry is suspected, but takes no place in the window.
 func (p *Partition) suspectFreeEntries(now int64, s State) {
 	freeSeen := int64(0)
 	for i := 0; i < len(p.entries) && freeSeen < s.Window; i++ {
@@ -172,8 +172,8 @@ func (p *Partition) suspectInWindow(e *entry) {
 	e.crashes = 1
 	if p.settings.LongJobs { // all brokers have this feature, which includes the reclaiming of locks
 		e.claimant = anyClaimant // the state does not say which member has got the record
-		// Other members wait until due. Without a reservation that is a time long past, but not noDue (0), for which
-		// the next leader would begin a reservation.
+		// Other members wait until due. If nothing is reserved, due is 1, a time long past. With noDue (0), the next
+		// leader would take the entry for locked, and reserve it (reserveInherited).
 		e.due = max(p.window.reservedUntil, noDue+1)
 		e.since = p.clockLevel // the sum of the clock's jumps so far, so that due can follow later ones
 	}

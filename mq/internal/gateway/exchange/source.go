@@ -110,7 +110,8 @@ func (q *queue) sourceLocked(key sourceKey) (*source, error) {
 // startSourceLocked adds a source with a receiver to a shared queue.
 func (q *queue) startSourceLocked(key sourceKey) (*source, error) {
 	b, u := q.b, key.user
-	receiverAccount := accountOf(b.budget, u.key.name).ForObjects()
+	receiverAccount := accountOf(b.budget, u.key.name).ForObjects() // an account for long-lived memory
+
 	if !key.polls { // admitConsumer has checked that the receiver fits
 		receiverAccount.Charge(q.receiverBytes())
 	} else if err := receiverAccount.Reserve(q.receiverBytes()); err != nil {
@@ -154,7 +155,7 @@ func (q *queue) newReceiver(key sourceKey) (*mq.Queue, error) {
 	return receiver, receiver.Grant(0)
 }
 
-// receiverBytes returns the memory that a receiver costs. Each level of priority is a topic of its own.
+// receiverBytes returns the memory that a receiver costs: the constant of the same name for each level of priority.
 func (q *queue) receiverBytes() int { return receiverBytes * q.options().Levels() }
 
 // ownLocked gives an exclusive queue its owner and its source.
@@ -219,7 +220,7 @@ func (s *source) receivedLocked(it *item) {
 	fits := s.reserveMemoryLocked(it)
 	switch {
 	case !fits:
-		s.account.Charge(it.size) // giveBackLocked releases the size of a refused message too
+		s.account.Charge(it.size) // only to balance giveBackLocked, which releases the size of every message
 		// Free the memory now, and not only when the brokers have responded.
 		it.Message = nil
 		stored.Value = nil
@@ -246,7 +247,7 @@ func (s *source) reserveMemoryLocked(it *item) (fits bool) {
 		return true
 	}
 
-	// A Holding is used only because it chooses between the limits for small and for large reservations.
+	// Holding.reserve counts the bytes in s.account, under the limit for their size. The Holding itself is not kept.
 	message := Holding{account: s.account}
 	err := message.reserve(it.size)
 	if err == nil {
@@ -461,7 +462,7 @@ func (s *source) endLocked(err error) {
 	} else {
 		// Send the last verdicts before the receiver stops. Its stop would return the rejected messages too, but
 		// without counting their deliveries.
-		sendVerdicts(withoutWaiting, s.settlements)
+		sendVerdicts(withoutWaiting, s.settlements) // an ended context: send, but await no response
 		for it := range s.rejected {
 			_ = it.stored.Settle(withoutWaiting, mq.RetryAfter(0, nil))
 		}

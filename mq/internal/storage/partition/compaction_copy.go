@@ -160,7 +160,7 @@ func (c *compaction) drops(*batch.Record) bool {
 // batch of its transaction does. So does a current producer's last marker, which recovery needs.
 func (c *compaction) dropMarkerIfExpired(h *batch.Header) bool {
 	t := &c.txns
-	// The map has an entry if the copy has met batches of this transaction, which is true if any of them has stayed.
+	// sawTxnBatch: this copy has met batches of the marker's transaction. keptTxnBatch: one of them has stayed.
 	keptTxnBatch, sawTxnBatch := t.keepsBatchOfTxn[h.ProducerID]
 	mayBeProducersLast := t.knownProducers[h.ProducerID] && t.lastMarkerOffset[h.ProducerID] <= h.BaseOffset
 	if keptTxnBatch || mayBeProducersLast {

@@ -20,23 +20,22 @@ import (
 // Invariant: in each partition a client gets records from one source at a time, in the order of their offsets.
 //  1. One reader, the tail, reads each new record, and queues it for the matching clients that keep up.
 //  2. A client whose queue is full, or that resumes a session, is behind. The feed keeps only its offsets, the floor.
-//  3. When its queue has space, it gets what the index of stored sessions has from the floor on (from_index.go).
+//  3. When its queue has space, it gets what the index has from the floor on (from_index.go). The index remembers
+//     which records match the subscriptions of stored sessions, which spares a scan of the log.
 //  4. A replay reads the rest from the log (replay.go). Once the client has reached the tail, it joins the tail again.
 //
 // A "log" is a Kafka topic named together with its id (logName), so that offsets never apply to a re-created topic.
-//
-// The index (package backlog) remembers which records match the subscriptions of stored sessions, which spares a
-// returning client a scan of the log.
 
 // positionPoll is how often a reader that waits for an offset looks at its consumer's position.
 const positionPoll = 50 * time.Millisecond
 
-// feed reads the topics of publications, and offers each record to the clients whose subscriptions match it.
+// feed reads the Kafka topics to which the configured routes (Route) send publications, and offers each record to the
+// clients whose subscriptions match it.
 type feed struct {
 	b            *backend
 	logs         map[string]string // the logName of each topic
-	routeStarts  session.Offsets   // where the logs ended when a gateway first read them
-	leaderless   session.Epochs    // the partitions that had no leader at the start; the tail reads them from offset 0
+	routeStarts  session.Offsets   // where each log ended when it got its route; older sessions begin there
+	leaderless   session.Epochs    // the epochs of partitions without a leader at the start, which are read from 0
 	ends         offsetFinder      // asks the brokers where the logs end now
 	starts       offsetFinder      // asks the brokers where the logs begin now
 	subscribed   chan struct{}     // capacity 1: a subscription has been added
@@ -47,7 +46,7 @@ type feed struct {
 	mu struct { // also guards each conn's position; taken before a conn's mutex
 		sync.Mutex
 		filters       filter.Filters[map[*conn]*session.Subscription]
-		index         *backlog.Index
+		index         *backlog.Index // the index of step 3; unrelated to backlogEnd
 		tail          reader
 		grown         bool    // partitions were added, so the tail needs a new consumer
 		waiting       []*conn // clients that need a replay, oldest first
@@ -155,17 +154,17 @@ func (f *feed) offerLocked(from *reader, log string, r *mq.Record) {
 }
 
 // deliverLocked queues a delivery, or skips a QoS 0 message from the time when the client was away. It returns false if
-// the queue has no space, and the client is behind from now on.
+// the queue has no space, and the client is behind from now on. The numbers below continue feedPosition's example.
 func (f *feed) deliverLocked(c *conn, d session.Delivery, level pressure) bool {
 	m := d.Message
-	pastBacklog := c.position.backlogEnd != nil && !c.position.backlogEnd.Covers(m.Position)
+	pastBacklog := c.position.backlogEnd != nil && !c.position.backlogEnd.Covers(m.Position) // m is at 60 or later
 	catchingUp := c.position.reader != &f.mu.tail
 	if pastBacklog && catchingUp {
-		f.reportOfferedLocked(c) // lets the session send the retained messages that have waited for the backlog
+		f.reportOfferedLocked(c) // the session learns how far it has come: its retained messages wait for 60
 	}
 
-	// A retained publication past the backlog is newer than the retained messages that the client gets. It is never
-	// skipped, because the client must end up with the current state.
+	// A publication with Retain at 60 or later is newer than those retained messages. It is never skipped, because the
+	// client must end up with the current state.
 	updatesRetained := pastBacklog && m.Retain
 	if d.QoS == 0 && f.cameWhileAwayLocked(c, m) && !updatesRetained {
 		return true
