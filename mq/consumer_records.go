@@ -20,25 +20,22 @@ import (
 // Before a record's loop body, the partition's position moves past the record. After the body, so does its
 // consumedOffset, which is what a commit stores.
 //
-// Another goroutine may interfere at any time, and leaves a mark on the partition:
+// A seek may come from another goroutine at any time, and must win. It raises the partition's seekCount, which outdates
+// the fetched chunks, then sets repositioned, and then overwrites both offsets. For each record, the loop:
 //
-//	mark          set by        effect
-//	seekCount     a seek        the chunks that were fetched under a lower count are dropped
-//	repositioned  a seek        the chunk that is being yielded stops; taking the next valid one clears the mark
-//	revoked       a revocation  both
-//
-// The loop checks the last two before each record. A seek may still come right after the check, so the loop advances
-// position and consumedOffset only by compare-and-swap.
+//  1. loads both offsets;
+//  2. stops the chunk if repositioned (or revoked) is set, which catches a seek before this point;
+//  3. advances the offsets by compare-and-swap, which fails if a later seek has changed them.
 
 // recordSlab is how many records are allocated at a time.
 const recordSlab = 64
 
-// loopEnd says when a loop over the records ends.
+// loopEnd says when a loop over the records ends. A transaction's loop ends by itself, so that it can commit.
 type loopEnd int8
 
 const (
 	untilStopped loopEnd = iota // when its body leaves, its context ends or the consumer closes
-	untilDrained                // for a transaction: also when the loop has had records, and no more are buffered
+	untilDrained                // also when the transaction has got some records, and no more are buffered
 )
 
 // consumerChunk is one partition's batches from one fetch.
@@ -166,11 +163,11 @@ func (c *Consumer) takeChunkLocked() *consumerChunk {
 			c.releaseLocked(chunk)
 			continue
 		}
-		chunk.pp.repositioned.Store(false)
+		chunk.pp.repositioned.Store(false) // this chunk was fetched after the last seek
 		c.yieldingPartition.Store(chunk.pp)
 		c.watchBodyLocked() // so that a loop body that hangs is logged
 		c.yieldingTopicID = chunk.pp.topicID
-		c.txn.hasRecords = c.txn.enlisted // the transaction, if there is one, now has input
+		c.txn.hasRecords = c.txn.enlisted // true only in a transaction; nextChunk then no longer waits for more
 		return chunk
 	}
 	return nil
@@ -246,7 +243,7 @@ var (
 func (c *Consumer) yieldCorrupt(pp *consumerPartition, next int64, cause error, yield func(*Record, error) bool) bool {
 	c.mu.Lock()
 	position := pp.position.Load()
-	c.repositionLocked(pp, position, pp.fetchedEpoch)
+	c.repositionLocked(pp, position, pp.fetchedEpoch) // outdates the chunk, so yieldChunk drops it
 	c.backOffLocked(pp)
 	c.mu.Unlock()
 	if errors.Is(cause, codec.ErrTooLarge) {
@@ -303,8 +300,8 @@ func (y *chunkYielder) yieldVisible(h batch.Header, b []byte) error {
 		}
 	}
 
-	// yieldedEpoch is the leader epoch of the last yielded record, and a seek resets it. If this store has overwritten
-	// such a reset, it is taken back.
+	// A commit sends yieldedEpoch with its offset. After a seek, that offset may lie in another epoch than this batch.
+	// So store first and check second: a later seek overwrites the epoch itself, and an earlier one is caught here.
 	y.pp.yieldedEpoch.Store(h.LeaderEpoch)
 	if y.pp.repositioned.Load() {
 		y.pp.yieldedEpoch.Store(unknownEpoch)
@@ -368,7 +365,7 @@ func (y *chunkYielder) yieldRecords(h batch.Header, section []byte) error {
 // may have failed, so its record is only noted as the "loop exit", for consumeLoopExitLocked.
 func (y *chunkYielder) yieldRecord(rec *Record) error {
 	pp := y.pp
-	position := pp.position.Load()
+	position := pp.position.Load() // before the check for a seek: see the steps at the top of the file
 	consumed := pp.consumedOffset.Load()
 	if pp.revoked.Load() || pp.repositioned.Load() || y.ctx.Err() != nil {
 		return errChunkInterrupted
@@ -393,22 +390,6 @@ func (y *chunkYielder) yieldRecord(rec *Record) error {
 	return nil
 }
 
-// consumeLoopExitLocked counts a record as consumed whose loop body was left by break or return.
-func (c *Consumer) consumeLoopExitLocked() {
-	if pp := c.mu.loopExitPartition; pp != nil {
-		pp.consumedOffset.Store(c.mu.loopExitOffset)
-		c.mu.loopExitPartition = nil
-	}
-}
-
-// setConsumedLocked sets the offset that Commit commits, and forgets the partition's loop exit. Negative means none.
-func (c *Consumer) setConsumedLocked(pp *consumerPartition, offset int64) {
-	pp.consumedOffset.Store(offset)
-	if c.mu.loopExitPartition == pp {
-		c.mu.loopExitPartition = nil
-	}
-}
-
 // skipTo consumes the offsets after a batch's last visible record, such as those of markers or compacted records.
 func (y *chunkYielder) skipTo(batchEnd int64) error {
 	position := y.pp.position.Load()
@@ -425,6 +406,22 @@ func (y *chunkYielder) skipTo(batchEnd int64) error {
 		y.pp.consumedOffset.CompareAndSwap(consumed, batchEnd)
 	}
 	return nil
+}
+
+// consumeLoopExitLocked counts a record as consumed whose loop body was left by break or return.
+func (c *Consumer) consumeLoopExitLocked() {
+	if pp := c.mu.loopExitPartition; pp != nil {
+		pp.consumedOffset.Store(c.mu.loopExitOffset)
+		c.mu.loopExitPartition = nil
+	}
+}
+
+// setConsumedLocked sets the offset that Commit commits, and forgets the partition's loop exit. Negative means none.
+func (c *Consumer) setConsumedLocked(pp *consumerPartition, offset int64) {
+	pp.consumedOffset.Store(offset)
+	if c.mu.loopExitPartition == pp {
+		c.mu.loopExitPartition = nil
+	}
 }
 
 // warnOfUncommitted is called for records whose transaction may be open or aborted. It warns once if they are the input
@@ -458,7 +455,7 @@ func (c *Consumer) withHandleHook(ctx context.Context, yield func(*Record, error
 	}
 }
 
-// withinHandleHook calls fn with OnHandle around it, if the consumer has that hook.
+// withinHandleHook calls fn with OnHandle around it, if the consumer has that hook. deliveries is 0 if uncounted.
 func (c *Consumer) withinHandleHook(ctx context.Context, r *Record, deliveries int, fn func(context.Context) error) error {
 	if !c.hasHook() {
 		return fn(ctx)

@@ -132,8 +132,9 @@ func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
 	skipper := q.c.newBrokerSkipper(ctx, q.topics, vivarium)
 	for id := range q.c.cluster.View().Brokers {
 		requestCtx, end := skipper.ask(ctx, id)
-		configs, _ := q.configsAt(requestCtx, id, kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(id)), share.KeyLetterPrefix) // most clients lack the permission; the prefix is then empty
-		_ = end(nil, true)                                                                                                     // only releases requestCtx, since errors are ignored here
+		configs, _ := q.configsAt(requestCtx, id, kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(id)), share.KeyLetterPrefix)
+		_ = end(nil, true) // reports "no error, responded", which only releases requestCtx
+		// Most clients may not read a broker's settings. The prefix is then empty, and any name passes.
 		prefix := configs[share.KeyLetterPrefix]
 		enforced := !vivarium || !prefix.Default // vivarium's brokers insist only on a prefix that was configured
 		if enforced && !strings.HasPrefix(name, prefix.Value) {
@@ -147,7 +148,7 @@ func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
 		return fmt.Errorf("QueueConfig.DeadLetters: %w", err)
 	}
 	if vivarium && q.cfg.jobQueue && q.cfg.DeleteFinished {
-		q.allowDeletingLetters(ctx) // those that are redriven or dropped
+		q.allowDeletingLetters(ctx) // lets the queue delete the dead letters that it has sent again or dropped
 	}
 
 	// A topic that existed already may lack the setting.

@@ -10,8 +10,8 @@ import (
 // handler, and settles the message with the result. Go cannot stop a handler that ignores its time limit, so a new
 // worker takes its place, and the old one ends when the handler returns.
 
-// abandonedMax bounds the handlers of one Receive that have overrun their time limit and were replaced. Further
-// handlers are not replaced, so that handlers that never return cannot use up the memory.
+// abandonedMax bounds the handlers of one Receive that have overrun their time limit and were replaced, unless
+// Concurrency is higher. Further handlers are not replaced, so that those that never return cannot use up the memory.
 const abandonedMax = 100
 
 const cureIgnoredContext = "pass the handler's context to each call that may block"
@@ -36,7 +36,7 @@ func (w *workers) run() {
 	}()
 	// handlers.run marks this goroutine, so that the queue can tell when one of its handlers calls it.
 	r.q.handlers.run(func() {
-		for l, _ := r.next(nil); l != nil; l, _ = r.next(l) {
+		for l, _ := r.next(nil); l != nil; l, _ = r.next(l) { // next counts l as done, and waits; nil after a stop
 			if r.q.cfg.HandlerTimeout == 0 {
 				l.settleAsync(w.call(l))
 				continue
@@ -70,6 +70,7 @@ func (w *workers) call(l *lease) error {
 func (w *workers) handleTimed(l *lease) bool {
 	r := w.r
 	var returned, replaced bool // guarded by r.mu
+	// abandonAfter is the time limit plus handlerGrace, and running is the client's clock for timeouts.
 	overrun := r.q.c.running().AfterFunc(r.q.abandonAfter(), func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()

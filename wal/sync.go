@@ -22,8 +22,7 @@ func (l *Log) Sync() error {
 	return l.waitDurableLocked(l.changeCount)
 }
 
-// waitDurableLocked waits until changes up to target are durable, flushing when
-// nobody else does.
+// waitDurableLocked waits until changes up to target are durable, flushing when nobody else does.
 func (l *Log) waitDurableLocked(target uint64) error {
 	l.syncArrivals++
 	for l.durableChanges < target {
@@ -90,7 +89,7 @@ func (l *Log) flushLocked() error {
 	if l.exclusive { // an exclusive operation has arrived during the I/O, and waits for this flush
 		l.idleCond.Broadcast()
 	}
-	l.scheduleFlushLocked()
+	l.scheduleFlushLocked() // hands SyncAsync's callbacks, or a due background flush, to the Flusher
 	return err
 }
 
@@ -141,6 +140,7 @@ func (l *Log) runFlushLocked() error {
 
 	var m *manifest // nil if the manifest on disk is up to date
 	drops := 0      // leading segments that TruncateBefore wants dropped
+	// A file that was created since the last sync of the directory needs another, before the manifest may list it.
 	unsyncedNames := l.unsyncedNames
 	if l.manifestDirty {
 		for drops < len(l.segs) && l.segs[drops].dropPending {
@@ -188,14 +188,13 @@ func (l *Log) markSegmentsSyncedLocked(dirty []dirtySegment) (tooManyOpen bool) 
 		d.seg.syncedEnd = d.end
 		beingWritten := l.writing && d.seg == active
 		if d.seg.end == d.end && !beingWritten {
-			tooManyOpen = l.flusher.files.markSynced(&d.seg.file)
+			tooManyOpen = l.flusher.files.markSynced(&d.seg.file) // about the whole cache, so the last result counts
 		}
 	}
 	return tooManyOpen
 }
 
-// syncFiles does a flush's I/O. A manifest names only what is durable, so it
-// comes last.
+// syncFiles does a flush's I/O. A manifest names only what is durable, so it comes last.
 func (l *Log) syncFiles(dirty []dirtySegment, m *manifest, unsyncedNames bool) error {
 	for _, d := range dirty {
 		if err := l.flusher.files.sync(&d.seg.file); err != nil {

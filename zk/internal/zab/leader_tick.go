@@ -1,9 +1,8 @@
 package zab
 
 // This file has a leader's timeouts. Times are in ticks, and positions count the entries of the history. In the quorum
-// functions, at is a server's index in Peer.others, or self.
-//
-// The window is the part of the history in memory. Skipped ticks are those that an idle server has slept through.
+// functions, at is a server's index in Peer.others, or self. quorumValue returns the greatest value that a quorum has
+// reached: if three voters were last heard at the ticks 9, 7 and 2, a quorum was heard at 7.
 
 // tickLeading drops silent learners, checks whether the leadership must end, and pings.
 func (p *Peer) tickLeading() {
@@ -54,7 +53,7 @@ func (p *Peer) leadershipTimedOut() bool {
 }
 
 // unwrittenFillsMemory reports whether the followers have committed so far ahead of the leader's own disk that the
-// leader holds too many entries in memory.
+// window, the history in memory, exceeds its usual size by as much as a lagging learner may leave unacknowledged.
 func (p *Peer) unwrittenFillsMemory() bool {
 	overtaken := p.leading.phase == leaderEstablished && p.committedPos > p.durablePos
 	return overtaken && p.window.bytes >= p.cfg.WindowBytesMax+lagFactor*p.cfg.InFlightBytesMax
@@ -71,8 +70,9 @@ func (p *Peer) quorumSilent() bool {
 	return p.now-heardAt > uint64(p.cfg.SyncLimitTicks)
 }
 
-// quorumDisconnected reports whether a leader has been without connections to a quorum for two pings. After skipped
-// ticks it counts from the last ping that it would have sent, so that followers have the usual time to connect again.
+// quorumDisconnected reports whether a leader has been without connections to a quorum for two ping periods. An idle
+// leader sleeps through ticks without pinging, which leaves lastContact old. So one period must also have passed since
+// it woke, in which followers can connect again.
 func (p *Peer) quorumDisconnected() bool {
 	connectedAt := p.quorumValue(func(at int) uint64 {
 		if at == self || !p.others[at].unreachable {

@@ -24,9 +24,8 @@ import (
 //  1. updateRegistry locks the group, and computes the registry for its present members (planRegistry).
 //  2. If that differs from the stored one, it waits until the image is current, computes it again, and writes it.
 //  3. combinedSettings makes the share.Agreement for the heartbeat's response.
-//
-// Most heartbeats change nothing. So once nothing is pending, the agreement carries a stamp: a hash of all that it
-// depends on. The receiver then sends only the stamp, and Renew extends its session while the hash is still the same.
+//  4. If further heartbeats would change nothing, Agree adds a stamp: a hash of all that the agreement depends on.
+//     The receiver then sends only the stamp, and Renew extends its session while the hash is still the same.
 //
 // A "plain" member, such as a Kafka share consumer, sends no configuration. It goes by the ordinary keys of the group's
 // configuration, which Settings.PlainConfig returns. While the group has no plain member, the coordinator writes the
@@ -56,9 +55,8 @@ func (g *Host) Agree(ctx context.Context, name, member string, own *share.Receiv
 
 	agreement := g.combinedSettings(img, name, settings, own)
 	g.withGroups(name, func(groups *consumergroup.Groups, now int64) {
-		// A receiver with a stamp stops sending heartbeats, so it gets one only if they have nothing left to do: its
-		// membership is replicated and it has all its partitions (steady), and the registry lists exactly the running
-		// receivers' configurations (settled).
+		// Step 4. steady: the membership is replicated, and the member has all its partitions. RegistrySettled: the
+		// registry lists exactly the running receivers' configurations.
 		epoch, steady := groups.SteadyShare(name, member, img)
 		if steady && settings.RegistrySettled(share.Membership(groups.ShareMembership(now, name, member))) {
 			agreement.Stamp = stampOf(img, name, own.Topic, epoch)
@@ -67,61 +65,31 @@ func (g *Host) Agree(ctx context.Context, name, member string, own *share.Receiv
 	return agreement, out
 }
 
-// combinedSettings returns the response to a receiver, without the stamp.
-func (g *Host) combinedSettings(img *metadata.Image, name string, settings *share.Settings, own *share.ReceiverConfig) share.Agreement {
-	a := share.Agreement{Limits: own.Limits}
-	if settings.Registry != nil {
-		a = settings.Registry.Agreement(own.Topic, settings.PlainConfig(), settings.DeadLetters)
+// updateRegistry brings a group's registry up to date with its members.
+func (g *Host) updateRegistry(ctx context.Context, name, member string, own *share.ReceiverConfig) backend.Outcome {
+	if !g.groupLocks.lock(ctx, name) {
+		return backend.Outcome{Code: kerr.CoordinatorNotAvailable}
 	}
-	a.Levels, a.KeepsFinished = levelsOf(img, own.Topic)
-	a.Now = g.cfg.Broker.Clock.Now()
+	defer g.groupLocks.unlock(name)
 
-	settingsDeleted := img.GroupConfig(name)[share.KeyReset] == "" // every receiver sets this key at its start
-	// A plain member may have overwritten the group's limits with lower ones than the receivers ask for.
-	loweredByPlainMember := a.Plain && settings.BelowLimits(a.Limits)
-	// Unset asks the receiver to store its settings again.
-	a.Unset = settingsDeleted || loweredByPlainMember
-	return a
-}
-
-// levelsOf returns a queue's number of priority levels, up to the highest that has a topic. Each level has its own
-// topic. keepsFinished says that one of those topics keeps finished messages.
-func levelsOf(img *metadata.Image, topic string) (levels int, keepsFinished bool) {
-	name := append(make([]byte, 0, 300), topic...) // fits any topic's name, and so stays on the stack
-	for level := range share.PrioritiesMax {
-		if level > 0 {
-			name = share.AppendLevel(name[:len(topic)], level)
-		}
-		if t := img.Topics.Get(string(name)); t != nil {
-			levels = level + 1
-			keepsFinished = keepsFinished || !share.DeletesFinished(t.Config)
-		}
+	c, code := g.planRegistry(name, member, own)
+	if len(c.writes) > 0 { // the image may lack what another broker has written
+		g.cfg.Configs.AwaitGroupConfig(ctx, name)
+		c, code = g.planRegistry(name, member, own)
 	}
-	return levels, keepsFinished
-}
+	if len(c.writes) == 0 {
+		return backend.Outcome{Code: code}
+	}
 
-var stampSeed = maphash.MakeSeed()
-
-// stampOf returns the Stamp of a share.Agreement. epoch is that of the group, which changes with its members.
-func stampOf(img *metadata.Image, group, topic string, epoch int32) uint64 {
-	stamp := struct {
-		config                         int64
-		epoch                          int32
-		levels                         int
-		keepsFinished, receiverConfigs bool
-	}{config: img.GroupVersion(group), epoch: epoch, receiverConfigs: img.ReceiverConfigs()}
-	stamp.levels, stamp.keepsFinished = levelsOf(img, topic)
-	return maphash.Comparable(stampSeed, stamp) | 1 // 0 would mean no stamp
-}
-
-// Renew implements backend.ShareMembers. It extends a member's session if the member's stamp is still valid. Otherwise
-// it returns false, and the member must send a full heartbeat.
-func (g *Host) Renew(n share.Renewal) (granted bool) {
-	img := g.cfg.Image()
-	g.withGroups(n.Group, func(groups *consumergroup.Groups, now int64) {
-		granted = groups.RenewShare(now, n.Group, n.Member, img, n.Stamp, func(epoch int32) uint64 { return stampOf(img, n.Group, n.Topic, epoch) })
-	})
-	return granted
+	out := g.changeConfig(ctx, name, c.writes)
+	if out.Code == kerr.None {
+		g.logRegistry(name, &c)
+		return out
+	}
+	if retriable := out.Code != kerr.PolicyViolation && out.Code != kerr.InvalidConfig; retriable {
+		out.Code = kerr.CoordinatorNotAvailable
+	}
+	return out
 }
 
 // registryChange is the result of a heartbeat for a group's configuration.
@@ -180,31 +148,61 @@ func (c *registryChange) collectWrites(img *metadata.Image, name string, own *sh
 	}
 }
 
-// updateRegistry brings a group's registry up to date with its members.
-func (g *Host) updateRegistry(ctx context.Context, name, member string, own *share.ReceiverConfig) backend.Outcome {
-	if !g.groupLocks.lock(ctx, name) {
-		return backend.Outcome{Code: kerr.CoordinatorNotAvailable}
+// combinedSettings returns the response to a receiver, without the stamp.
+func (g *Host) combinedSettings(img *metadata.Image, name string, settings *share.Settings, own *share.ReceiverConfig) share.Agreement {
+	a := share.Agreement{Limits: own.Limits}
+	if settings.Registry != nil {
+		a = settings.Registry.Agreement(own.Topic, settings.PlainConfig(), settings.DeadLetters)
 	}
-	defer g.groupLocks.unlock(name)
+	a.Levels, a.KeepsFinished = levelsOf(img, own.Topic)
+	a.Now = g.cfg.Broker.Clock.Now()
 
-	c, code := g.planRegistry(name, member, own)
-	if len(c.writes) > 0 { // the image may lack what another broker has written
-		g.cfg.Configs.AwaitGroupConfig(ctx, name)
-		c, code = g.planRegistry(name, member, own)
-	}
-	if len(c.writes) == 0 {
-		return backend.Outcome{Code: code}
-	}
+	settingsDeleted := img.GroupConfig(name)[share.KeyReset] == "" // every starting receiver sets share.auto.offset.reset
+	// A plain member may have overwritten the group's limits with lower ones than the receivers ask for.
+	loweredByPlainMember := a.Plain && settings.BelowLimits(a.Limits)
+	// Unset asks the receiver to store its settings again.
+	a.Unset = settingsDeleted || loweredByPlainMember
+	return a
+}
 
-	out := g.changeConfig(ctx, name, c.writes)
-	if out.Code == kerr.None {
-		g.logRegistry(name, &c)
-		return out
+// levelsOf returns a queue's number of priority levels, up to the highest that has a topic. Each level has its own
+// topic. keepsFinished says that one of those topics keeps finished messages.
+func levelsOf(img *metadata.Image, topic string) (levels int, keepsFinished bool) {
+	name := append(make([]byte, 0, 300), topic...) // fits any topic's name, and so stays on the stack
+	for level := range share.PrioritiesMax {
+		if level > 0 {
+			name = share.AppendLevel(name[:len(topic)], level)
+		}
+		if t := img.Topics.Get(string(name)); t != nil {
+			levels = level + 1
+			keepsFinished = keepsFinished || !share.DeletesFinished(t.Config)
+		}
 	}
-	if retriable := out.Code != kerr.PolicyViolation && out.Code != kerr.InvalidConfig; retriable {
-		out.Code = kerr.CoordinatorNotAvailable
-	}
-	return out
+	return levels, keepsFinished
+}
+
+var stampSeed = maphash.MakeSeed()
+
+// stampOf returns the Stamp of a share.Agreement. epoch is that of the group, which changes with its members.
+func stampOf(img *metadata.Image, group, topic string, epoch int32) uint64 {
+	stamp := struct {
+		config                         int64
+		epoch                          int32
+		levels                         int
+		keepsFinished, receiverConfigs bool
+	}{config: img.GroupVersion(group), epoch: epoch, receiverConfigs: img.ReceiverConfigs()}
+	stamp.levels, stamp.keepsFinished = levelsOf(img, topic)
+	return maphash.Comparable(stampSeed, stamp) | 1 // 0 would mean no stamp
+}
+
+// Renew implements backend.ShareMembers. It extends a member's session if the member's stamp is still valid. Otherwise
+// it returns false, and the member must send a full heartbeat.
+func (g *Host) Renew(n share.Renewal) (granted bool) {
+	img := g.cfg.Image()
+	g.withGroups(n.Group, func(groups *consumergroup.Groups, now int64) {
+		granted = groups.RenewShare(now, n.Group, n.Member, img, n.Stamp, func(epoch int32) uint64 { return stampOf(img, n.Group, n.Topic, epoch) })
+	})
+	return granted
 }
 
 // logRegistry logs the consequences of a stored change that an operator should know of.
@@ -214,7 +212,7 @@ func (g *Host) logRegistry(name string, c *registryChange) {
 	if oldRegistry == nil {
 		oldRegistry = &share.Registry{}
 	}
-	for _, topic := range c.newRegistry.Topics() {
+	for _, topic := range c.newRegistry.Topics() { // Differences does not depend on Agreement's last argument
 		oldDifferences := oldRegistry.Agreement(topic, c.oldSettings.PlainConfig(), "").Differences
 		differences := c.newRegistry.Agreement(topic, c.newPlain, "").Differences
 		if differences == oldDifferences {
@@ -230,8 +228,8 @@ func (g *Host) logRegistry(name string, c *registryChange) {
 	for _, l := range c.newRegistry.ReceiverConfigs {
 		filter, _ := l.Filter.Text()
 		// When the last receiver with some filter leaves, its messages wait for a grace period, in case it returns.
-		// Away is 0 while the receiver runs, and 1 from its departure until its absence is next counted. That may span
-		// several changes, so only the change before which it was still running (Honors) is logged.
+		// Away counts the milliseconds of that absence in large steps, and starts at 1 because 0 means present. It may
+		// stay 1 over several changes, so the old settings must still show the receiver as running (Honors).
 		justLeft := l.Away == 1 && c.oldSettings.Honors(&l.ReceiverConfig)
 		if justLeft {
 			log.Info("messages wait for a receiver that has left", "topic", l.Topic, "filter", filter, "grace", time.Duration(c.oldSettings.Grace)*time.Millisecond)

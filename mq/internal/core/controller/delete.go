@@ -24,12 +24,12 @@ func (c *Controller) planRequestedDeletions(names []string) {
 	for _, name := range names {
 		r := c.deletions[name]
 		t := c.topics[name]
-		deletable := t != nil && t.exists && !t.deleting
+		deletable := t != nil && t.exists && !t.deleting // exists: its znode is there and readable
 		if r == nil || !deletable || !t.isIdle() {
 			continue
 		}
 		r.tries++
-		if r.tries == 1 && c.deletableAtOnce(t) { // a repeated attempt always sets the mark
+		if r.tries == 1 && c.deletableAtOnce(t) { // after a failed attempt, the mark suffices to reply to the client
 			c.planDeletion(t)
 			continue
 		}

@@ -57,7 +57,7 @@ type Replica struct {
 	trust       trust    // what is known about the completeness of this log
 
 	suspension suspension // keeps a leader that may have been replaced from serving clients
-	fetches    int64      // of followers, so far
+	fetches    int64      // counts the followers' fetches, so that Confirmed can tell which came after some moment
 
 	acksAllWaiters waiters // acks=all, by high watermark
 	acksOneWaiters waiters // acks=1, by the leader's synced end
@@ -85,7 +85,7 @@ func New(cfg Config, log Log, epochs Epochs) *Replica {
 // Register records the broker's new incarnation. A leader elected in the previous one no longer leads.
 func (r *Replica) Register(incarnation int64) {
 	r.cfg.Incarnation = incarnation
-	if incarnation >= 0 && r.trust.registeredAt < 0 {
+	if incarnation >= 0 && r.trust.registeredAt < 0 { // the first registration begins the wait for absent replicas
 		r.trust.registeredAt = r.now
 	}
 	hasState, newerStateWaits := r.version >= 0, r.nextVersion >= 0
@@ -157,10 +157,9 @@ func (r *Replica) SetState(s zklayout.PartitionState, version int32) {
 
 // adopt puts s into effect, and takes the role that it gives.
 func (r *Replica) adopt(s zklayout.PartitionState, version int32) {
-	// Only an unclean election ends a state in which every ISR member may be incomplete. The lost records are then
-	// given up.
+	// If all ISR members were listed as possibly lacking records, and no longer are, there was an unclean election.
 	if allUntrusted(r.state) && !allUntrusted(s) {
-		r.acceptLoss()
+		r.acceptLoss() // forgets the high watermarks that prove this log too short
 	}
 	r.state = s
 	r.version = version

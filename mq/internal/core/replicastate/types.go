@@ -106,8 +106,8 @@ type FetchResponse struct {
 	LogStart       int64
 	LogEnd         int64
 	// Erased is an offset below which the leader's compaction may have dropped tombstones. A follower whose log ends
-	// below it would keep the deleted keys for ever, and so starts over (Reset). The leader reads it after the records.
-	// It is 0 if the follower's log has been reset since.
+	// below it would keep the deleted keys for ever, and so starts over (Reset). Its log remembers the offset, and
+	// the caller passes 0 unless the leader's is higher, so that the follower does not start over again.
 	Erased int64
 }
 
@@ -152,9 +152,9 @@ const (
 	Expand  Reason = "expand"  // a follower has caught up
 	Settle  Reason = "settle"  // an earlier write has an unknown outcome
 	Resign  Reason = "resign"  // this log has failed, or has lost records
-	Inherit Reason = "inherit" // the leader is about to commit records of an earlier epoch
+	Inherit Reason = "inherit" // the leader will commit only records of earlier epochs, which no log would show
 	// The outcomes of a comparison of logs.
-	Confirm  Reason = "confirm"  // this log is the best, and nothing is pending any more
+	Confirm  Reason = "confirm"  // this log is the best, so the state's Pending, which keeps clients away, is cleared
 	Yield    Reason = "yield"    // another log is better
 	Overrule Reason = "overrule" // this log is the best, but replicas are absent
 	Await    Reason = "await"    // records are missing, and an absent replica may have them

@@ -37,13 +37,12 @@ type Registry struct {
 	// and MoveRegistry match the beginning of the JSON.
 	Cluster         string   `json:"cluster"`
 	ReceiverConfigs []Listed `json:"wishes"`
-	// Declared are the guarantees with which a program last declared the queue explicitly. They hold whoever receives.
+	// Declared are the guarantees of the last Queue.Declare. They hold whoever receives.
 	Declared Guarantees `json:"declared,omitzero"`
-	// Keys is the ID, a hash, of the plain config when the coordinator last saw it. If the ID differs now, somebody
-	// else has changed those settings, and they count as a receiver config.
+	// Keys is a hash (ReceiverConfig.ID) of the plain config's settings as the coordinator last left them. If their
+	// hash differs now, a client has edited them, and the queue must satisfy them too.
 	Keys uint64 `json:"keys,string"`
-	// Plain makes the plain config count as a receiver config. SettleAt is when that ends, or 0 while a plain member
-	// runs.
+	// Plain makes the queue satisfy the plain config too: until SettleAt, which is 0 while a plain member runs.
 	Plain    bool  `json:"plain,omitempty"`
 	SettleAt int64 `json:"settleAt,omitempty"`
 }
@@ -51,12 +50,11 @@ type Registry struct {
 // Listed is a receiver config in a Registry.
 type Listed struct {
 	ReceiverConfig
-	// Away is for how many milliseconds other receivers had run without this one at the time CountedAt, or 0 if it is
-	// present. Time in which no receiver runs does not count.
+	// Away is how many milliseconds of its grace the config had used up at the time CountedAt, or 0 if a receiver has
+	// the config. Grace is used up only while other receivers read the topic.
 	Away      int64 `json:"awayMs,omitempty"`
 	CountedAt int64 `json:"countedAt,omitempty"`
-	// Revoked says that the config has not been seen with a receiver since an explicit declaration of the queue. If it
-	// turns out to be away, it gets no period of grace.
+	// Revoked denies the config its grace. Queue.Declare has it set on the topic's configs that no receiver has.
 	Revoked bool `json:"revoked,omitempty"`
 	// Partial says that other receiver configs for the topic may be in the overflow entry. See overflowTopic.
 	Partial bool `json:"partial,omitempty"`
@@ -151,6 +149,7 @@ func (r *Registry) overflowHas(config *ReceiverConfig) bool {
 	if overflow == nil || !overflow.present() {
 		return false
 	}
+	// The entry has all of the config's guarantees if adding them changes nothing.
 	return overflow.Filter.includes(&config.Filter) && overflow.Guarantees.with(config.Guarantees) == overflow.Guarantees
 }
 
@@ -242,7 +241,8 @@ func (r *Registry) Topics() (topics []string) {
 
 // TopicsWith returns the next value of the group setting KeyTopics, given the last. That setting lists the topics in
 // which retention keeps the queue's unfinished records. So a topic stays listed as long as it exists, even after its
-// last receiver config has ended, as when only plain members read it.
+// last receiver config has ended, as when only plain members read it. Sources splits such a comma-separated list, and
+// JoinSources returns the union of several.
 func (r *Registry) TopicsWith(last string, exists func(topic string) bool) string {
 	registered := strings.Join(r.Topics(), ",")
 	kept := slices.DeleteFunc(slices.Collect(Sources(last)), func(topic string) bool { return !exists(topic) })

@@ -44,7 +44,7 @@ func (r *letterReader) startLocked() {
 	}
 	r.started = true
 	r.goLocked(func() {
-		for failures := 1; r.ctx.Err() == nil; failures++ {
+		for failures := 1; r.ctx.Err() == nil; failures++ { // r.read does the work, and blocks until it fails
 			r.warnOfCluster("cannot read a topic of its own, and keeps trying", r.read(), "topic", r.topic)
 			_ = retry.Sleep(r.ctx, gateway.Backoff.Delay(failures))
 		}
@@ -76,16 +76,16 @@ func (r *letterReader) handOver(stored *mq.Message, credit *letterCredit) {
 	account := r.budget.CommonAccount()
 	size := overheadBytes + len(stored.Value)
 	account.Charge(size)
-	settle := func(verdict error) {
+	settle := func(verdict error) { // runs under r.mu, so it must not block
 		account.Close()
-		_ = stored.Settle(withoutWaiting, verdict)
+		_ = stored.Settle(withoutWaiting, verdict) // an ended context: sends the verdict, and awaits no response
 		credit.settled++
 		credit.heldBytes -= size
 		credit.grantLocked(account)
 	}
 	key := recordKey{stored.Offset, stored.Timestamp.UnixMilli()}
 	putBack := func(served []destination) {
-		if len(r.served) > 2*locksMax { // other gateways have finished most of these records
+		if len(r.served) > 2*locksMax { // twice a partition's most locks, so other gateways have finished most
 			clear(r.served)
 		}
 		r.served[key] = served

@@ -12,18 +12,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// This file finds a queue's unfinished messages by their id. No index has the ids, so find takes three steps:
+// This file finds a queue's unfinished messages by their id. No index has the ids, so find takes four steps:
 //
 //  1. It asks the queue's state for the candidates: the offsets that may be unfinished.
 //  2. It reads those records from the log, without a lock, and keeps the ones with the id (search).
 //  3. It asks the state again for the status of each match, and drops those that are finished (addMatch).
+//  4. If a match is still reserved for a receiver of an earlier leader, it starts that reservation's timeout.
 //
-// A task is this work in one partition. t.q is the queue as the request names it, and t.part is the result:
-//
-//   - part.Cursor is the offset at which the client's next request goes on (as q.From), if time or space has run out.
-//     After a complete search it is endOfList, which is negative.
-//   - part.Unfinished is about the task, not about messages. It is true from the start, and only success clears it, so
-//     a bare return reports a failure.
+// A task is this work in one partition, whose log begins at t.start. t.q is the queue as the request names it, and
+// t.part is the result. If time or space runs out, the client sends t.part.Cursor back in t.q.From to continue.
 
 // match is a record with the id that a request looks for.
 type match struct {
@@ -31,10 +28,11 @@ type match struct {
 	message queueadmin.Message
 }
 
-// find lists a page of the unfinished messages with the request's id. All tasks share responseBytes.
+// find lists a page of the unfinished messages with the request's id. All tasks add to responseBytes, the
+// response's size, up to attemptsBytesMax. t.part.Unfinished means that the task has failed, and starts as true.
 func (t *task) find(ctx context.Context, rights backend.Rights, responseBytes *atomic.Int64) {
 	t.part.Cursor = t.q.From[t.topic][t.Index]
-	if t.part.Cursor < 0 || responseBytes.Load() >= attemptsBytesMax { // nothing is left, or the response is full
+	if t.part.Cursor < 0 || responseBytes.Load() >= attemptsBytesMax { // endOfList, or the response is full
 		t.part.Unfinished = false
 		return
 	}
@@ -60,9 +58,9 @@ func (t *task) find(ctx context.Context, rights backend.Rights, responseBytes *a
 		t.part.Unfinished = false
 	})
 
-	// A running message without a lock time is reserved for the receiver that held it under an earlier leader. That
-	// reservation begins to run out only when this broker loads the queue's partition. If no receiver is left to cause
-	// that, the message would seem to run for ever. Joining as a guest, which takes no records, loads the partition.
+	// Step 4. Due is when a running message was locked, or 0 if it is only reserved. A reservation begins to run out
+	// when this broker loads the queue's partition. No receiver may be left to cause that, so the task does, by joining
+	// as a guest, which takes no records.
 	unlocked := func(m queueadmin.Message) bool { return m.Status == share.StatusRunning && m.Due == 0 }
 	if slices.ContainsFunc(t.part.Messages, unlocked) {
 		t.asGuest(ctx, rights, func(*partition) {})
@@ -78,16 +76,16 @@ func (t *task) search(candidates *share.State, responseBytes *atomic.Int64) (mat
 			t.part.Cursor = endOfList
 			break
 		}
-		// From t.end on, records wait for an open transaction, and only an uncommitted read finds them.
+		// If the queue is read_committed, t.end is the last stable offset. Only an uncommitted read gets beyond it.
 		pg, code := readPage(t.log, t.epoch, from, pageBytes, t.committed && from < t.end)
-		if pg == nil {
+		if pg == nil { // the end of the log, or an error
 			t.part.Cursor = endOfList
 			return matches, code == kerr.None
 		}
 
 		for i := range pg.Records {
 			r := &pg.Records[i]
-			if !r.HasID(string(t.q.ID)) || candidates.NextUnfinished(r.Offset) != r.Offset {
+			if !r.HasID(string(t.q.ID)) || candidates.NextUnfinished(r.Offset) != r.Offset { // another id, or no candidate
 				continue
 			}
 			// A queue that was set up before its first receiver has only a placeholder for its filter. Its candidates
@@ -95,9 +93,9 @@ func (t *task) search(candidates *share.State, responseBytes *atomic.Int64) (mat
 			if t.q.hasPlaceholder && !t.takes(r) {
 				continue
 			}
-			message := listedAttempt(t.part.Place, share.Attempt{Offset: r.Offset}, r)
+			message := listedAttempt(t.part.Place, share.Attempt{Offset: r.Offset}, r) // addMatch fills in the status
 			matches = append(matches, match{t.settings.TargetOf(t.q.name, t.topic, r), message})
-			if responseBytes.Add(int64(len(r.Raw)+attemptBytes)) >= attemptsBytesMax {
+			if responseBytes.Add(int64(len(r.Raw)+attemptBytes)) >= attemptsBytesMax { // attemptBytes: a message's overhead
 				t.part.Cursor = r.Offset + 1
 				return matches, true
 			}
@@ -111,7 +109,7 @@ func (t *task) addMatch(m queueadmin.Message, status share.Status, attempt share
 	if status == share.StatusFinished {
 		return
 	}
-	if status == share.StatusReady && t.awaitsTransaction(m.First) {
+	if status == share.StatusReady && t.awaitsTransaction(m.First) { // First is the record's offset
 		status = share.StatusBlocked
 	}
 

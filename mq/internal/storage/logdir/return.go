@@ -141,7 +141,7 @@ func (set *Set) mayReplace(old *Dir, id zklayout.ID) bool {
 			return d == old
 		}
 	}
-	return !old.everOnline // then old may be any registered directory that this process has not seen
+	return !old.everOnline // id is of an absent directory, which may appear at any absent one's path
 }
 
 // gatherEvidence collects what Judge needs besides the files in the directory.
@@ -231,7 +231,7 @@ func (r *Return) judgeWaitingLocked(key Key) (becomesHome bool, loss string) {
 
 	// 3. The replica goes on waiting if another directory may yet bring it, unless this one lists it as its own. The
 	// file of high watermarks lists even empty replicas.
-	_, listed := d.watermarks[key]
+	_, listed := d.watermarks[key] // only the file; SavedWatermark also knows the old Dir's values in memory
 	belongsHere := listed && !r.absentIsNewer
 	if r.absentMayReturn && !belongsHere {
 		return false, ""
