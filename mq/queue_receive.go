@@ -27,6 +27,7 @@ import (
 //
 //	context       ends                                             from then on
 //	q.untilDrain  when Shutdown or Close begins                    no message is fetched or handed out
+//	q.ctx         when the queue closes                            fail is called, without waiting for drain
 //	r.ctx         with the caller's context, or in fail or end     running handlers are cancelled too
 //	r.netCtx      when end has finished waiting, or gives up       no request is sent
 
@@ -171,7 +172,7 @@ type receiver struct {
 	err           error
 	unsettledErrs []error     // for the loop of Messages: locks that expired without a Settle
 	priorityTurns share.Turns // counts the priorities' past turns, to choose the next
-	clock         brokerClock
+	clock         brokerClock // the brokers' time
 	// handlersStalled is set when fetched messages were released because no handler took them. Fetching stops until a
 	// handler asks for a message.
 	handlersStalled bool
@@ -181,7 +182,7 @@ type receiver struct {
 	sessionCount    int
 	fetchCount      int        // of all sessions; it gives each fetch its number
 	emptyCheck      emptyCheck // finds out for QueueConfig.WaitMax whether the queue is empty
-	isolation       isolation
+	isolation       isolation  // runs messages that may have crashed a process alone; see nextMemberLocked
 	pace            share.Pace // measures the handlers' speed, to size the prefetch
 	started         time.Time  // the origin of pace's clock
 	failureWarnedAt time.Time  // when a handler's failure was last logged as a warning
@@ -219,7 +220,7 @@ func (q *Queue) startReceiver(ctx context.Context, handlers int) (*receiver, err
 
 // newReceiver returns a receiver that has no members yet. The caller has added it to q.wg, and must call endOnce.
 func newReceiver(ctx context.Context, q *Queue, handlers int) *receiver {
-	running := q.c.loops.begin(ctx, "receiving from queue "+q.cfg.Name)
+	running := q.c.loops.begin(ctx, "receiving from queue "+q.cfg.Name) // registers the receiver for the client's Shutdown
 	r := &receiver{q: q, callerCtx: ctx, verdictsEnded: make(chan struct{}), pace: share.Pace{Handlers: handlers}, started: time.Now()}
 	r.wakeHandlers.L = &r.mu
 	r.ctx, r.cancel = context.WithCancel(running.handlerCtx)
@@ -252,7 +253,7 @@ func (r *receiver) start(configs configsByName, limits share.Limits) {
 	supported, _ := q.cfg.supportedBy(configs)
 	r.hasLetters = supported.DeadLetters != ""
 	r.noteDeliveriesMax(configs.deliveriesMax())
-	r.reportBusyLocked() // needs no lock, since no other goroutine uses the pace yet
+	r.reportBusyLocked() // tells r.pace how many handlers are busy; no other goroutine uses it yet, so no lock
 	for level := range q.topics {
 		r.members = append(r.members, newShareMember(r, level))
 	}
@@ -260,7 +261,7 @@ func (r *receiver) start(configs configsByName, limits share.Limits) {
 	q.mu.Lock()
 	q.mu.receivers = append(slices.Clip(q.mu.receivers), r)
 	q.mu.Unlock()
-	q.c.cluster.Track(r.ctx, withoutCreating, r.metadataChanged, q.topics...)
+	q.c.cluster.Track(r.ctx, withoutCreating, r.metadataChanged, q.topics...) // calls back when their metadata changes
 	if view := q.c.cluster.View(); slices.ContainsFunc(q.topics, func(name string) bool { return view.Topics.Get(name) == nil }) {
 		q.c.cluster.RefreshSoon(q.topics...)
 	}
@@ -287,7 +288,7 @@ func (r *receiver) next(previous *lease) (*lease, error) {
 		// A handler is free, so fetching resumes, unless another receiver has paused this one (see nextMemberLocked).
 		if r.handlersStalled && !r.pausedForOtherIsolation() {
 			r.handlersStalled = false
-			r.routeLocked()
+			r.routeLocked() // wakes the sessions
 		}
 
 		if r.atUnsettledLimitLocked() {
@@ -433,7 +434,7 @@ func (r *receiver) handlersCancelled() bool {
 	return cancelled || r.q.c.isClosed()
 }
 
-// fail stops the receiver with an error, unless it has already stopped.
+// fail stops the receiver with an error, unless it has already stopped. An orderly stop comes here too, with ErrClosed.
 func (r *receiver) fail(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -450,7 +451,7 @@ func (r *receiver) failLocked(err error) {
 // end waits while the sessions send their last verdicts and the members leave the group.
 func (r *receiver) end() error {
 	if r.q.untilDrain.Err() != nil {
-		r.awaitConfirmations()
+		r.awaitConfirmations() // of verdicts, as in drain
 		r.fail(ErrClosed)
 	}
 	r.endedByCancel = r.handlersCancelled()
@@ -466,7 +467,7 @@ func (r *receiver) end() error {
 	if r.q.c.stopping() { // the client's Shutdown has a deadline of its own
 		timeout = max(timeout, r.q.c.cfg.RequestTimeout)
 	}
-	defer r.q.c.running().AfterFunc(timeout, r.cancelNet).Stop()
+	defer r.q.c.running().AfterFunc(timeout, r.cancelNet).Stop() // bounds the wait below; running is the client's clock
 
 	r.wg.Wait()
 	r.cancelNet()
@@ -503,7 +504,6 @@ func (r *receiver) routeLocked() {
 	}
 }
 
-// noteDeliveriesMax records the group's limit, unless that is 0.
 func (r *receiver) noteDeliveriesMax(limit int) {
 	if limit > 0 {
 		r.deliveriesMax.Store(int32(limit))

@@ -22,7 +22,7 @@ import (
 func (c *copier) recoverHandovers(ctx context.Context) error {
 	handovers := &c.journal.handovers
 	needsRecovery := func(topic string) bool { return c.isPrepared(topic) && !c.handoversRecovered[topic] }
-	if len(c.handoversRecovered) == len(c.topics) {
+	if len(c.handoversRecovered) == len(c.topics) { // c.topics has the topics that this run has prepared so far
 		return nil
 	}
 

@@ -86,7 +86,7 @@ func (w *watch) report(t Test) {
 		}
 		if w.strict {
 			t.Errorf(text, s.what, s.where)
-			_ = s.close()
+			_ = s.close() // a cluster closes its own ensemble, which is then skipped as ended
 		} else if s.where != loggedSite {
 			t.Logf(text, s.what, s.where)
 			loggedSite = s.where

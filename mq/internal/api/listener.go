@@ -114,8 +114,8 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 		serverFull = !evicted
 	}
 	if hostFull || serverFull {
-		// The last arguments of serveIfBroker are log attributes for a refusal.
-		slot := gate.Try(nc) // always provisional
+		// A host's limit binds brokers too. The last arguments of serveIfBroker are log attributes for a refusal.
+		slot := gate.Try(nc) // unlike Enter, Try gives a provisional slot even if descriptors are plentiful
 		admitsBrokers := l.InterBroker && !hostFull
 		s.wg.Go(func() { s.serveIfBroker(c, slot, admitsBrokers, "limit", totalMax, "limit of one host", hostMax) })
 		return
@@ -123,7 +123,7 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 
 	slot := gate.Enter(nc)
 	if slot.Provisional() { // descriptors are short
-		s.evictLocked(anyAge, evictReason) // the client finds a free slot when it tries again
+		s.evictLocked(anyAge, evictReason) // too late for a client on nc, but frees a slot for its next attempt
 		s.wg.Go(func() {
 			s.serveIfBroker(c, slot, l.InterBroker, "limit of descriptors (ulimit -n)", descriptors.Limit())
 		})

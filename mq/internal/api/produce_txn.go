@@ -97,7 +97,7 @@ func (op *produceOp) join(s *Server, req *kmsg.ProduceRequest, partitions int) [
 	return joined
 }
 
-// transactional reports whether a batch of the request belongs to a transaction.
+// transactional reports whether a batch of the request has the transactional flag. Unlike txnOf it parses no header.
 func transactional(req *kmsg.ProduceRequest) bool {
 	for i := range req.Topics {
 		for j := range req.Topics[i].Partitions {

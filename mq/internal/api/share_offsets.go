@@ -75,7 +75,7 @@ func (s *Server) shareGroupOffsets(
 	return g
 }
 
-// topicsWithProgress names the partitions in which a group has progress.
+// topicsWithProgress names the partitions in which a group has progress. progress is sorted by topic.
 func topicsWithProgress(img *metadata.Image, progress []share.Progress) (out []kmsg.DescribeShareGroupOffsetsRequestGroupTopic) {
 	for i, p := range progress {
 		t := img.TopicByID(p.Topic)
@@ -101,7 +101,7 @@ func (s *Server) shareOffsetsOf(ctx context.Context, img *metadata.Image, rt kms
 			p.StartOffset = progress[i].Start
 			p.LeaderEpoch = progress[i].LeaderEpoch
 			if end := s.backend.ShareStates.End(ctx, part); end >= 0 {
-				p.Lag = max(end-progress[i].Finished, 0)
+				p.Lag = max(end-progress[i].Finished, 0) // Finished is a count of offsets
 			}
 		}
 		t.Partitions = append(t.Partitions, p)
@@ -223,7 +223,7 @@ func (s *Server) deleteShareGroupOffsets(cl *call, req *kmsg.DeleteShareGroupOff
 	})
 }
 
-// shareCounts returns one group's result for a request with wire.CountsTag. It has a topic entry for each partition.
+// shareCounts counts a group's unfinished records on this broker, for wire.CountsTag. Each partition has a topic entry.
 func (s *Server) shareCounts(img *metadata.Image, group string) kmsg.DescribeShareGroupOffsetsResponseGroup {
 	g := kmsg.DescribeShareGroupOffsetsResponseGroup{GroupID: group}
 	for part, counts := range s.backend.ShareStates.Counts(group) {

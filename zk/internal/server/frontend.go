@@ -45,9 +45,8 @@ type frontend struct {
 	newReservedSessions limits.Rate // the new sessions of brokers
 	anonymousLines      limits.Rate // log lines about unauthenticated clients
 
-	// publishMu is the publication lock (R4). The loop locks it to make applied entries visible, and a read holds the
-	// read lock. It guards the tree's published zxid, clients, bySession and watches. A holder of the read lock must
-	// also lock watchesMu to use watches.
+	// The loop locks publishMu to make applied entries visible, and a read holds the read lock. It guards the tree's
+	// published zxid, clients, bySession and watches. With only the read lock, watches also needs watchesMu.
 	publishMu sync.RWMutex
 	watchesMu sync.Mutex
 	watches   *watch.Table[*conn]

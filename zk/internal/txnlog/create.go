@@ -15,7 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// A server with an empty directory does not vote, because it may have lost its disk (R3). Create and Seed prepare a new
+// A server with an empty directory does not vote, because it may have lost its disk. Create and Seed prepare a new
 // directory whose server may vote from its first start.
 
 // Create prepares dir for the first start of a new ensemble by writing the bootstrap mark. It does nothing unless
@@ -57,8 +57,7 @@ func Fresh(fsys vfs.FS, dir string) (bool, error) {
 }
 
 // Seed initializes the empty directory cfg.Dir with the snapshot at z that write produces. The server will vote, so the
-// snapshot must hold the complete history. If Seed is interrupted, the server does not vote. The list of voters starts
-// empty, so servers without data may adopt the history.
+// snapshot must hold the complete history. If Seed is interrupted, the server does not vote.
 func Seed(cfg Config, z zab.Zxid, write func(io.Writer) error) (err error) {
 	s, err := lockStore(cfg)
 	if err != nil {
@@ -75,7 +74,7 @@ func Seed(cfg Config, z zab.Zxid, write func(io.Writer) error) (err error) {
 	if err := s.SaveSnapshot(z, write); err != nil {
 		return err
 	}
-	if err := s.SetVoters(nil); err != nil {
+	if err := s.SetVoters(nil); err != nil { // no server has acknowledged anything, so empty ones may adopt the history
 		return err
 	}
 	// Recovery takes a log that begins with epoch 1, counter 1 for a complete history, which needs no snapshot.

@@ -30,7 +30,7 @@ type diskClock struct {
 // arrival is a position in the history, and the tick at which this server had it in memory.
 type arrival struct{ pos, tick uint64 }
 
-// Writing tells the peer that a long write (a snapshot) is making progress.
+// Writing tells the peer that a write begins, or that a long one (a snapshot) is making progress.
 func (p *Peer) Writing() {
 	p.disk.since = p.now
 	p.disk.sample = arrival{}
@@ -57,11 +57,11 @@ func (p *Peer) tickDisk() {
 		return
 	}
 
-	if d.sample == (arrival{}) {
+	if d.sample == (arrival{}) { // step 1: this is the first tick since Writing
 		d.sample = d.newest
 	}
-	overtaken := p.committedPos >= d.sample.pos && p.committedPos > p.durablePos
-	if d.standAsideAt == 0 && p.established && overtaken {
+	overtaken := p.committedPos >= d.sample.pos && p.committedPos > p.durablePos // step 2
+	if d.standAsideAt == 0 && p.established && overtaken {                       // step 3
 		quorumTicks := p.now - d.sample.tick
 		extraTicksMax := stallPatience*limit + 2*d.lastWriteTicks
 		d.standAsideAt = p.now + limit + min(2*quorumTicks, extraTicksMax)
@@ -72,7 +72,7 @@ func (p *Peer) tickDisk() {
 		if d.standAsideAt != 0 && p.now >= d.standAsideAt {
 			p.standAside()
 		}
-	case p.state == Leading:
+	case p.state == Leading: // not yet established
 		// Allowing for the previous write keeps servers whose disks are all slow from yielding to each other forever.
 		if p.now-d.since >= limit+2*d.lastWriteTicks && p.replaceable() {
 			p.standAside()
@@ -90,7 +90,7 @@ func (p *Peer) replaceable() bool {
 // standAside leaves leading and serving to the others. Until its write ends the server has no vote. It tells the
 // others, so that their election does not wait for it.
 func (p *Peer) standAside() {
-	p.becomeLooking()
+	p.becomeLooking() // starts an election, or leaves that in afterWrite if a write is outstanding
 	if p.afterWrite == afterWriteNothing {
 		return // no write is outstanding, so becomeLooking has already sent a regular vote
 	}

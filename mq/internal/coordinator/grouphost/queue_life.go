@@ -27,12 +27,11 @@ import (
 //
 //	request                  function      effect
 //	queueadmin.Create        createQueue   creates the group and its configuration
-//	queueadmin.Delete        deleteQueue   deletes all three
+//	queueadmin.Delete        deleteQueue   deletes the group, its progress and its configuration
 //	queueadmin.DeleteOrphan  deleteOrphan  likewise, if nothing else can be left of the queue
 //	Kafka's DeleteGroups     deleteShare   like deleteQueue, but of the configuration only the declaration goes
 //
-// Create and DeleteOrphan are shortcuts that refuse all but the simplest cases. For the others a client takes a dozen
-// requests.
+// Create and DeleteOrphan are shortcuts for the simplest cases. If refused, a client does the work in many requests.
 //
 // A "receiver" is a member of the group. queueadmin.Refusal returns nil for kerr.None, so it also passes on a success.
 

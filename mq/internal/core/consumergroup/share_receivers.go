@@ -38,7 +38,7 @@ func (g *Groups) ShareMembership(now int64, name, member string) Membership {
 		membership.Since = asking.firstSeenAt
 	}
 	slices.Sort(membership.ReceiverConfigs)
-	membership.Used = s.hasGroupRecord || s.hadPlainMember
+	membership.Used = s.hasGroupRecord || s.hadPlainMember // only loading the log sets hasGroupRecord
 	return membership
 }
 
@@ -74,7 +74,7 @@ func (g *Groups) RenewShare(now int64, name, member string, topics Topics, stamp
 	}
 	m := s.members[member]
 	requested := renewal{topics, s.epoch, stamp}
-	if m.renewed != requested {
+	if m.renewed != requested { // otherwise the last renewal has passed the same checks
 		if _, steady := g.SteadyShare(name, member, topics); !steady || stampOf(s.epoch) != stamp {
 			m.renewed = renewal{}
 			return false

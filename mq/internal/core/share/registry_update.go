@@ -16,14 +16,14 @@ import (
 // At a heartbeat, the coordinator calls UpdateRegistry. The functions after it follow the order of its steps.
 
 const (
-	// registryBytesMax is the size at which a Registry is full. The caller of UpdateRegistry may still set its Cluster.
+	// registryBytesMax is the limit of a setting's value, less room for Registry.Cluster, which is filled in later.
 	registryBytesMax = SourcesBytesMax - 200
 	// settleMillis is how long the coordinator leaves the plain config as a client has set it. A receiver of an
 	// earlier release sets it, reads it back, and only then joins.
 	settleMillis = 10_000
 	// graceSteps is the number of writes in which the coordinator counts off a grace period.
 	graceSteps = 10
-	// justLeft is the first value of Listed.Away, since 0 means present.
+	// justLeft is the first value of Listed.Away, an entry's milliseconds without a member. 0 means present.
 	justLeft = 1
 )
 
@@ -44,7 +44,8 @@ type Membership struct {
 // receiver configs whose messages no longer wait.
 func (s *Settings) UpdateRegistry(now int64, own *ReceiverConfig, members Membership) (_ *Registry, plain ReceiverConfig, lapsed []ReceiverConfig) {
 	plain = s.PlainConfig()
-	// A first registry respects the plain config if members may have used it, or if it differs from the default.
+	// Keys is the plain config's ID (a hash) at the last update. Plain says that the messages which that config selects
+	// must be kept too. A first registry keeps them if members may have used the config, or if it is not the default.
 	r := Registry{Keys: plain.ID(), Plain: members.Used || !plain.SameSelection(&ReceiverConfig{})}
 	if s.Registry != nil {
 		r = *s.Registry
@@ -54,7 +55,8 @@ func (s *Settings) UpdateRegistry(now int64, own *ReceiverConfig, members Member
 		return &r, plain, nil
 	}
 
-	// 1. List the member's config. The heartbeat may also be a program's explicit declaration of the queue.
+	// 1. List the member's config. A program may also "declare" the queue with it, to replace absent receivers' configs
+	// at once. A placeholder cannot: that is a config that keeps every message until the first real receiver comes.
 	declares := own != nil && own.Declares && !own.Placeholder
 	if own != nil {
 		r.add(Listed{ReceiverConfig: *own})
@@ -66,7 +68,7 @@ func (s *Settings) UpdateRegistry(now int64, own *ReceiverConfig, members Member
 	// 2. Decide whether the plain config counts as one more receiver config.
 	r.notePlain(now, plain, members, declares)
 
-	// 3. A placeholder is a config that keeps every message until the first real receiver comes. Drop it once one has.
+	// 3. Drop the placeholders once a real receiver has come.
 	r.dropPlaceholders(&plain, members)
 
 	// 4. Count for how long each config has had no member, and drop the absent ones that need not stay.
@@ -80,8 +82,7 @@ func (s *Settings) UpdateRegistry(now int64, own *ReceiverConfig, members Member
 	// 5. Make the registry small enough to store.
 	r.shrink()
 
-	// 6. Unless the plain config counts, overwrite it with the combination of all entries. Keys remembers its ID, so
-	// that the next update notices if a client has changed those settings.
+	// 6. Unless the plain config counts, overwrite it with the combination of all entries.
 	if !r.Plain {
 		plain = r.combined()
 	}
@@ -89,10 +90,9 @@ func (s *Settings) UpdateRegistry(now int64, own *ReceiverConfig, members Member
 	return &r, plain, lapsed
 }
 
-// add lists a receiver config unless it is there.
 func (r *Registry) add(l Listed) {
 	l.Declares = false              // it describes the heartbeat, and is never stored
-	l.Partial = r.overflow() != nil // other configs of its topic may have been merged already; see shrink
+	l.Partial = r.overflow() != nil // matters only in a full registry; see shrink
 	if id := l.ID(); !slices.ContainsFunc(r.ReceiverConfigs, func(m Listed) bool { return m.ID() == id }) {
 		r.ReceiverConfigs = append(r.ReceiverConfigs, l)
 	}
@@ -101,7 +101,7 @@ func (r *Registry) add(l Listed) {
 // declare applies an explicit declaration: the topic's configs that have no member lose their grace period. It marks
 // all of the topic's configs as Revoked, and noteAbsences then clears the mark of those with a member.
 func (r *Registry) declare(own *ReceiverConfig) {
-	r.Declared = own.Guarantees
+	r.Declared = own.Guarantees // such as order by key; these now hold whoever receives
 	for i := range r.ReceiverConfigs {
 		l := &r.ReceiverConfigs[i]
 		l.Revoked = l.Revoked || l.Topic == own.Topic
@@ -117,8 +117,8 @@ func (r *Registry) declare(own *ReceiverConfig) {
 //
 // It never stops counting while a member is Unknown, since that member may be plain.
 func (r *Registry) notePlain(now int64, plain ReceiverConfig, members Membership, declares bool) {
-	changed := r.Keys != plain.ID() // by a client, since the last update
-	if !members.Plain && !r.Plain && !changed {
+	changed := r.Keys != plain.ID()             // by a client, since the last update
+	if !members.Plain && !r.Plain && !changed { // it does not count, and nothing makes it count
 		return
 	}
 
@@ -159,7 +159,7 @@ func (r *Registry) noteAbsences(now int64, members Membership, grace int64) {
 	}
 
 	if r.overflow() != nil {
-		hasMember[0] = len(unlisted) > 0 // shrink has merged the unlisted configs into this entry
+		hasMember[0] = len(unlisted) > 0 // in a full registry, entry 0 stands for all unlisted configs; see shrink
 		topicIsRead[overflowTopic] = true
 	}
 	for i := range r.ReceiverConfigs {
@@ -183,7 +183,7 @@ func (l *Listed) countAbsence(now int64, members Membership, grace int64) {
 	}
 	elapsed := now - max(l.CountedAt, members.Since) // before Since, perhaps no receiver ran
 	switch {
-	case l.present():
+	case l.present(): // it had a member until this update
 		l.Away = justLeft
 		l.CountedAt = now
 	case l.Away > 0 && elapsed >= max(grace/graceSteps, 1):
@@ -200,7 +200,7 @@ func (l *Listed) countAbsence(now int64, members Membership, grace int64) {
 //	is absent for up to the grace period         kept, unless it is Revoked
 //	is absent for longer, or absent and Revoked  dropped, and returned as lapsed; its messages no longer wait
 func (r *Registry) dropAbsent(plainFilter *Filter, grace int64) (lapsed []ReceiverConfig) {
-	running := r.running()
+	running := r.running() // the configs that have a member
 	isCovered := func(l *Listed) bool {
 		if plainFilter != nil && plainFilter.includes(&l.Filter) {
 			return true
@@ -256,11 +256,11 @@ func (r *Registry) shrink() {
 	}
 }
 
-// combined returns the plain config that stands for the whole registry.
+// combined returns a plain config that matches what any entry matches, with the declared and the running guarantees.
 func (r *Registry) combined() ReceiverConfig {
 	plain := ReceiverConfig{Guarantees: r.Declared}
 	for i, l := range r.ReceiverConfigs {
-		if i == 0 {
+		if i == 0 { // widening cannot start from the empty filter, which matches everything
 			plain.Filter = l.Filter
 		}
 		plain.Filter = plain.Filter.widened(&l.Filter)

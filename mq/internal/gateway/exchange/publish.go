@@ -146,7 +146,7 @@ func (c *Connection) newPublication(ctx context.Context, m *Message) (*publicati
 		return nil, err
 	}
 
-	hops := hopAuthorizer{c: c, m: m}
+	hops := hopAuthorizer{c: c, m: m} // takes a hop for open until check has found it closed
 	for {
 		x, queues, delaying := c.b.route(c.info.VirtualHost, m.Exchange, m, hops.openLocked)
 		if x == nil {
@@ -197,7 +197,6 @@ func (b *backend) route(vhost, name string, m *Message, open func(topology.Hop) 
 	return x, targets, delaying
 }
 
-// send puts a publication into its queues.
 func (ch *Channel) send(ctx context.Context, p *publication) error {
 	c, b := ch.c, ch.c.b
 	c.account.Charge(p.size) // cannot fail: the memory budget was checked when the message arrived
@@ -220,7 +219,7 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 	b.mu.Unlock()
 
 	for i, t := range p.targets {
-		if i > 0 && !t.q.exclusive() && c.account.Tight() {
+		if i > 0 && !t.q.exclusive() && c.account.Tight() { // each copy for a topic takes more memory
 			ctx = b.ctx // the other queues get the message even if its publisher leaves during the wait
 			c.awaitCopies(ctx, p)
 		}
@@ -238,7 +237,8 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 // connection may have SmallBytes in flight.
 func (ch *Channel) awaitFlowControl(ctx context.Context, p *publication) error {
 	c := ch.c
-	// If the user's right to a queue has changed, another producer writes to it now. Two producers keep no order.
+	// Delegated copies go through the gateway's Kafka producer, and others through the user's. Two producers keep no
+	// order, so after a change of the user's rights, the copies that took the other way must finish first.
 	otherProducerBusy := func(t target) bool { return ch.pendingByTarget[target{t.q, !t.delegated}] > 0 }
 
 	var throttle time.Duration
@@ -277,9 +277,9 @@ func (ch *Channel) addPendingLocked(p *publication) {
 
 	for _, t := range p.targets {
 		ch.pendingByTarget[t]++
-		bypassesBrokersQuota := t.q.exclusive() || (t.delegated && c.user != b.own)
+		bypassesBrokersQuota := t.q.exclusive() || (t.delegated && c.user != b.own) // no broker sees this user write
 		if bypassesBrokersQuota {
-			b.quotas.chargeProducedLocked(c.user, p.size-p.overhead())
+			b.quotas.chargeProducedLocked(c.user, p.size-p.overhead()) // overhead is memory beyond the record
 		}
 	}
 }

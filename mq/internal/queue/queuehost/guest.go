@@ -8,29 +8,27 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// A queue's state can only be changed through its running partition, and a partition runs only while sessions use it.
-// So the sweeper and administrators' requests join it as a guest: a member that takes no records. This file has the
-// guest's session, and the calls that move a queue on without a fetch.
-//
-// A partition runs one group's share.Partition, its "core", which is nil until the state has been loaded from the
-// store, __share_group_state. A change is a numbered write of that state. A page is a range of decoded records.
+// A partition is the object that serves one queue (a share group) from one log. Only its state machine, the "core", can
+// change the queue's progress, and it runs only while it has members. So background work and administrators' requests
+// join it as a guest: a member that takes no records. This file has the guest's session, its waits, and the two calls
+// that move a queue on without a fetch: readAhead and finishRemoved.
 
 // newGuest returns the session of a member that takes no records.
 func (s *Service) newGuest(group string) *session {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.mu.lastHolder++
+	s.mu.lastHolder++ // a holder is the number by which a core knows a session
 	guest := &session{sessionKey: sessionKey{group: group}, holder: s.mu.lastHolder}
 	guest.mu.joined = map[share.Part]*partition{}
 	return guest
 }
 
-// awaitState waits until the store has given or confirmed the partition's state, and reports whether it has.
+// awaitState waits until __share_group_state has given or confirmed the group's progress, and reports whether it has.
 func (p *partition) awaitState(ctx context.Context) bool {
 	return p.await(ctx, func(*share.Partition) bool { return p.stateConfirmedLocked() })
 }
 
-// awaitSaved waits until a change is saved, and reports whether it is.
+// awaitSaved waits until the change with this number is saved there, and reports whether it is.
 func (p *partition) awaitSaved(ctx context.Context, change int64) bool {
 	return p.await(ctx, func(core *share.Partition) bool { return core.IsSaved(change) })
 }
@@ -42,7 +40,7 @@ func (p *partition) await(ctx context.Context, ready func(*share.Partition) bool
 	deadline := time.Now().Add(requestTimeout)
 	for attempt := 1; ; attempt++ {
 		p.mu.Lock()
-		ok := p.mu.core != nil && ready(p.mu.core)
+		ok := p.mu.core != nil && ready(p.mu.core) // core is nil until the state is loaded
 		p.mu.Unlock()
 		if ok {
 			return true
@@ -53,12 +51,13 @@ func (p *partition) await(ctx context.Context, ready func(*share.Partition) bool
 	}
 }
 
-// readAhead has the group read the log below an offset, without delivering. It reads each page without the mutex, so it
-// asks the core again which offset it needs before it passes the page on.
+// readAhead has the group read the log below end, without delivering. Each pass asks the core which offset it needs. If
+// the page (a range of decoded records) in hand has that offset, the core gets the page. Otherwise the pass reads a
+// page for the next pass, without the mutex.
 func (p *partition) readAhead(end int64) {
-	var pg *page
+	var pg *page // nil includes no offset
 	for p.s.ctx.Err() == nil {
-		settings := p.lock()
+		settings := p.lock() // locks p.mu, and returns the group's newest settings
 		offset, behind := p.mu.core.ReadAheadOffset(end)
 		if behind && pg.includes(offset) {
 			p.mu.core.ReadAhead(p.nowLocked(), &pg.Page, end)
@@ -73,19 +72,19 @@ func (p *partition) readAhead(end int64) {
 		if pg == nil {
 			break
 		}
-		if pg.belowLogStart {
+		if pg.belowLogStart { // offset has been deleted: the page is empty, and pg.To is the log start
 			p.finishRemoved(pg.To)
 		}
 	}
-	p.waitQueue.Wake()
+	p.waitQueue.Wake() // waiting fetches may find records now
 }
 
 // finishRemoved finishes what the group has left unfinished below the start of the log, and reports it.
 func (p *partition) finishRemoved(start int64) {
-	// While a group with a filter sleeps, the dispatcher reads the log for it and notes the records that it does not
-	// want. Those are no loss, so the group first skips them: the ones of the present sleep, and of the last.
-	p.skip(new(p.dispatcher.skippedSoFar(p)))
-	p.skip(p.skipped.Swap(nil))
+	// Records that the group's filter rejects are no loss, so skip them first. They are noted by the dispatcher, which
+	// reads the log for a group while the group waits for a match (dispatch.go).
+	p.skip(new(p.dispatcher.skippedSoFar(p))) // the range of the present wait, if any
+	p.skip(p.skipped.Swap(nil))               // the range of the last wait, unless it is skipped already
 	p.lock()
 	lost := p.mu.core.FinishRemoved(start)
 	p.unlock()

@@ -29,8 +29,7 @@ const (
 	// busyOffsets is the progress since the last sweep at which a group counts as busy. The sweeper does not search a
 	// busy group's backlog, because its fetches soon reach the expired messages.
 	busyOffsets = 1000
-	// A check copies the group's unfinished records. Unless one expires, the next check waits a millisecond for each
-	// checkedPerMilli of them.
+	// A check copies the unfinished records. After 50,000 of them the next check waits 2 s, unless one expires.
 	checkedPerMilli = 25
 	// While old ids cannot be forgotten, the pause between attempts doubles from rereadIDsMillis to
 	// rereadIDsMillisMax, because each attempt writes to the store.
@@ -40,13 +39,14 @@ const (
 	backoffMillisMax = 5 * 60_000
 )
 
-// watch is what the sweeper knows of one declared queue in one log. None of it is saved.
+// watch is what the sweeper knows of one queue in one log. None of it is saved.
 type watch struct {
 	*sweptLog // the log, with its start and end offsets; all its watches share it
 	s         *Service
 	group     string
 	settings  settingsCache // for the time in which the group's partition does not run
-	// state is the group's progress when the sweeper last looked. Its zero value needs the whole log.
+	// state is the group's progress when the sweeper last looked: Start() is its first unfinished offset, Next its
+	// first unread one, and Recall that of its oldest remembered id. In the zero value nothing is finished.
 	state        share.State
 	hasState     bool
 	checkedStart int64    // the log start offset at the last look for lost messages
@@ -104,8 +104,8 @@ func (w *watch) resetBackoff() {
 // skipUnwanted runs before each check, and moves the scan past the records that the group's filter rejects. It returns
 // false if that leaves nothing to check.
 //
-// Those records are known only while the group's partition is asleep: the log's dispatcher then reads the new records
-// for it (dispatch.go), and notes the range in which none has matched.
+// Those records are known only while the group's partition is asleep, that is, waits for a record that matches. One
+// reader, the dispatcher (dispatch.go), then reads the log for all such groups, and notes the range without a match.
 func (w *watch) skipUnwanted(now int64) (needsCheck bool) {
 	p := w.runningPartition()
 	if p == nil || !p.asleep.Load() {
@@ -118,11 +118,11 @@ func (w *watch) skipUnwanted(now int64) (needsCheck bool) {
 	}
 
 	scanReachedRange := w.hasState && max(w.scannedTo, w.state.NextUnfinished(w.scannedTo)) >= unwanted.from
-	if !scanReachedRange {
+	if !scanReachedRange { // unfinished records before the range have yet to be scanned
 		return true
 	}
 	w.scannedTo = max(w.scannedTo, unwanted.to)
-	return w.nextExpiryAt <= now || w.remembersIDs()
+	return w.nextExpiryAt <= now || w.remembersIDs() // the scan is done, so only these can need a check
 }
 
 // checkAndBackOff checks the watch, and doubles its backoff if nothing has changed.
@@ -144,7 +144,6 @@ func (w *watch) checkAndBackOff() {
 	w.backoffUntil = w.s.now() + pause.Milliseconds()
 }
 
-// runningPartition returns the group's partition, or nil.
 func (w *watch) runningPartition() *partition {
 	w.s.mu.Lock()
 	defer w.s.mu.Unlock()
@@ -167,7 +166,7 @@ func (w *watch) check() {
 	if !w.hasState {
 		w.state = share.State{}
 		w.retryAt = w.s.now() + retryMillis
-		if code != kerr.UnknownTopicOrPartition {
+		if code != kerr.UnknownTopicOrPartition { // a state may exist, but could not be read
 			w.resetBackoff() // the store may be back soon
 		}
 		return
@@ -177,7 +176,7 @@ func (w *watch) check() {
 		w.scannedTo = 0
 	}
 
-	// Next is the first unread offset. Without an earlier state, the group's pace is unknown.
+	// Without an earlier state, the group's pace is unknown.
 	busy := before.Next != 0 && w.state.Next-before.Next >= busyOffsets
 	if !busy {
 		w.scan(set)
@@ -188,7 +187,6 @@ func (w *watch) check() {
 	w.visitIfNeeded(isRunning)
 }
 
-// currentSettings returns the group's settings, from the cache of its partition if that is running.
 func (w *watch) currentSettings() *share.Settings {
 	if p := w.runningPartition(); p != nil {
 		return p.settings.get(w.s.cfg.Cluster, w.group)
@@ -197,7 +195,7 @@ func (w *watch) currentSettings() *share.Settings {
 }
 
 // mayCreateState reports whether the sweeper may store the first state of a group that has none in this log. The group
-// must begin at the earliest offset, and must still be declared, that is, have KeyTopics.
+// must begin at the earliest offset, and its configuration must still name the queue's topics (KeyTopics).
 func (w *watch) mayCreateState(set *share.Settings) bool {
 	// A group may list the topics from which it writes dead letters (LettersFrom). Only a receiver can add this topic
 	// to that list, so a guest would be refused at every attempt.
@@ -236,7 +234,7 @@ func (w *watch) scan(set *share.Settings) {
 	}
 	for range pagesPerFetch {
 		w.scannedTo = w.state.NextUnfinished(max(w.scannedTo, w.start))
-		if w.scannedTo >= unwanted.from {
+		if w.scannedTo >= unwanted.from { // jump over what the filter rejects, as in skipUnwanted
 			w.scannedTo = max(w.scannedTo, unwanted.to)
 		}
 		if w.scannedTo >= w.end || len(w.expiring) >= share.PendingMax {
@@ -259,7 +257,8 @@ func (w *watch) scan(set *share.Settings) {
 	}
 }
 
-// visitIfNeeded is step 3. isRunning says whether the group's partition runs already.
+// visitIfNeeded is step 3. One visit serves all four kinds of work: joining starts the partition, which lets locks run
+// out, and expireAndReport does the rest. isRunning says whether the partition runs already.
 func (w *watch) visitIfNeeded(isRunning bool) {
 	reading := w.s.cfg.Clock.Read()
 	now := reading.Now
@@ -308,7 +307,7 @@ func (w *watch) endVisit() {
 // last call.
 func (w *watch) expired(now clock.Reading) (offsets []int64, newlyExpired bool) {
 	w.expiring = slices.DeleteFunc(w.expiring, func(e expiry) bool { return w.state.NextUnfinished(e.offset) != e.offset })
-	handledUntil := w.nextExpiryAt
+	handledUntil := w.nextExpiryAt // the last call has returned every message with an earlier deadline
 	w.nextExpiryAt = share.Never
 	for _, e := range w.expiring {
 		if at := e.deadline(now); now.Now <= at {
@@ -331,7 +330,7 @@ func (w *watch) expireAndReport(p *partition, due []int64) {
 		end = due[len(due)-1] + 1
 	}
 
-	p.readAhead(end) // the group can give up only records that it has read
+	p.readAhead(end) // the group can give up only records that it has read; even with end 0, this rereads the ids
 	p.lock()
 	defer p.unlock()
 	c := p.mu.core
@@ -346,8 +345,8 @@ func (w *watch) expireAndReport(p *partition, due []int64) {
 	w.state = c.State()
 	w.checkedStart = w.start
 	if w.state.Next < end { // readAhead has stopped early, as at the group's limit of unfinished records
-		w.nextExpiryAt = 0 // the next check takes all expired messages for newly expired
-		if w.state.Next == nextBefore {
+		w.nextExpiryAt = 0              // the next check takes all expired messages for newly expired
+		if w.state.Next == nextBefore { // it has read nothing, so do not try again at once
 			w.retryAt = now + retryMillis
 		}
 	}

@@ -23,11 +23,12 @@ import (
 //	tombstonesBelow  500   the tombstones below this offset wait for delete.retention.ms,
 //	tombstonesSince  noon  counted from this time
 //
-// The first run after that wait has expiredBelow 500, removes the tombstone, and sets erased to 421. A follower whose
-// log ends below erased may have missed a tombstone, and so copies the log anew. Transaction markers expire like
-// tombstones (compact_txns.go).
+// The first run after that wait may remove the tombstones below 500 (its expiredBelow). It removes the one at 420, and
+// stores the next offset, 421, as "erased". A follower whose log ends below erased may have missed a tombstone, and so
+// copies the log anew. Transaction markers expire like tombstones (compact_txns.go).
 
-// Compactor plans and commits the compactions of one log.
+// Compactor plans and commits the compactions of one log. Of the store's locks, compactMu covers a whole run, upkeepMu
+// keeps truncations out of plan and commit, and changeMu briefly keeps appends out.
 type Compactor struct {
 	store       *logStore  // the wal, the meta file and the locks for I/O
 	live        *liveState // the state in memory; leo is the log end offset
@@ -90,7 +91,7 @@ func (co *Compactor) compact(now, upTo int64, pace func(bytes int) error, findSu
 	}
 
 	if all := c.log.Segments(); len(all) == 0 || int64(all[0].First) > c.from {
-		return 0, nil // retention was quicker, and a pass may have missed records
+		return 0, nil // retention was quicker, and the run may have missed records
 	}
 	err = co.commit(c, r)
 	return c.removed, err
@@ -141,7 +142,7 @@ func (co *Compactor) plan(now, upTo int64) (*compaction, error) {
 	c.end = co.live.state.end
 	co.live.mu.Unlock()
 
-	// The run chooses its segments, [c.from, c.to), and decides whether they are worth compacting.
+	// The run's own plan method chooses its segments, [c.from, c.to), and decides whether they are worth compacting.
 	due := c.plan(l.Segments(), co.times, upTo, overdueBelow > 0)
 	if !due {
 		return nil, nil
@@ -149,8 +150,8 @@ func (co *Compactor) plan(now, upTo int64) (*compaction, error) {
 
 	co.live.mu.Lock()
 	defer co.live.mu.Unlock()
-	c.gen = co.live.generation // a truncation raises it, which commit notices
-	c.lastBatches = newLastBatches(co.live.state.producers, c.to)
+	c.gen = co.live.generation                                    // a truncation raises it, which commit notices
+	c.lastBatches = newLastBatches(co.live.state.producers, c.to) // the producers' last batches, whose headers must stay
 	c.txns = newTxnCleaner(co.live.state, c.to, upTo)
 	return c, nil
 }
@@ -195,9 +196,9 @@ func (co *Compactor) commit(c *compaction, r *wal.Replacement) error {
 		if err != nil {
 			return err
 		}
-		co.cursors.closeIdle()
+		co.cursors.closeIdle() // they were opened on the old segments
 		co.updateLastBatch(c)
-		co.store.notifyDiscard()
+		co.store.notifyDiscard() // reports that records have left the log
 	}
 
 	return co.saveProgress(c)

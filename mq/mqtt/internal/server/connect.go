@@ -261,13 +261,12 @@ func (c *conn) resume(ctx context.Context, state *session.State) (_ *session.Ses
 		return s, nil, nil
 	}
 
-	// The records from state.Next to the logs' ends are the backlog, which came while the client was away. The client
-	// gets none of its QoS 0 messages (absentUntil), and gets the others before any retained message that is still due.
-	ends := f.ends.find()
-	c.position.absentUntil = f.startAt(ends)
-	if s.AwaitsRetained() {
+	// The records from state.Next to the logs' ends are the backlog, which came while the client was away.
+	ends := f.ends.find()                    // asks the brokers; a partition that does not respond has no end here
+	c.position.absentUntil = f.startAt(ends) // QoS 0 is skipped below ends, or below the feed's position if higher
+	if s.AwaitsRetained() {                  // retained messages are still due from an earlier SUBSCRIBE; they follow the backlog
 		f.mu.Lock()
-		c.position.backlogEnd = f.backlogEndLocked(ends)
+		c.position.backlogEnd = f.backlogEndLocked(ends) // ends, or the feed's position if lower
 		f.mu.Unlock()
 		for _, sub := range s.Subscriptions() {
 			sub.Backlog = c.position.backlogEnd
