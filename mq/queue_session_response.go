@@ -23,7 +23,10 @@ import (
 //   - An error about the session disconnects it, and it starts again without locks.
 //
 // s.r is the receiver (one call of Receive or Messages), s.r.q its Queue, and s.r.q.c the Client. A receiver has one
-// group member for each priority, and a member has a session with each broker.
+// group member for each priority (0 is the lowest), and a member has a session with each broker.
+//
+// A suspect is a message that was in flight during crashes. The receiver may isolate it: one session fetches only that
+// message, which then runs alone (queue_isolation.go).
 
 // handleResponse handles the call's response. It decodes the records before it takes the mutex.
 func (call *shareCall) handleResponse(body []byte, readErr error) {
@@ -118,14 +121,14 @@ func (s *shareSession) applyAckLocked(call *shareCall, acked *kmsg.ShareAcknowle
 	if acked.UnknownTags.Len() > 0 && len(refused) == 0 {
 		s.applyCancellationsLocked(wire.Tagged(&acked.UnknownTags, wire.CancelledTag))
 	}
-	if s.r.isolation.active { // the receiver runs messages alone that may have caused a crash (queue_isolation.go)
+	if s.r.isolation.active {
 		s.r.advanceIsolationLocked()
 	}
 	return err
 }
 
 // applyNoticeLocked acts on a notice, in which a vivarium broker reports the delivery limit, a missing dead-letter
-// topic, and suspects (messages that may have caused a crash). value is empty if the response has no notice.
+// topic, and whether suspects wait. value is empty if the response has no notice.
 func (s *shareSession) applyNoticeLocked(value []byte) {
 	if len(value) == 0 {
 		return
@@ -160,7 +163,7 @@ func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, loc
 			l.renewalPending = false
 		}
 		if locksInDoubt(cause) {
-			s.orphanVerdictLocked(*v, cause) // keeps the verdict as an "orphan", if its lock can be reclaimed
+			s.orphanVerdictLocked(*v, cause) // keeps the verdict for later, if the broker may give its lock back
 		} else {
 			s.r.loseVerdict(v, cause) // fails it with ErrLockLost
 		}
@@ -186,7 +189,7 @@ func (s *shareSession) confirmVerdictLocked(v *verdict, sentAt time.Time) {
 	v.finish(nil)
 	if l := v.renewedLease; l != nil && s.leases[l.leaseKey] == l {
 		l.lockedAt = sentAt
-		l.savedCompany = cmp.Or(v.Company, l.savedCompany) // a renewal may tell the broker whether a suspect runs alone
+		l.savedCompany = cmp.Or(v.Company, l.savedCompany) // whether the message runs alone, if the renewal has said so
 		l.renewalPending = false
 	}
 }
@@ -214,11 +217,9 @@ func locksInDoubt(cause error) bool {
 	return false
 }
 
-// applyFetchLocked applies the result of a fetch.
-//
-// Handlers should not take a low priority while a higher one has messages at a broker. So a fetch that suggests more
-// messages sets s.backlogExpectedAt to now, and lower priorities then wait up to backlogWaitMax for the next response.
-// A fetch that has drained the broker sets it to zero, and they go ahead.
+// applyFetchLocked applies the result of a fetch. If that suggests more messages at the broker (a backlog),
+// s.backlogExpectedAt becomes now, and lower priorities wait up to backlogWaitMax for the next response. If the fetch
+// has drained the broker, it becomes zero, and they go ahead.
 func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lockMillis int32) error {
 	// 1. Record what the response tells about the broker.
 	expectedBeforeFetch := s.backlogExpectedAt
@@ -238,8 +239,9 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 	if err := s.finishCallLocked(call, result.verdictErrs, lockMillis); err != nil {
 		return err
 	}
-	s.sessionFailures = retry.Lasting{}                                            // ends a run of failures, which is timed for the log
-	if len(result.fetchErrs)+len(result.verdictErrs) == 0 && !s.expectsBacklog() { // the broker has tried every partition
+	// A success resets the timers by which lasting failures are logged.
+	s.sessionFailures = retry.Lasting{}
+	if len(result.fetchErrs)+len(result.verdictErrs) == 0 && !s.expectsBacklog() { // so the broker has tried every partition
 		s.partitionFailures = retry.Lasting{}
 	}
 	for part, cause := range result.fetchErrs {
@@ -271,8 +273,9 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 	return nil
 }
 
-// applyEmptyFetchLocked records whether a fetch without records shows that the broker is empty. Two parties
-// need to know: the emptyCheck of a loop with QueueConfig.WaitMax, and with StrictPriorities the lower priorities.
+// applyEmptyFetchLocked records whether a fetch without records shows that the broker is empty. A loop with
+// QueueConfig.WaitMax waits to learn that (its emptyCheck), and with StrictPriorities so do the lower priorities.
+// expectedBeforeFetch is s.backlogExpectedAt as it was before this response.
 func (s *shareSession) applyEmptyFetchLocked(call *shareCall, result *fetchResult, expectedBeforeFetch time.Time) {
 	if s.emptyCheckPendingLocked() && share.ParseNotice(result.notice).Reserved {
 		// A new leader reserves messages for their earlier holders. They may become free, so the session asks again.
@@ -280,7 +283,7 @@ func (s *shareSession) applyEmptyFetchLocked(call *shareCall, result *fetchResul
 		return
 	}
 	if s.provesEmptyLocked(call, result) {
-		s.lastEmptyFetch = s.lastFetch
+		s.lastEmptyFetch = s.lastFetch // both are sequence numbers of fetches
 		if s.r.emptyCheck.begun() {
 			s.r.wakeHandlers.Broadcast()
 		}
@@ -336,14 +339,14 @@ func (s *shareSession) addLeaseLocked(l *lease, call *shareCall) {
 	if s.r.q.cfg.onlyForwards() { // a gateway's receiver; the copy does not keep all leases of the fetch in memory
 		l = &lease{message: l.message, leaseKey: l.leaseKey, member: s.member, session: s, deliveries: l.deliveries, size: l.size, retry: l.retry, crashes: l.crashes}
 	}
-	// The new lock replaces any earlier one on the same message.
+	// The new lock replaces any earlier one on the same message, also an orphan (one that waits to be reclaimed).
 	if old := s.leases[l.leaseKey]; old != nil {
 		old.loseLocked()
 	}
 	s.member.loseOrphanLocked(l.leaseKey)
 
 	l.lockedAt = call.sentAt                              // not now: the response may have waited for verdicts to be saved
-	l.acceptMayWait = s.acceptDelay > 0 && l.crashes == 0 // a second crash must not be charged to a finished suspect
+	l.acceptMayWait = s.acceptDelay > 0 && l.crashes == 0 // a suspect's accept goes at once, before another crash
 	l.message.lease = l
 	s.leases[l.leaseKey] = l
 	l.addToCountsLocked(1)

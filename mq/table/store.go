@@ -234,7 +234,7 @@ func (s *store) reloadIfPartitionsAdded(ctx context.Context) error {
 func (s *store) write(ctx context.Context, key string, value []byte) error {
 	s.mu.Lock()
 	r := s.mu.reader
-	known, _ := r.rows.Get(row{key: key})
+	known, _ := r.rows.Get(row{key: key}) // for a new key it is the zero row, which lacks even the key
 	partitions := len(r.nextOffsets)
 	records := row{key, known.versions}.recordsToWrite(s.topic, partitions, value, r.misplacedTombstoneAt)
 	own := records[0] // for the key's own partition; the others delete misplaced values
@@ -298,7 +298,7 @@ func (s *store) reload(ctx context.Context, old *reader) error {
 func (s *store) publish(r *reader) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	// The reader has kept tombstones while it was loading. They are no longer needed.
+	// While the reader was loading, tombstones had to hide older values in unread partitions. Now they can go.
 	r.rows.Clone().Ascend(func(kept row) bool {
 		if kept.onlyTombstones() {
 			r.rows.Delete(kept)

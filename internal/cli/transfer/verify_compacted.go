@@ -8,17 +8,15 @@ import (
 )
 
 // Copies keep their order, but a delayed message does not: each cluster appends ("delivers") it when it is due there.
-// The journal's handover for the message holds the offsets of both deliveries. If a delayed message D and an ordinary
-// record R have the same key, the source's log may be D R and the target's R D. Both clusters then have all records,
-// and yet compaction keeps different values. This file finds such keys.
+// If a delayed message D and an ordinary record R have the same key, the source's log may be D R and the target's R D.
+// Both clusters then have all records, and yet compaction keeps different values. This file finds such keys.
+//
+// For each delayed message the copier's journal has a "handover", with the offsets of its deliveries in the Source and
+// the Target. The maps deliveredAt find a handover by either offset.
 //
 // Only records that have reached both clusters count, so that a copy which merely lags is not reported.
-//
-// The journal is the copier's record of its progress. A handover is its entry for a delayed message that waits, or has
-// waited, in both clusters; deliveredAt finds a handover by the offset of its delivery. toTarget maps a source offset
-// to the target offset of the first copy at or after it, and reports whether that very record is the copy.
 
-// countReorderedKeys reports the keys of a compacted partition whose newest records differ as left behind.
+// countReorderedKeys counts a partition's keys whose newest records differ, for the report of what is left behind.
 func (c *copier) countReorderedKeys(ctx context.Context, p comparison) error {
 	handovers := c.journal.handovers.inPartition(p.TopicPartition)
 
@@ -26,7 +24,7 @@ func (c *copier) countReorderedKeys(ctx context.Context, p comparison) error {
 	sourceFrom, targetFrom := p.sourceRange.to, p.targetEnd
 	for _, h := range handovers.source.deliveredAt {
 		if deliveredByBoth(h) {
-			nextCopy, _ := p.toTarget(h.Source)
+			nextCopy, _ := p.toTarget(h.Source) // where the target has the source's next ordinary record: R, before D
 			sourceFrom = min(sourceFrom, h.Source)
 			targetFrom = min(targetFrom, h.Target, nextCopy)
 		}
@@ -62,7 +60,7 @@ func deliveredByBoth(h *handover) bool {
 func newestOfDelayedKeys(ctx context.Context, source *cursor, p *partition, handovers *partitionHandovers) map[string]string {
 	newest := map[string]string{}
 	for r := source.next(ctx); r != nil; r = source.next(ctx) {
-		_, copied := p.toTarget(r.Offset)
+		_, copied := p.toTarget(r.Offset) // the target has a copy of this very record
 		followsDelivery := copied && newest[string(r.Key)] != ""
 		if followsDelivery || deliveredByBoth(handovers.source.deliveredAt[r.Offset]) {
 			newest[string(r.Key)] = digestOf(r)

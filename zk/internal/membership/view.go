@@ -16,9 +16,10 @@ type View struct {
 	AddressSources atomic.Pointer[[]*Membership] // the configurations from which Member takes addresses, newest first
 
 	// The other fields matter only with Config.Relocate, which lets Config.Servers give the servers other addresses
-	// than their history does. If a majority has new addresses, it commits a move (identity.Move).
+	// than their history does. A majority at new addresses commits a "move": a new ensemble id, which shuts out any
+	// servers at the old addresses.
 
-	AddressBook  atomic.Pointer[Membership] // Config.Servers at first; the history's addresses after relocation
+	AddressBook  atomic.Pointer[Membership] // Config.Servers; once relocation is over, the history overrides it
 	Relocation   atomic.Int32               // InPlace, MayMove or Confined
 	MoveEpochMin atomic.Int64               // the server may join a move that was made in this epoch or later; -1: no move
 }
@@ -58,7 +59,7 @@ func (v *View) Member(id int64) (merged ServerSpec, found bool) {
 		if !found {
 			found = true
 			merged = spec
-			merged.More = slices.Clone(spec.More)
+			merged.More = slices.Clone(spec.More) // the further addresses; cloned, since older ones are appended below
 			continue
 		}
 		for _, address := range PeerAddresses(spec) {

@@ -7,20 +7,20 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// With Config.Relocate a server knows two addresses for a member: one from its history, and one from the list that it
-// was started with (the address book). A member has moved if the two differ. A server at a new address may be a copy,
-// which must never talk to the original ensemble. So whom a server accepts depends on its membership.View.Relocation:
+// Say that servers with Config.Relocate have run on the hosts a, b and c, and are started on x, y and c. Their history
+// still says a, b, c, and their address book (Config.Servers) says x, y, c. The first two have "moved". They may be
+// copies, which must never talk to the originals. So each server has a state, membership.View.Relocation:
 //
-//   - InPlace: it trusts its history, and refuses a confined member that dials from another address.
-//   - MayMove: it also hears a moved member at the address in the book. That member invites it to the move.
-//   - Confined: it talks only to the addresses in the book.
+//   - Confined (x and y): it talks only to the addresses in the book.
+//   - MayMove (c): it goes by its history, until a moved member dials it, and so invites it to be confined too.
+//   - InPlace (the usual state): it goes by its history.
 //
-// The transport only reports what it sees, by EventInvited and EventReached. The server's event loop changes the state.
+// A confined majority then commits the "move", which gives the ensemble a new id. The server's event loop changes the
+// state (server/relocate.go). This file enforces it, at three points of the handshake with a peer that dials in:
 //
-// The dialer is the peer that has connected to this server. Its hello gives its id and address, and says whether it is
-// confined. An Info describes a server's history, with these flags: InfoCommitted (its ensemble id is committed),
-// InfoConfigured (its history names the voters) and InfoMoving (it may join a move). A completed move gives the
-// ensemble a new id. errPeerMustRedial turns a dialer away until the event loop has handled the invitation.
+//  1. lookUpDialer judges the id and the address in the dialer's hello.
+//  2. checkMove, after authentication, judges the dialer's Info, which describes its history.
+//  3. checkFollowsMove may excuse an Info with another ensemble id.
 
 // lookUpDialer returns the dialer's entry in the history or, during a move, in the address book. known is false for a
 // server that is new to the ensemble.
@@ -44,8 +44,8 @@ func (t *Transport) lookUpDialer(h *hello) (spec membership.ServerSpec, known bo
 		return spec, isMember, nil
 	}
 
-	// This server must refuse the dialer, whose address is not in the book. For an unconfined member it leaves that to
-	// checkMove, which first reports that the member has reached this server.
+	// This server is confined, and the dialer is not in its book, so checkAddress refuses it. For an unconfined member
+	// the refusal is put off until checkMove, which may first have to report EventReached.
 	if active, ok := t.host.Members.Active.Load().Member(int64(h.from)); ok && !dialerConfined {
 		return active, true, nil
 	}
@@ -57,9 +57,11 @@ func (t *Transport) lookUpDialer(h *hello) (spec membership.ServerSpec, known bo
 func (t *Transport) checkMove(h *hello, theirs *Info) error {
 	mine := t.info.Load()
 	relocation := t.host.Members.Relocation.Load()
-	sameEnsemble := theirs.Has(InfoCommitted) && theirs.Ensemble == mine.Ensemble
+	sameEnsemble := theirs.Has(InfoCommitted) && theirs.Ensemble == mine.Ensemble // only a committed id counts
 
 	if relocation == membership.Confined {
+		// The dialer's history names the voters, and it joins no move. So the members that stayed know this server's
+		// new address, and the confinement may end.
 		dialerInPlace := theirs.Has(InfoConfigured) && !theirs.Has(InfoMoving)
 		if sameEnsemble && dialerInPlace {
 			t.deliver(Event{Kind: EventReached})
@@ -69,12 +71,12 @@ func (t *Transport) checkMove(h *hello, theirs *Info) error {
 
 	atBookAddress := t.host.Members.AddressBook.Load().HasAddress(int64(h.from), h.address)
 	movedToBookAddress := atBookAddress && !t.host.Members.IsAt(h.from, h.address)
-	hasOrHadOurID := sameEnsemble || theirs.MovedFrom(mine.Ensemble) != 0
+	hasOrHadOurID := sameEnsemble || theirs.MovedFrom(mine.Ensemble) != 0 // 0: no move has replaced that id
 	if relocation == membership.MayMove && movedToBookAddress && hasOrHadOurID {
 		t.deliver(Event{Kind: EventInvited})
 	}
 	if movedToBookAddress && h.isConfined() {
-		return errPeerMustRedial // lookUpDialer let the dialer in only as a possible invitation
+		return errPeerMustRedial // the two may talk only once the event loop has confined this server too
 	}
 	return t.checkAddress(h.from, h.address) // the event loop may have confined this server meanwhile
 }
@@ -93,7 +95,7 @@ func (t *Transport) checkFollowsMove(mine, theirs *Info) (follows bool, err erro
 	if theirs.Has(InfoMoving) && mine.MovedFrom(theirs.Ensemble) != 0 {
 		return true, nil // the peer has the former id, and decides for itself
 	}
-	movedAt := theirs.MovedFrom(mine.Ensemble)
+	movedAt := theirs.MovedFrom(mine.Ensemble) // the zxid of the move
 	if movedAt == 0 {
 		return false, nil // the peer's ensemble never had this server's id
 	}

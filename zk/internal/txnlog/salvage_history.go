@@ -92,13 +92,13 @@ func (r *Salvaged) replayLog(w *logWalk, hadLog bool) error {
 	}
 
 	for _, f := range log.Findings {
-		// Guessed means that the log's manifest is lost. Lesser findings then count too, if a server could not start.
+		// Without a manifest the list of segments is Guessed. Then any finding counts, if the log does not open.
 		if f.Severity == wal.Corrupt || (log.Guessed && !opens(s.cfg.FS, dir)) {
 			r.Damage = append(r.Damage, damagef(dir, "%v", f))
 		}
 	}
 	if log.Next > 0 { // Next is above every zxid that the log is known to have had
-		r.epoch = zab.Zxid(log.Next - 1).Epoch()
+		r.epoch = zab.Zxid(log.Next - 1).Epoch() // the repaired server must not get a lower epoch
 	}
 	return err
 }
@@ -125,7 +125,7 @@ func (w *logWalk) intact(rec wal.Record) error {
 
 // lost handles a damaged stretch of the log.
 func (w *logWalk) lost(l wal.Loss) error {
-	if guessed := l.Likely != nil; guessed { // changing one byte has made the checksum fit
+	if guessed := l.Likely != nil; guessed { // Likely is the payload with one byte changed so that its checksum fits
 		w.entry(zab.Entry{Zxid: zab.Zxid(l.First), Data: l.Likely}, guessed)
 		return nil
 	}

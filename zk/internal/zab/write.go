@@ -6,7 +6,7 @@ import "fmt"
 // most one write is outstanding, and the messages that depend on it leave only once it is durable. Positions, such as
 // durablePos, count the entries of the history. The window is the part of the history in memory.
 
-// issueWrite hands out a write; no other may be outstanding. The messages in after leave once it is durable.
+// issueWrite queues a write for Ready; no other may be outstanding. The messages in after leave once it is durable.
 func (p *Peer) issueWrite(w Write, after ...Message) {
 	p.lastWrite++
 	w.ID = p.lastWrite
@@ -83,7 +83,7 @@ func (p *Peer) issueEntries(limit uint64, after ...Message) {
 // the lifetime of the slices.
 func (p *Peer) Ready() (Ready, bool) {
 	if p.state == Leading {
-		p.flush()
+		p.flush() // sends the proposals and commits since the last Ready
 	}
 	p.issueNextWrite()
 	p.checkInvariants()
@@ -105,7 +105,7 @@ func (p *Peer) Ready() (Ready, bool) {
 	role := Role{State: p.state, Leader: p.leader, Epoch: p.roleEpoch(), Established: p.established, Err: p.err}
 	if role != p.reportedRole {
 		p.reportedRole = role
-		p.readyRole = role
+		p.readyRole = role // a copy for rd to point to, like readyMemberships
 		rd.Role = &p.readyRole
 	}
 	if p.membershipsChanged {

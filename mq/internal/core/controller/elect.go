@@ -147,9 +147,9 @@ func (c *Controller) pickCleanLeader(s zklayout.PartitionState, replicas []int32
 	return 0, false
 }
 
-// electUncleanly elects a live replica even if it lacks records. It prefers a broker with the Comparisons feature,
-// which will find the best log among the live replicas and hand the partition over. Failing that, it prefers a replica
-// whose data is trusted. Only the leader stays in the ISR, because the other logs may diverge below the high watermark.
+// electUncleanly elects a live replica even if it lacks records. It prefers a broker whose release compares the live
+// replicas' logs (Comparisons), and hands the partition to the best. Failing that, it prefers a replica whose data is
+// trusted. Only the leader stays in the ISR, because the other logs may diverge below the high watermark.
 func (c *Controller) electUncleanly(s zklayout.PartitionState, replicas []int32) (zklayout.PartitionState, bool) {
 	live := slices.DeleteFunc(slices.Clone(c.healthyFirst(replicas)), func(b int32) bool { return !c.replicaOnline(s, b) })
 	if len(live) == 0 || slices.ContainsFunc(s.ISR, c.suspected) { // a suspected member may be alive, and has all records
@@ -163,7 +163,7 @@ func (c *Controller) electUncleanly(s zklayout.PartitionState, replicas []int32)
 	next := c.elect(s, live[i])
 	next.ISR = []int32{next.Leader}
 	next.Overruled = without(replicas, next.ISR) // these replicas save the records that they truncate in separate files
-	next.LogStart = 0                            // it was the result of an earlier comparison of logs
+	next.LogStart = 0                            // or the leader would delete up to a start that an earlier comparison found
 	return next, true
 }
 

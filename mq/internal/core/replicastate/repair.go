@@ -71,7 +71,6 @@ func EndRepair(s zklayout.PartitionState, broker int32) (zklayout.PartitionState
 	return n, !n.Equal(s)
 }
 
-// deleteBroker removes a broker from a list, in place.
 func deleteBroker(list []int32, broker int32) []int32 {
 	return slices.DeleteFunc(list, func(b int32) bool { return b == broker })
 }
@@ -87,8 +86,8 @@ func (r *Replica) awaitsRepair() bool {
 	return r.trust.damaged && r.state.Pending == "" && !slices.Contains(r.state.ISR, r.cfg.Broker)
 }
 
-// absentOrDamaged returns the replicas that may hold records of which a comparison has not learned: the absent ones,
-// and those whose damaged files may be quarantined.
+// absentOrDamaged serves a leader that looks for the best log. It returns the replicas that may hold records which the
+// leader has not seen: the absent ones, and the damaged ones outside the ISR, whose files may be quarantined.
 func (r *Replica) absentOrDamaged(absent []int32) []int32 {
 	others := slices.DeleteFunc(slices.Clone(r.state.Damaged), func(b int32) bool {
 		return r.unassigned(b) || slices.Contains(r.state.ISR, b)

@@ -25,13 +25,12 @@ import (
 //
 // Record 11 waits because of how a backlog is saved: as the flag Run.HasBacklog on the key's last entry, which means
 // that all later records of the key are unfinished. That entry must stay until another has the flag, or the backlog is
-// empty. Partition.alsoToSave lists the entries that the next save must include, here because they are new or their
-// flag has changed.
+// empty.
 
 // backlog stands for the unfinished records of one key that have no entries.
 type backlog struct {
 	from, to int64 // the records lie in this range of offsets, which is not empty
-	entries  int   // counts against the quota of a refill: +1 for each entry from the backlog, -1 for each finished one
+	entries  int   // the unfinished entries that refills have given the key, roughly; compared with the quota
 	starving bool  // set in step 2, and cleared in step 3
 	stopped  bool  // only within refillBacklogs: the key has enough entries, and takes no more from this page
 }
@@ -51,7 +50,7 @@ type backlogs struct {
 
 // backlogAfter returns the backlog that follows an entry, or nil.
 func (p *Partition) backlogAfter(e *entry) *backlog {
-	if len(p.backlogs.byKey) == 0 || e.nextOfKey != 0 {
+	if len(p.backlogs.byKey) == 0 || e.nextOfKey != 0 { // a backlog follows only its key's last entry
 		return nil
 	}
 	return p.backlogs.byKey[e.key]
@@ -81,7 +80,7 @@ func (s *Settings) PendingLimit() int {
 	switch {
 	case s.EntriesMax > 0: // only in tests
 		return s.EntriesMax
-	case s.LongJobs: // every broker's release can read so large a state
+	case s.LongJobs: // all brokers have this feature, and so can read a larger saved state
 		return PendingMax
 	}
 	return EarlierPendingMax // the limit of earlier releases
@@ -91,7 +90,7 @@ func (s *Settings) PendingLimit() int {
 func (s *Settings) backlogThreshold() int { return min(s.PendingLimit(), EarlierPendingMax) / 2 }
 
 // tracked returns the number of entries, plus one in reserve for each backlog, so that refillBacklogs can always give a
-// starving backlog an entry.
+// starving backlog an entry. goneCount is the finished entries that are still in the slice.
 func (p *Partition) tracked() int { return len(p.entries) - p.goneCount + len(p.backlogs.byKey) }
 
 // AtLimit reports whether the group has as many unfinished records as it can keep track of, and so reads no new ones.
@@ -126,7 +125,7 @@ func (p *Partition) addToBacklog(r *Record, key uint64) bool {
 	}
 	s.open(key, r.Offset, r.Offset+1)
 	s.records++
-	p.alsoToSave = append(p.alsoToSave, last)
+	p.alsoToSave = append(p.alsoToSave, last) // the next save must include this entry, which now has Run.HasBacklog
 	return true
 }
 
@@ -165,7 +164,7 @@ func (p *Partition) refillBacklogs(page *Page) {
 			continue
 		}
 
-		// No fetch has delivered the record together with others, so it counts as a fetch of one.
+		// The entry's zero phase is blocked. firstFetchSize counts the records first delivered with it: only itself.
 		found = append(found, entry{offset: r.Offset, key: key, firstFetchSize: 1})
 		b.entries++
 		s.setStarving(b, false)
@@ -192,7 +191,7 @@ func (p *Partition) insert(found []entry) {
 	p.entries = append(p.entries, found...)
 	for i, e := range slices.Backward(found) { // merges the two sorted lists in place, from the end
 		for ; old >= 0 && p.entries[old].offset > e.offset; old-- {
-			p.entries[old+i+1] = p.entries[old]
+			p.entries[old+i+1] = p.entries[old] // makes room for found[:i+1]
 		}
 		p.entries[old+i+1] = e
 	}

@@ -42,8 +42,7 @@ type dedupEntry struct {
 	// lastDuplicate is 0 unless a duplicate has fallen into a fixed window. If the entries 7 and 9 repeat entry 5, then
 	// entry 5 has 9 here, and the other two have opensNoWindow.
 	lastDuplicate int64
-	// clockSetBack is how far the clock is known to have been set back since it dated the record. Jumps forward count
-	// against it, and a negative sum is ignored.
+	// clockSetBack is 0 unless the wall clock has jumped; see the end of this file.
 	clockSetBack int64
 }
 
@@ -62,7 +61,7 @@ func (s *dedupWindow) addAndCheck(date Date, r *Record, headers queueHeaders, g 
 	sum := sha256.Sum256(headers.id)
 	number := s.firstNumber + int64(len(s.list))
 	e := dedupEntry{id: [16]byte(sum[:]), offset: r.Offset, sent: headers.sentAt(&r.Record), appended: headers.appendedAt(&r.Record), previous: -1}
-	e.correct(date)
+	e.correct(date)                                     // changes nothing unless a clock was slow
 	e.clockSetBack = setBackSince(e.appended, date.Now) // an append in the future shows that the clock was set back
 
 	if at, seen := s.newest[e.id]; seen {
@@ -170,7 +169,6 @@ func (s *dedupWindow) oldest(fallback int64) int64 {
 	return s.list[0].offset
 }
 
-// drop removes the first n entries.
 func (s *dedupWindow) drop(n int) {
 	for i := range s.list[:n] {
 		if id := s.list[i].id; s.newest[id] == s.firstNumber+int64(i) {
@@ -187,7 +185,8 @@ func (s *dedupWindow) drop(n int) {
 
 // The rest of this file keeps the entries' times comparable when the wall clock jumps. Say a record is sent at 10:00,
 // the clock is set back by an hour, and a copy follows a minute later, at 9:01. The first entry's clockSetBack is then
-// an hour: by the present clock it was sent at 9:00, and the gap is one minute.
+// an hour: by the present clock it was sent at 9:00, and the gap is one minute. Jumps forward reduce clockSetBack, and
+// a negative sum is ignored.
 
 // sentByPresentClock returns the time of sending, as if the clock had not been set back since.
 func (e *dedupEntry) sentByPresentClock() int64 { return e.sent - max(e.clockSetBack, 0) }

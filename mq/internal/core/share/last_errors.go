@@ -25,7 +25,7 @@ func (o *deliveryStats) setLastError(offset int64, text string) {
 		o.lastErrors = map[int64]unique.Handle[string]{}
 	}
 	if len(text) > lastErrorBytesMax {
-		text = strings.TrimSuffix(strings.ToValidUTF8(text[:lastErrorBytesMax], ""), ellipsis) + ellipsis
+		text = strings.TrimSuffix(strings.ToValidUTF8(text[:lastErrorBytesMax], ""), ellipsis) + ellipsis // never two ellipses
 	}
 	o.lastErrors[offset] = unique.Make(text)
 }
@@ -48,7 +48,7 @@ func (p *Partition) inheritLastError(e *entry, text string) {
 	}
 }
 
-// shortened keeps about n bytes of an error: its start, which says what has failed, and its end, which says why.
+// shortened cuts an error to about n bytes for an errorTable. It keeps the start (what has failed) and the end (why).
 func shortened(text string, n int) string {
 	if len(text) <= n+len(ellipsis) {
 		return text
@@ -97,7 +97,7 @@ func (t *errorTable) fill(runs []Run) bool {
 	return true
 }
 
-// appendErrors appends the table of texts, and then the number of each run's text. The number 0 means no error.
+// appendErrors appends the table of texts, and then the number of each run's text. Runs without one (0) are left out.
 func appendErrors(b []byte, runs []Run) []byte {
 	t := newErrorTable(runs)
 	b = appendNumbers(b, int64(len(t.texts)))
@@ -107,10 +107,10 @@ func appendErrors(b []byte, runs []Run) []byte {
 	return appendColumn(b, runs, func(r *Run) int64 { return t.numbers[shortened(r.LastError, t.length)] })
 }
 
-// lastErrors reads what appendErrors has written.
+// lastErrors reads what appendErrors has written. column yields only numbers from 1 to len(texts).
 func (r *reader) lastErrors(runs []Run) {
 	var texts []string
-	for range r.optional(int64(len(runs))) {
+	for range r.optional(int64(len(runs))) { // the number of texts: at most one for each run, and 0 if the input has ended
 		texts = append(texts, r.text(int64(lastErrorBytesMax+len(ellipsis))))
 	}
 	r.column(runs, int64(len(texts)), func(run *Run, number int64) { run.LastError = texts[number-1] })

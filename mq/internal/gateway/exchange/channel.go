@@ -87,7 +87,7 @@ func (c *Connection) Channel(h Handler) *Channel {
 func (ch *Channel) failLocked(err error) {
 	if !ch.closed && !ch.failed {
 		ch.failed = true
-		ch.handler.Fail(AsError(ch.c.reply(err)))
+		ch.handler.Fail(AsError(ch.c.reply(err))) // reply only converts an internal error for the client
 	}
 }
 
@@ -161,8 +161,8 @@ func (ch *Channel) dispatchLocked() {
 // reservationTime is how long a channel reserves a credit for its starved consumer, whose queue may have become empty.
 const reservationTime = 100 * time.Millisecond
 
-// reserveCreditLocked is called when a consumer's message goes back to the brokers. A channel with global credit
-// fetches from all its queues, and the queue on the nearest broker would always win. So a loser gets a reservation:
+// reserveCreditLocked is called when messages were fetched for k's queue, and k has not taken them. The channel's
+// queues race for its global credit, and the one on the nearest broker would always win. So a loser gets a reservation:
 //
 //  1. Of the consumers that found no credit left, the one that was served longest ago becomes ch.starved.
 //  2. When another consumer finds a credit free, globalCreditLocked sets reservedUntil.
@@ -245,7 +245,7 @@ func (ch *Channel) newDeliveryLocked(it *item, k *consumer, noAck bool) Delivery
 	ch.unacked = append(ch.unacked, held)
 	ch.countLocked(held, 1)
 	if it.stored != nil && c.atUnackedLimitLocked() {
-		c.Reached("unacknowledged bytes within MemoryBytesMax", c.unackedBytes)
+		c.Reached("unacknowledged bytes within MemoryBytesMax", c.unackedBytes) // tells the operator
 	}
 	return d
 }
@@ -267,7 +267,7 @@ func (ch *Channel) Ack(_ context.Context, tag uint64, multiple bool) error {
 	return ch.acknowledge(tag, multiple, accept)
 }
 
-// Nack is like Ack, but requeues the messages or makes dead letters of them.
+// Nack is like Ack, but requeues the messages if again is set, and otherwise makes dead letters of them.
 func (ch *Channel) Nack(_ context.Context, tag uint64, multiple, again bool) error {
 	if again {
 		return ch.acknowledge(tag, multiple, requeue)

@@ -11,10 +11,10 @@ import (
 // This file finds where a letter goes. A letter is a dead letter or a due delayed message, which the gateway publishes
 // for a user, its principal. A destination is "served" once an attempt has dealt with it (letter_routing.go).
 
-// destinations returns the queues and the delaying exchanges that are still to get a letter.
+// destinations returns the queues that are still to get a letter, and the exchanges that are still to delay it.
 //
-// It also checks the ACLs. No broker does, because the gateway writes letters under its own login. A letter may reach a
-// destination in two ways:
+// It also checks the ACLs. No broker does, because the gateway writes letters under its own login (r.own). A letter may
+// reach a destination in two ways:
 //
 //  1. Its principal may write the destination.
 //  2. Another user has bound the destination, and has thereby "delegated" the right to write it. The principal then
@@ -27,6 +27,7 @@ func (r *letterRouter) destinations(ctx context.Context, l *letter) (queues []*q
 	}
 
 	var entered []string // the exchanges that the letter enters by its principal's own right
+	// The first exchange needs no right (Admitted) if it has delayed the message, or if a policy names it.
 	if !l.Admitted {
 		entered = append(entered, l.Exchange)
 	}
@@ -41,7 +42,7 @@ func (r *letterRouter) destinations(ctx context.Context, l *letter) (queues []*q
 		}
 		return true // follow every hop; the rights are checked below
 	})
-	exchangeDeleted := x == nil || (l.ExchangeID != "" && l.ExchangeID != x.ID)
+	exchangeDeleted := x == nil || (l.ExchangeID != "" && l.ExchangeID != x.ID) // another id: deleted and declared again
 	if exchangeDeleted {
 		return nil, nil, nil
 	}
@@ -91,7 +92,6 @@ func (r *letterRouter) mayWrite(ctx context.Context, l *letter, topic string, is
 	return false, nil
 }
 
-// mayWriteExchanges reports whether a letter's principal may write all of some exchanges.
 func (r *letterRouter) mayWriteExchanges(ctx context.Context, env *envelope, names []string) (bool, error) {
 	for _, name := range names {
 		if name == "" { // the default exchange needs no right, and delegates none

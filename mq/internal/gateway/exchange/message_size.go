@@ -5,8 +5,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 )
 
-// The gateway estimates a message's memory as its content plus an overhead. sizeIn measures the content in the
-// message's Kafka record. Bytes needs no record, and measures it in the message's fields.
+// The gateway estimates a message's memory in two ways. sizeIn is the content of its Kafka record plus overhead().
+// Bytes needs no record: it is the content of the message's fields plus the variable part of overhead().
 
 const (
 	// overheadBytes is roughly the memory of a message beyond its body and its properties.
@@ -20,7 +20,8 @@ func (m *Message) Bytes() int {
 	return len(m.Exchange) + len(m.RoutingKey) + m.Properties.Size() + len(m.Body) + m.overhead() - overheadBytes
 }
 
-// overhead returns the message's memory beyond what its record has. Quotas do not count it.
+// overhead returns the message's memory beyond its content: a fixed part, the headers' entries, and the bytes that
+// Retain and setHeaders have counted. Quotas do not count it.
 func (m *Message) overhead() int {
 	return overheadBytes + entryBytes*len(m.Properties.Headers) + m.retained
 }

@@ -10,11 +10,12 @@ import (
 
 // Queues use the wall clock (the date), since their times are stored and compared with timestamps. But the date can
 // jump, which is called a step. If it steps back by an hour, a lock with 30 s left must not last for an hour more. This
-// file makes two parts follow such steps:
+// file makes three parts follow such steps:
 //
 //   - A partition tells its state machine (the core), which shifts its timers.
 //   - The sweeper, the goroutine that expires messages and deletes finished ones, makes all its work due at once. Its
 //     fields named …At hold the dates at which work is due, so it sets them to 0.
+//   - The type expiry keeps a step back from prolonging a message's time to live.
 //
 // Three fields of a clock.Reading matter here, all in milliseconds:
 //
@@ -22,7 +23,6 @@ import (
 //	Level   the sum of all steps so far; a change shows a step, and Now-Level never jumps
 //	Expiry  the date by which messages expire; it lags behind Now while other brokers may yet prove this clock fast
 
-// now returns the date in milliseconds.
 func (s *Service) now() int64 { return s.cfg.Clock.Now() }
 
 func dateOf(r clock.Reading) share.Date { return share.Date{Now: r.Now, History: r.History} }

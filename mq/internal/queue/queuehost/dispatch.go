@@ -19,7 +19,7 @@ import (
 //  1. A group's fetch finds the log ending at offset 50, and sleep registers the group.
 //  2. dispatch reads each new record once. The record at 80 matches the group's filter, so dispatch wakes the group,
 //     and notes that it can skip 50 to 79. A change of the group's settings wakes it too.
-//  3. endSleep moves the group past those offsets, without reading them.
+//  3. The next fetch calls endSleep, which moves the group past those offsets unread (but see sleepsThrough).
 //
 // The type partition is one group's state in one log, so many partitions share a dispatcher.
 
@@ -312,7 +312,7 @@ func (p *partition) sleepsThrough(f *share.Fetch) bool {
 	if set.KeyPattern == "" || !serving || skipped.to-skipped.from > unsavedMax {
 		return false
 	}
-	offset, wants := p.mu.core.NextReadOffset(f)
+	offset, wants := p.mu.core.NextReadOffset(f) // wants: the fetch can take more records
 	stillAsleep := skipped != (skippedRange{})
 	nothingEarlier := wants && offset >= skipped.from // a due retry, for example, would lie below
 	return stillAsleep && nothingEarlier
@@ -331,7 +331,7 @@ func (p *partition) endSleep() {
 // skip moves the group past a range of unwanted records. r may be nil.
 func (p *partition) skip(r *skippedRange) {
 	p.mu.Lock()
-	defer p.unlock()
+	defer p.unlock() // also wakes the partition's goroutine, if there is a change to save
 	if r != nil && p.mu.core != nil {
 		p.mu.core.SkipUnwanted(r.from, r.to)
 	}

@@ -39,11 +39,9 @@ func (tc *trustCheck) findLastCopy() string {
 	return ""
 }
 
-// leaveUntrusted takes the broker out of every ISR for which it may have lost records. judge says of each replica:
-//
-//	loss     it may have lost these records, for example with a replaced directory; the broker leaves
-//	home     this trusted directory has its files; the broker leaves only if it may have lost unsynced records
-//	neither  nothing is known to be lost; the broker stays
+// leaveUntrusted takes the broker out of every ISR for which it may have lost records. For each replica, judge returns
+// a text that describes a possible loss, or else the trusted directory that has its files (home), or neither. The
+// broker leaves after a loss, or if home may have lost unsynced records.
 //
 // If the broker has the last copy and an operator has accepted that with vivarium repair, the broker stays in any case,
 // and is no longer untrusted.
@@ -167,7 +165,7 @@ func (tc *trustCheck) reaches(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicS
 		return false
 	}
 	defer log.Abort()
-	return log.LEO() >= at.End && (at.Epoch < 0 || log.EpochAt(at.End-1) == at.Epoch)
+	return log.LEO() >= at.End && (at.Epoch < 0 || log.EpochAt(at.End-1) == at.Epoch) // Epoch is -1 for an empty log
 }
 
 // peekLog opens a log that is only examined. The caller aborts it.

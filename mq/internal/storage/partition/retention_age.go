@@ -34,15 +34,15 @@ import (
 //  1. The clock has just stepped back, so that the cutoff is outdated. Nothing expires.
 //  2. A wrong clock has dated the segment. It is old enough if the corrected time of its last append is.
 //  3. A slow clock has made records look too old. The log has then stored a "hold", which keeps them for the retention
-//     time after the clock's correction.
+//     time after the clock's correction. So freeOfHolds has the last word.
 func (ret *Retention) firstExpired(l *wal.Log, segments []wal.SegmentInfo, next, cutoff int64) (bool, error) {
 	correctedLastAppend := ret.times.lastAppend(segments)
-	if ret.clockSteppedBackPast(cutoff) {
+	if ret.clockSteppedBackPast(cutoff) { // case 1
 		return false, nil
 	}
 
 	misdated := correctedLastAppend != segments[0].LastAppend
-	if misdated && correctedLastAppend < cutoff {
+	if misdated && correctedLastAppend < cutoff { // case 2
 		return ret.freeOfHolds(segments, next, cutoff)
 	}
 
@@ -64,8 +64,8 @@ func (ret *Retention) clockSteppedBackPast(cutoff int64) bool {
 // segment. The caller holds upkeepMu.
 //
 //  1. It has expired if its records are all deleted, or if the time index in memory bounds their timestamps below the
-//     cutoff. A higher bound proves nothing: it also covers deleted records, and up to indexBytes of later ones, which
-//     on a quiet topic may span months.
+//     cutoff. A higher bound proves nothing: it also covers deleted records, and later ones up to the next entry of
+//     the index (indexBytes apart), which on a quiet topic may span months.
 //  2. If it was appended to since the cutoff, it stays without a closer look, unless it is cheap to read.
 //  3. If it was not, and none of it lies below clampFrom, it has expired.
 //  4. Otherwise its batches are read.
@@ -75,11 +75,11 @@ func (ret *Retention) expired(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int
 	gen := ret.live.generation // changes when the log is truncated
 	ret.live.mu.Unlock()
 	start := ret.live.logStart.Load()
-	if bound < cutoff || next <= start {
+	if bound < cutoff || next <= start { // case 1
 		return true, nil
 	}
 	cheapToRead := seg.Sealed && seg.Bytes <= indexBytes
-	if seg.LastAppend >= cutoff && !cheapToRead {
+	if seg.LastAppend >= cutoff && !cheapToRead { // case 2
 		return false, nil
 	}
 
@@ -88,7 +88,7 @@ func (ret *Retention) expired(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int
 		return false, err
 	}
 	if seg.LastAppend < cutoff && int64(seg.First) >= a.clampFrom {
-		return true, nil // none of its batches counts as newer than its append
+		return true, nil // case 3: none of its batches counts as newer than its append
 	}
 	return ret.expiredByBatches(l, seg, position{gen, max(start, int64(seg.First))}, next, cutoff, a.clampFrom)
 }
@@ -180,7 +180,7 @@ func (ret *Retention) SaveLastAppend() error {
 	s := ret.store.settings.Load()
 	ret.live.mu.Lock()
 	end := position{ret.live.generation, ret.live.state.end}
-	untimed := ret.live.state.untimedBelow > ret.live.logStart.Load()
+	untimed := ret.live.state.untimedBelow > ret.live.logStart.Load() // some batch may lack a usable timestamp
 	ret.live.mu.Unlock()
 	// There is nothing to do if the log is not open, has not changed since the last save, or is unusable.
 	if l == nil || end == ret.saved || ret.store.usable() != nil {
@@ -200,7 +200,7 @@ func (ret *Retention) SaveLastAppend() error {
 		return nil
 	}
 
-	if err := l.Checkpoint(); err != nil {
+	if err := l.Checkpoint(); err != nil { // the wal stores LastAppend
 		return ret.store.fail(err)
 	}
 	ret.saved = end

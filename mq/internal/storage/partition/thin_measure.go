@@ -10,7 +10,7 @@ import (
 // frees enough. Offsets do not tell how many bytes it would free: a few large records may lie among many small ones. So
 // a segment with removable offsets is read, and the measurement is cached until enough has changed to matter.
 //
-// The same reading finds the gaps, the offsets that are missing from the log already, for Thinner.Gaps.
+// The same reading finds the gaps, the offsets that the log lacks already. Followers remove their leader's gaps.
 
 // frameBytes is about what the wal adds to each batch.
 const frameBytes = 24
@@ -24,7 +24,7 @@ type thinSegment struct {
 // measurement is the result of reading a segment.
 type measurement struct {
 	bytes          int64         // the size of the segment at that time
-	from           int64         // its first offset that could be removable
+	from           int64         // none of its offsets below this was removable
 	removableCount int64         // how many of its offsets were removable
 	freed          int64         // about how many bytes their removal frees
 	perOffsetMax   int64         // the most that one more removable offset can add to freed
