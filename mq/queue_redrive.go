@@ -260,7 +260,7 @@ func (d *redriver) resendOrDrop(ctx context.Context, letters []*Record, newMarks
 	if err != nil {
 		return err
 	}
-	freeBefore := d.marksBytesMax - len(metadataBefore) // freeBytes has learned the limit if space is short
+	freeBefore := d.marksBytesMax - len(metadataBefore) // matters only below spareBytes, when freeBytes has set marksBytesMax
 	marksGrow := freeAfter < freeBefore                 // they may also shrink, when new marks close gaps
 	if freeAfter < spareBytes && marksGrow {
 		return fmt.Errorf("the letters of %s that are dealt with are too scattered to add those from %s on; redrive or drop older ones first: %w",

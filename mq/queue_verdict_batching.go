@@ -7,17 +7,15 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 )
 
-// verdictBatching lets a session send the verdicts of quick handlers together, since each request with verdicts costs
-// the broker a disk sync. There are two ways:
+// verdictBatching lets a session send the verdicts of quick handlers together. A verdict is a message's outcome: an
+// accept or a failure. Each request with verdicts costs the broker a disk sync. There are two ways to batch them:
 //
 //	the queue        the session                            until
 //	has a backlog    lingers: it sends no request at all    the fetched messages are handled, or lingerTimer fires
 //	is nearly empty  holds accepts back, but still fetches  acceptDelay has passed since it sent verdicts
 //
-// A failure or a call of Settle ends either wait.
-//
-// Neither wait applies during an isolation, in which the receiver runs only one message that may have crashed a process
-// before.
+// A failure or a call of Settle ends either wait. Neither applies if the user bounds the unsettled messages
+// (InFlightMax), or during an isolation, in which the receiver runs only one message that may have crashed a process.
 type verdictBatching struct {
 	lingerTimer   *time.Timer   // nil unless the session lingers
 	acceptDelay   time.Duration // how long accepts may be held, as the broker said with the last messages

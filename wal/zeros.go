@@ -52,15 +52,15 @@ func (l *Log) planZerosLocked(payloadBytes, records int) zeroPlan {
 		return zeroPlan{}
 	}
 	switch {
-	case !l.everAskedToSync:
+	case !l.everAskedToSync: // no syncs: zeroAhead
 		if shortRecords := payloadBytes/aheadStepLong < records; shortRecords { // below aheadStepLong on average
 			return zeroPlan{aheadLimit: l.segmentBytes}
 		}
-	case l.averageSyncBytes <= bulkSyncBytes: // small syncs
+	case l.averageSyncBytes <= bulkSyncBytes: // small syncs: preallocate
 		// The next step is about as long as the segment so far. A larger append would use it up at once.
 		payloadMax := min(max(l.writer.pos, preallocMin/2), preallocAppendMax)
 		return zeroPlan{preallocate: int64(payloadBytes) <= payloadMax}
-	case payloadBytes < longWriteBytes: // large syncs of small appends
+	case payloadBytes < longWriteBytes: // large syncs of small appends: zeroAhead
 		return zeroPlan{aheadLimit: l.segmentBytes}
 	}
 	return zeroPlan{}
@@ -78,7 +78,7 @@ func (l *Log) preallocate(w *writer) error {
 	if r, ok := w.f.(vfs.Reserver); ok {
 		_ = r.Reserve(end - s.fileSize) // the writes below report a full disk
 	}
-	return w.fillZeros(end, aheadStep)
+	return w.fillZeros(end, aheadStep) // here aheadStep is only the size of each write
 }
 
 // zeroAhead extends the file with zeros before a write of n bytes, where that pays.

@@ -10,12 +10,7 @@ import (
 
 // A server without data may have lost a disk with acknowledged writes, and its vote could elect a leader that lacks
 // them. So it normally votes only after a leader has synchronized it (R3). This file finds the two cases in which the
-// peers' Infos prove that the server has forgotten nothing.
-//
-// An Info is what a server says of its history in the handshake. Info.Voters lists the servers whose votes have ever
-// counted for that history, and is known only with the flag InfoVoters. InfoEmpty means no history, InfoPartial an
-// unfinished copy of one, and InfoConfigured that reconfiguration decides who votes. HoldsAll means that the server was
-// the sole voter, or that nobody has voted yet.
+// server can have forgotten no write. The proof is each peer's Info: what it says of its history in the handshake.
 
 // VoteExemption says why a server without data may vote before a leader has synchronized it.
 type VoteExemption uint8
@@ -30,8 +25,8 @@ const (
 // MayVoteWithoutData decides whether this server may vote without data. It needs the Info of every configured server,
 // since an absent one might hold writes that this server has forgotten.
 //
-// A newcomer votes for no candidate that is behind minVote. A server of a new ensemble follows no epoch up to
-// minVote.Epoch, because it may have accepted such an epoch and forgotten that.
+// With ExemptAsFirst, the server must follow no epoch up to minVote.Epoch, which it may have accepted and forgotten.
+// With ExemptAsNewcomer, it must vote for no candidate that is behind minVote, which may lack acknowledged writes.
 func MayVoteWithoutData(cfg *servercfg.Config, own *Info, peers map[zab.ServerID]*Info) (why VoteExemption, minVote zab.Vote) {
 	anyHasData := !own.Has(InfoEmpty)
 	var accepted uint32
@@ -57,16 +52,19 @@ func MayVoteWithoutData(cfg *servercfg.Config, own *Info, peers map[zab.ServerID
 	return ExemptAsNewcomer, holder.vote()
 }
 
-// findHolder returns the Info of a peer that certainly holds every acknowledged write, or nil. That peer is the
-// history's sole voter. If no server has voted yet, as after an import, it is the peer with the oldest history. peers
-// must have the Info of every other configured server.
+// findHolder returns the Info of a peer that certainly holds every acknowledged write, or nil. peers must have
+// every other configured server. Each Info lists in Voters the servers whose votes have ever counted for its history:
+//   - Nobody, as after an import: no write was acknowledged, so even the peer with the oldest history will do.
+//   - One peer, the same in all lists: every write needed its acknowledgement, so it is the holder.
+//   - Possibly several: each may lack writes, so there is no holder. That includes a list that is unknown (no
+//     InfoVoters), and a history in which reconfiguration decides who votes (InfoConfigured).
 func findHolder(cfg *servercfg.Config, peers map[zab.ServerID]*Info) *Info {
 	var first *Info  // among the peers with a history
-	var oldest *Info // among the peers for which HoldsAll is true
+	var oldest *Info // among the peers whose list names nobody, or only themselves (HoldsAll)
 	var namedVoters []zab.ServerID
 	for _, spec := range cfg.Servers {
 		info := peers[zab.ServerID(spec.ID)]
-		if spec.ID == cfg.ID || info.Has(InfoEmpty|InfoPartial) {
+		if spec.ID == cfg.ID || info.Has(InfoEmpty|InfoPartial) { // either flag: no history, or an unfinished copy
 			continue
 		}
 		first = cmp.Or(first, info)

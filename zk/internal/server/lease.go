@@ -14,12 +14,13 @@ import (
 // quorum confirm that it still leads, and responds. Every later leader begins after that confirmation, with fresh
 // timers. So no leader expires such a session within its timeout from the time at which the touch left.
 //
-// A connection's lease records these confirmations. A touch is a peer.Work, a message between servers outside of Zab,
-// of the kind WorkTouch, and the response is a WorkRenewed. Local sessions are known only to this server, and need no
-// leader.
+//  1. Whatever a client sends sets its connection's heardSinceTouch.
+//  2. touchSessions clears those flags, marks the connections' leases as unconfirmed, and sends a WorkTouch.
+//  3. The leader responds with a WorkRenewed, and onRenewed extends the leases.
+//  4. If no response comes, a lease becomes overdue, and a later touchSessions closes its connection.
 
-// confirmsTouches is put in the Session field of WorkFenced and WorkTouch by a sender that knows WorkRenewed. Earlier
-// releases leave that field zero, and ignore it.
+// confirmsTouches in the otherwise unused field Work.Session says that the sender knows WorkRenewed. Earlier releases
+// send 0. A touch carries it, and so does the leader's WorkFenced, from which this server sets legacyLeader.
 const confirmsTouches = 1
 
 var errNotRenewed = errors.New("zk: no leader has confirmed the session for two thirds of its timeout")
@@ -64,14 +65,14 @@ func (r *renewer) collectHeard(now time.Duration, hasLeader bool) (overdue []*co
 	r.front.publishMu.RLock()
 	defer r.front.publishMu.RUnlock()
 	for _, c := range r.front.clients {
-		if c.hasLocalSession.Load() { // touchLocals handles local sessions
+		if c.hasLocalSession.Load() { // only this server knows the session, and touchLocals has renewed it
 			continue
 		}
 		if c.heardSinceTouch.Load() {
 			r.addToTouch(c, now, hasLeader)
 		}
 		expectsConfirmation := !c.readOnly && !r.legacyLeader
-		if expectsConfirmation && c.lease.overdue(now, r.front.grace.Extend(c.timeout)) {
+		if expectsConfirmation && c.lease.overdue(now, r.front.grace.Extend(c.timeout)) { // only tests extend it
 			overdue = append(overdue, c)
 		}
 	}
@@ -85,7 +86,7 @@ func (r *renewer) addToTouch(c *conn, now time.Duration, hasLeader bool) {
 	case hasLeader:
 		c.heardSinceTouch.Store(false)
 		r.touched = append(r.touched, c.session)
-	case r.legacyLeader: // that leader is gone, but sendTouch extends the lease without a response
+	case r.legacyLeader: // it is gone, but never confirmed anyway: sendTouch goes on extending the lease
 		r.touched = append(r.touched, c.session)
 	}
 }

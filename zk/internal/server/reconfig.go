@@ -152,6 +152,7 @@ func (s *loop) proposeAsIs(m membership.Membership, e logentry.Envelope, decides
 		_, err := s.zab.Propose(tree.AppendTxn(logentry.AppendEnvelope(nil, e), &txn))
 		return err
 	}
+	// VersionConfig is a format of the envelope, which marks the entry as a change of membership.
 	_, err := s.zab.ProposeMembership(tree.AppendTxn(logentry.AppendEnvelopeVersion(nil, logentry.VersionConfig, e), &txn))
 	return err
 }
@@ -193,7 +194,7 @@ func (s *loop) correctMembership() {
 		return
 	}
 	if superseded := int64(s.zab.Memberships().Active.Version) != m.Version; superseded {
-		return
+		return // zab has another active configuration than s.members, and proposing m would undo it
 	}
 	m.AssignElectionPorts()
 	const decidesQuorum = true

@@ -39,7 +39,7 @@ type Salvaged struct {
 	Damage   []error        // empty if the directory is intact
 	Voters   []zab.ServerID // nil if unknown
 	Starts   bool           // Open succeeds in spite of the damage
-	Salvaged bool           // the directory holds the result of Keep, which no server has used yet
+	Salvaged bool           // an earlier salvage has finished its Keep, and no server has used the result yet
 
 	s           *Store
 	asideStamp  string // names the set-aside files to read; empty for the regular files
@@ -109,7 +109,7 @@ func (r *Salvaged) chooseFiles() error {
 	if r.Salvaged {
 		return nil // Keep has written the regular files
 	}
-	r.asideStamp = markers[0]
+	r.asideStamp = markers[0] // the oldest stamp
 	r.partlyMoved = slices.Contains(interrupted, markers[0])
 	return nil
 }

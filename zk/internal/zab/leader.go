@@ -10,11 +10,10 @@ import "math"
 //  3. It sends each learner the history and NEWLEADER (sync.go), and collects the ACKs (countSynced).
 //
 // The leader is then established. A learner that comes later takes the same steps alone. A learner is named by its
-// index in Peer.others (i, at), which is also its index in leading.learners.
+// index in Peer.others (i, at), which is also its index in leading.learners. The index self is the leader.
 //
-// A session here is not a client's: it is a nonce that a learner picks whenever it joins, so that both sides can ignore
-// older messages. FlagVoter, stored as VoterMark, says that a server has forgotten nothing that it acknowledged; a
-// wiped server lacks it. notify sends this server's state and vote, from which the receiver learns who leads.
+// In steps 1 and 2 a learner counts only if the configuration gives it a vote (isVoterAt), and it has forgotten nothing
+// that it acknowledged. A server stores the latter as VoterMark and sends it as FlagVoter, which sets learner.voter.
 
 // epochMax is the last epoch there is: zxids are signed.
 const epochMax = math.MaxInt32
@@ -91,11 +90,12 @@ func (p *Peer) onFollowerInfoWhileLooking(c *contact, m Message) {
 		p.tally()
 	}
 	if p.state == Looking {
-		p.notify(m.From, 0)
+		p.notify(m.From, 0) // sends this server's state and vote, with no extra flags
 	}
 }
 
-// stepFollowerInfo handles a learner's request for a session.
+// stepFollowerInfo handles a learner's request for a session. That is no client's session, but a nonce that the learner
+// picks whenever it joins, so that both sides can ignore older messages.
 func (p *Peer) stepFollowerInfo(c *contact, i int, m Message) {
 	switch {
 	case p.state == Looking:
@@ -311,8 +311,8 @@ func (p *Peer) sendUpToDate(i int) {
 }
 
 // onNotificationAsLeader handles a notification while leading. It tells a looking server who leads, or steps down if
-// that server is a better candidate or has accepted a later epoch. The exception is an established leader that still
-// has its quorum, against a server with a later epoch's history: the ensemble may have abandoned that epoch.
+// that server is a better candidate or has accepted a later epoch. But the ensemble may have abandoned that epoch, so
+// an established leader with a quorum stays if the sender's history is of a later epoch too (mayIgnoreLaterEpoch).
 func (p *Peer) onNotificationAsLeader(i int, m Message) {
 	if m.State != Looking {
 		return

@@ -38,9 +38,6 @@ import (
 //  1. It starts its ZooKeeper server, and waits until the ensemble has a leader.
 //  2. It becomes a member of the ensemble at its current address (join.go).
 //  3. It starts its broker, and then the loop that adds and removes nodes (maintain.go).
-//
-// The configuration lists the nodes either in Hosts or, as for KRaft, in Voters. Entries of Voters have no ports for
-// clients, so the node's own clients then begin at its broker's inter-broker listener.
 
 // Node implements mq.Node, except for its clients: a server of an ensemble, and a broker on it.
 //
@@ -84,12 +81,14 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	}
 	n.cfg.Broker.Owner = brokercfg.Owner{Token: rand.Text(), IsNode: n.isNode, RemoveNode: n.remove}
 	if n.cfg.FS == vfs.OS && n.cfg.inOneDir() {
-		n.cfg.Broker.Owner.Root = n.cfg.DataDir
+		n.cfg.Broker.Owner.Root = n.cfg.DataDir // the broker names it when it advises a repair
 	}
 	n.departures.Store(new(departures))
 	n.log, n.stopLog = loglimit.Wrap(n.cfg.Logger.With("node", cfg.ID))
 	n.ctx, n.cancel = context.WithCancelCause(context.Background())
-	if len(n.hosts) == 1 { // a pause of this process, as in a debugger, pauses the whole cluster and must expire nothing
+	// A pause of a lone node's process, as in a debugger, pauses the cluster and must expire nothing. Running is a
+	// clock that stands still meanwhile, and Holds says which brokers this node runs.
+	if len(n.hosts) == 1 {
 		n.cfg.Broker.Owner.Running = pause.Start(rand.Text(), memnet.Pace(n.cfg.Network), n.log)
 		n.cfg.Broker.Owner.Holds = func(id int32) bool { return id == n.cfg.Broker.BrokerID }
 	}
@@ -135,7 +134,7 @@ func (n *Node) start(ctx context.Context) error {
 	if err := n.becomeMember(ctx); err != nil {
 		return err
 	}
-	n.warnOfUnlistedVoters(warned) // the leader may have brought a newer configuration
+	n.warnOfUnlistedVoters(warned) // only of further ones, if the leader has brought a newer configuration
 	// If the data is a copy, its registrations still name the original's brokers, which this broker must not contact.
 	if err := n.awaitFormerBrokers(ctx); err != nil {
 		return err
@@ -237,7 +236,8 @@ func (n *Node) brokerOf(s zk.ServerSpec) int32 {
 	return int32(s.ID)
 }
 
-// ownListener returns the index of the listener that the node's own clients use.
+// ownListener returns the index of the listener that the node's own clients use. If the nodes are listed in Voters, as
+// for KRaft, and not in Hosts, the list has no ports for clients, so that is the inter-broker listener.
 func (n *Node) ownListener() int {
 	if cfg := n.Broker.Config(); len(n.cfg.Voters) > 0 {
 		return slices.IndexFunc(cfg.Listeners, func(l brokercfg.Listener) bool { return l.Name == cfg.InterBrokerListenerName })

@@ -81,7 +81,6 @@ func (g *Group) search(id string) (int, bool) {
 	return slices.BinarySearchFunc(g.sortedMembers, id, func(m *member, id string) int { return cmp.Compare(m.id, id) })
 }
 
-// add adds a member.
 func (g *Group) add(m *member) {
 	g.members[m.id] = m
 	i, _ := g.search(m.id)
@@ -190,7 +189,6 @@ func (g *Group) sessionTimeout(m *member) int64 {
 	return cmp.Or(g.settings().SessionTimeout, g.cfg.clampSessionTimeout(m.sessionTimeout), g.cfg.SessionTimeout)
 }
 
-// restartSession restarts a member's session.
 func (g *Group) restartSession(m *member) {
 	m.sessionDeadline = g.now + g.sessionTimeout(m)
 	m.overdueAt = 0 // cancels the report of a late heartbeat
@@ -258,7 +256,6 @@ func (g *Group) state() string {
 	return "Stable"
 }
 
-// describe describes the group.
 func (g *Group) describe() Description {
 	d := Description{Group: g.name, State: g.state(), Epoch: g.epoch, AssignmentEpoch: g.targetEpoch, Assignor: g.assignor()}
 	for _, m := range g.sortedMembers {

@@ -13,9 +13,9 @@ import (
 //     assignment becomes its target, and it must revoke any other partition that it still owns.
 //   - Downgrade: when only classic members remain, they are handed to a classic group, which rebalances.
 //
-// A single record switches the protocol in the log. The flags upgrading and downgrading order the writes around it:
-// the first holds the group's own record back for those of its members, and the second holds its tombstones back for
-// the classic group's record.
+// A single record switches the protocol in the log. Two flags make Groups.save order the writes around it:
+//   - upgrading: the members' records go first, and then the group's own record, which is the switch.
+//   - downgrading: the classic group's record, which is the switch, goes first, and then this group's tombstones.
 
 // migrant is a member of a classic group that is being upgraded.
 type migrant struct {

@@ -12,12 +12,12 @@ import (
 //
 //  1. At 12:10 the clock is set back to 11:10. The message would now wait for 80 more minutes instead of 20. Its record
 //     cannot be changed, so the leader "moves" it: it appends a copy with the timestamp 11:10 and a wait of 20 minutes.
-//  2. The new date may be the wrong one, in which case the clock is "slow". So the copy keeps the original due date,
-//     12:30, in a HeaderDue. That is its deadline.
+//  2. The step may be a mistake, which leaves the clock "slow": behind the true time. So the copy keeps the original
+//     due date, 12:30, in a HeaderDue. That is its deadline.
 //  3. At 11:15 the clock is corrected to 12:15. The copy, due at 11:30, seems overdue. So the leader moves it again
 //     before it delivers anything. It then waits for its remaining 15 minutes, or until its deadline if that is sooner.
 //
-// A message that was first sent under the slow clock has no deadline, since its due date was never right.
+// Observe detects case 1, and CheckDates case 3. Redate then starts the moves, and Remaining computes each copy's wait.
 //
 // Dates and waits are in milliseconds. A share.Date is the present date (Now) with a History, which knows the ranges of
 // dates that slow clocks have shown, and by how much each was wrong.
@@ -71,7 +71,7 @@ func (l *Levels) Remaining(r *batch.Record, date share.Date, level int64) (wait,
 	return wait, deadline
 }
 
-// deadlineOf returns a message's original due date, or share.Never if a slow clock has made that date wrong.
+// deadlineOf returns a message's original due date, or share.Never if it was first sent under a slow clock.
 func deadlineOf(r *batch.Record, due int64, date share.Date) int64 {
 	if kept := KeptDeadline(r); kept != share.Never { // the message was moved before
 		return kept
@@ -88,7 +88,7 @@ func (l *Levels) appendedAt(r *batch.Record, date share.Date, level int64) int64
 		return min(corrected, date.Now)
 	}
 	if clockSkippedWait(r, DueOf(r), date.Now) {
-		return date.Now
+		return date.Now // the size of the step is unknown, so the wait begins anew
 	}
 
 	// back is how far the clock has stepped back since the append. A timestamp in the future shows a step, and so does

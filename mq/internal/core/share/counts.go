@@ -31,7 +31,7 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 	for i := range p.entries {
 		e := &p.entries[i]
 		switch {
-		case e.phase == gone, e.cancelled && e.phase != locked:
+		case e.phase == gone, e.cancelled && e.phase != locked: // finished, or not held and never to be delivered again
 			continue
 		case e.fate.givesUp():
 			t.Dying++

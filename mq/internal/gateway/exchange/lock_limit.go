@@ -67,13 +67,13 @@ func (q *queue) checkLocks(ctx context.Context, user string) (mq.QueueInfo, erro
 	if err != nil || info.Locked == 0 {
 		return info, err
 	}
-	limit, err := b.topics.describeLockLimit(ctx, q.def.Topic)
+	limit, err := b.topics.describeLockLimit(ctx, q.def.Topic) // the group is named after the topic
 	if err != nil || int(info.Locked) < limit.value/2 {
 		return info, err
 	}
 
 	if limit.isDefault && limit.brokersUpgraded {
-		err := b.catalog.changeQueue(ctx, q, func(*znodeLock, *entry) error {
+		err := b.catalog.changeQueue(ctx, q, func(*znodeLock, *entry) error { // runs only if the queue still exists
 			return b.own.kafka.AlterGroupConfigs(ctx, q.def.Topic, mq.ConfigChange{Name: wideLocksKey, Value: strconv.Itoa(locksMax)})
 		})
 		cappedByOperator := errors.Is(err, mq.ErrInvalidConfig) // the brokers allow less than locksMax
@@ -112,7 +112,7 @@ func (s *source) watchLocksLocked() {
 		q.b.mu.Lock()
 		defer q.b.mu.Unlock()
 		q.nextLockCheck = time.Now().Add(lockCheckPeriod)
-		mustRepeat := err != nil && AsError(err).Fatal() // a refusal, as at the limit, is not fatal
+		mustRepeat := err != nil && AsError(err).Fatal() // the check itself has failed; the refusal at the limit is not Fatal
 		if !mustRepeat {
 			s.receivedAtCheck = received
 		}

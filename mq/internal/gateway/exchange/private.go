@@ -12,8 +12,8 @@ import (
 )
 
 // topicGuard keeps Kafka clients out of the gateways' private topics, which carry dead letters, delayed messages and
-// the relay. A client that could write them could publish with any user's rights. To close a topic is to give it a
-// setting under which wildcard ACLs do not apply to it.
+// what gateways relay to each other. A client that could write them could publish with any user's rights. To close a
+// topic is to give it a setting under which wildcard ACLs do not apply to it.
 type topicGuard struct {
 	*session
 	kafka  *mq.Client
@@ -44,7 +44,7 @@ func (g *topicGuard) start(letterTopics ...string) error {
 
 	err := protect()
 	if errors.Is(err, gateway.ErrBarred) { // the topics are closed to this gateway's own login
-		if others, _ := g.znodes.Count(g.ctx, topology.GatewaysDir); others > 0 {
+		if others, _ := g.znodes.Count(g.ctx, topology.GatewaysDir); others > 0 { // this one registers later
 			return err
 		}
 	}

@@ -90,9 +90,9 @@ func (s *source) settleLocked(all []*item, verdict error, waiter *Connection) {
 	if verdict != acceptVerdict {
 		s.unsavedReturns += len(all)                  // nothing newer is handed out until their return is saved
 		s.q.cachedCount = 0                           // the number of ready messages is unknown again
-		s.surplusUntil = time.Now().Add(giveBackTime) // by then the receiver has given back what no consumer took
+		s.surplusUntil = time.Now().Add(giveBackTime) // until then the receiver may hold messages that no consumer wants
 	}
-	s.account.Release(bytesOf(all))
+	s.account.Release(bytesOf(all)) // their share of the gateway's memory
 	waiter.beginSettlingLocked()
 	s.settlements = append(s.settlements, settlement{all, verdict, waiter})
 	if !s.settleRuns {
@@ -126,7 +126,7 @@ func (s *source) settle() {
 		s.unsavedReturns -= returned
 		if returned > 0 {
 			s.dispatchLocked()
-			s.q.recheckLimitLocked()
+			s.q.recheckLimitLocked() // the returned messages may have made the queue too long
 		}
 		b.mu.Unlock()
 	}

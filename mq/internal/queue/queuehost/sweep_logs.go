@@ -85,7 +85,7 @@ func (k *sweeper) findLogs(img *metadata.Image, all bool) {
 		k.findLogsOf(before.Topics.Get(name), img.Topics.Get(name), declared.of(name), reconfigured[name])
 	}
 
-	// 4. Keep a visit of all topics scheduled exactly while the list has logs. min replaces an earlier Never.
+	// 4. Schedule the next call with all set, unless one is due sooner. An empty list needs none.
 	k.findLogsAt = min(k.findLogsAt, k.s.now()+backoffMillisMax)
 	if len(k.logs) == 0 {
 		k.findLogsAt = share.Never
@@ -125,7 +125,7 @@ func (k *sweeper) findLogsOf(before, t *metadata.Topic, groups []string, reconfi
 func (k *sweeper) dropLog(part share.Part) {
 	if l := k.logs[part]; l != nil {
 		l.log.Unwatch(l)
-		k.s.idNeeds.drop(part) // which of its records the queues need to detect duplicates
+		k.s.idNeeds.drop(part) // the sweeper's note of which records the queues need to detect duplicates
 		delete(k.logs, part)
 	}
 }

@@ -31,8 +31,8 @@ func (r *rereadProgress) scheduleNext() {
 	r.offset = 0
 }
 
-// reread finds out whether the last replica in sync can be read again after an I/O error. There is no other replica to
-// copy from. It reports whether it has more to read at once.
+// reread finds out whether the last replica in sync can be read again after an I/O error. It reports whether it has
+// more to read at once.
 func (r *Repairer) reread(img *metadata.Image, d *damage) (more bool) {
 	progress := &d.reread
 	if !syserr.IO.InText(d.cause.Error()) { // after a restart the cause is known only as text
@@ -69,7 +69,8 @@ func (r *rereadProgress) step(p *Replica) (done bool, err error) {
 	}
 	for read := int64(0); read < repairStepBytes; {
 		if r.offset >= r.end {
-			r.offset = pastEnd // skip the newer records, or fast producers would keep this going
+			// Skip the newer records, or fast producers would keep this going.
+			r.offset = pastEnd // beyond any log's end, where Scrub checks the log's small files and returns io.EOF
 		}
 		next, n, err := p.Log.Integrity.Scrub(r.offset, scrubPieceBytes)
 		if errors.Is(err, io.EOF) {

@@ -9,9 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 )
 
-// A Snapshot is the saved form of a session, and the sizes here bound it. A subscription matches only records from its
-// start on: the offsets in From or, for partitions that had no leader at the time, the leader epochs in Epochs. A new
-// subscription may also be owed retained messages, and is listed in Session.awaiting until it has got them.
+// This file keeps a session's subscriptions, and counts the bytes that they add to a Snapshot, its saved form.
 
 // Subscriptions returns the subscriptions, sorted by filter.
 func (s *Session) Subscriptions() []*Subscription {
@@ -63,7 +61,7 @@ func (s *Session) Subscribe(sub *Subscription) {
 	s.plain = nil
 	s.startBytes += sub.From.StoredSize()
 	s.filterBytes += StoredSize(sub.Filter)
-	if sub.Retained != (Span{}) {
+	if sub.Retained != (Span{}) { // it is owed retained messages, and stays in awaiting until it has got them
 		s.awaiting = append(s.awaiting, sub)
 	}
 }
@@ -82,7 +80,8 @@ func (s *Session) Unsubscribe(filter string) bool {
 }
 
 // Takes reports whether the subscription accepts a message whose topic matches its filter. It refuses messages from
-// before its start and, with NoLocal, the client's own.
+// before its start and, with NoLocal, the client's own. The start is an offset in From or, for a partition that had no
+// leader at the time, a leader epoch in Epochs. Covers means that the message lies before that.
 func (sub *Subscription) Takes(m *Message, clientID string) bool {
 	earlier := sub.From.Covers(m.Position) || sub.Epochs.Covers(m.Position, m.Epoch)
 	echo := sub.NoLocal && m.Sender == clientID
