@@ -52,7 +52,7 @@ func (r *receiver) oldestRunningLocked(now time.Time) (oldest *lease, allSlow bo
 	for _, m := range r.members {
 		for _, s := range m.sessions {
 			for _, l := range s.leases {
-				if l.state != leaseHandedOut || !l.keptAlive() {
+				if l.state != leaseHandedOut || !l.keptAlive() { // a lock is kept alive while the program works on it
 					continue
 				}
 				allSlow = allSlow && now.Sub(l.handedOutAt) >= slowHandlerAge
@@ -86,5 +86,5 @@ func (r *receiver) warnOfSlowHandler(l *lease, age time.Duration, takesNoMore bo
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.watchHandlersAt = r.q.c.running().Now().Add(hungWarningPeriod)
+	r.watchHandlersAt = r.q.c.running().Now().Add(hungWarningPeriod) // running is the clock of the client's timeouts
 }

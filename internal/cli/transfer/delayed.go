@@ -51,7 +51,7 @@ func idOfMessage(m *mq.DelayedMessage) string { return fmt.Sprintf("%d/%d", m.Wa
 // isPrepared reports whether this run has set the topic up for copying or verifying.
 func (c *copier) isPrepared(topic string) bool { return c.topics[topic] != nil }
 
-// handoverOf returns the handover of a message that no cluster has delivered.
+// handoverOf returns the handover of an undelivered message. Its partition wraps around, as in a broker's delivery.
 func (c *copier) handoverOf(m *mq.DelayedMessage, id string) handover {
 	return handover{
 		ID: id, Topic: m.Topic, Partition: m.Partition % int32(len(c.topics[m.Topic].Partitions)), Digest: digestOf(&m.Record),
@@ -166,7 +166,7 @@ func (c *copier) reportDelayedLeft(m *mq.DelayedMessage, why string) {
 
 const whyNoDelays = "the target has no delayed messages; a copy after they are due takes them as records"
 
-// handOver writes messages to the handover table, and then to the target.
+// handOver writes messages to the handover table, and then to the target. c.workCtx lets it finish after a cancel.
 func (c *copier) handOver(messages []*mq.DelayedMessage) error {
 	c.beginStep("writing delayed messages to the target")
 	for _, m := range messages {
@@ -237,6 +237,7 @@ func (c *copier) recordOf(m *mq.DelayedMessage) *mq.Record {
 	h := c.journal.handovers.byID[idOfMessage(m)]
 	wait := max(h.Due-time.Now().UnixMilli()-1, 0) // a broker adds a millisecond
 	headers := slices.DeleteFunc(slices.Clone(m.Headers), func(h mq.Header) bool { return strings.HasPrefix(h.Key, delayPrefix) })
+	// withSendTime adds how long the message has waited in the source, which deduplication needs.
 	return &mq.Record{Topic: delayTopic, Key: m.Key, Value: m.Value, Headers: append(c.withSendTime(m, headers),
 		mq.Header{Key: headerOrigin, Value: []byte(c.journal.clusters.Source + "/" + h.ID)},
 		mq.Header{Key: headerTopic, Value: []byte(h.Topic)},

@@ -71,7 +71,7 @@ func (e *Ensemble) configure(ctx context.Context, cfg *Config) error {
 // setTimeouts gives a server the default timeouts of an ensemble in one process.
 func (e *Ensemble) setTimeouts(cfg *servercfg.Config) {
 	if e.hasDataDir && cfg.TickTime == 0 {
-		cfg.InitLimit = cmp.Or(cfg.InitLimit, diskInitLimit)
+		cfg.InitLimit = cmp.Or(cfg.InitLimit, diskInitLimit) // synchronizing with the leader takes several disk syncs
 	}
 	cfg.TickTime = cmp.Or(cfg.TickTime, TickTime)
 	cfg.SyncLimit = cmp.Or(cfg.SyncLimit, SyncLimit)
@@ -129,7 +129,7 @@ func (e *Ensemble) prepareDirs(cfg *Config) (isNew bool, err error) {
 	}
 
 	intactMajority := 2*len(maybeLost) < cfg.Servers
-	if intactMajority || hadOneVoter || cfg.Server.ReconfigEnabled {
+	if intactMajority || hadOneVoter || cfg.Server.ReconfigEnabled { // with Reconfig, the empty ones may be joining
 		return false, nil
 	}
 	return false, fmt.Errorf("zk: the directories of the servers %v are empty, and those of the others are no majority of %d: an ensemble grows by Client.Reconfig", maybeLost, cfg.Servers)
@@ -174,7 +174,7 @@ func publishedAddress(endpoint servercfg.Endpoint) (host, address string) {
 }
 
 // markNew durably marks all directories as new before any server starts. Otherwise a crash during the start would
-// leave empty directories that look like lost disks. An ensemble of one is not marked.
+// leave empty directories that look like lost disks. A sole server needs no mark: if it is empty, all are.
 func (e *Ensemble) markNew() error {
 	if len(e.members) == 1 {
 		return nil

@@ -12,8 +12,8 @@ import (
 
 // The loop is the goroutine that runs the server's part of Zab. Other goroutines reach it through a mailbox of events.
 
-// smallBatchMax is the largest batch whose output its producer writes to the socket itself. A larger batch goes to the
-// writer goroutine, which can add the output that arrives until it runs.
+// A goroutine that has handled at most smallBatchMax events or requests writes their output to the socket itself. After
+// more, it leaves that to the connection's writer goroutine, which can combine it with later output.
 const smallBatchMax = 1
 
 // eventKind is the type of an event. The comments name the fields that each kind sets.
@@ -40,7 +40,8 @@ type event struct {
 }
 
 // submission is a request that only the leader can decide: a write or a sync. It stays in the server's table until its
-// outcome is known, across elections too. A request that was certainly not proposed is submitted again (R7).
+// outcome is known, across elections too. A request that was certainly not proposed is submitted again
+// (R7 in .github/IDS.md).
 type submission struct {
 	kind        peer.WorkKind // peer.WorkWrite, WorkSync or WorkReconfig
 	seq         uint64        // set by the loop

@@ -82,7 +82,7 @@ func newServer(cfg servercfg.Config) *loop {
 		stopLog:   stopLog,
 		done:      make(chan struct{}),
 	}}
-	s.end = s.Close
+	s.end = s.Close // called when the server fails
 	s.status.Store(&stats.ServerStatus{ID: cfg.ID, State: "looking"})
 	if len(cfg.Servers) > 1 {
 		s.stats.Lookings.Store(1) // counts the election with which it starts
@@ -92,7 +92,7 @@ func newServer(cfg servercfg.Config) *loop {
 	s.front.attachTestHooks(s.expireNow)
 	s.disk = &diskWriter{
 		env:      s.env,
-		queue:    make(chan diskWrite, 2),
+		queue:    make(chan diskWrite, 2), // one write of Zab, and one other task
 		watchdog: diskhealth.NewWatchdog(stallLimit, s.onLoopStuck),
 		reserves: space.Open(cfg.FS, cfg.DataDir, cfg.DataLogDir, func() int64 { return snapshot.EstimateBytes(s.tree.Load()) }),
 	}
@@ -134,7 +134,7 @@ func (s *loop) initLoop() {
 		Date:    func() int64 { return min(s.leaderTime(), s.wallClock.Earliest()) },
 		Propose: s.proposeInternal,
 	})
-	s.leases = renewer{front: s.front, hasLeader: s.hasLeader, submit: s.submitTouch}
+	s.leases = renewer{front: s.front, hasLeader: s.hasLeader, submit: s.submitTouch} // keeps the clients' sessions alive
 	s.snapshots = snapshotter{env: s.env, disk: s.disk, digests: s.digests, fail: s.fail}
 	s.spaceGuard = spaceGuard{env: s.env, disk: s.disk, connected: func(id zab.ServerID) bool { return s.peers.Link(id).IsConnected() }}
 }
@@ -147,7 +147,7 @@ func (s *loop) start() {
 		s.peers.Connect(spec, authoritative)
 	}
 	s.Listeners.AcceptPeers() // before the loop, which may move the listeners
-	s.goroutines.Go(s.scrub)
+	s.goroutines.Go(s.scrub)  // keeps reading the server's files, to find damage
 	s.goroutines.Go(s.disk.run)
 	s.goroutines.Go(func() {
 		defer close(s.disk.queue)

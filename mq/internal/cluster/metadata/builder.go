@@ -41,7 +41,7 @@ type Builder struct {
 	reports      map[int32]zklayout.Report
 	reportsDirty bool
 	copied       copiedParts
-	security     securityChanges
+	security     securityChanges // the state of putSecurity and finishSecurity, which handle ACLs and client configs
 }
 
 // copiedParts says which parts of the last image have been copied for the next one, and so may be changed in place.
@@ -245,7 +245,7 @@ func (b *Builder) putOther(ref zklayout.Ref, n *Node) error {
 		if b.image.Features[ref.Broker] != inc.Features {
 			b.writableFeatures()[ref.Broker] = inc.Features
 		}
-	case zklayout.KindSuspicion:
+	case zklayout.KindSuspicion: // a registered broker is taken for dead
 		s, err := zklayout.DecodeSuspicion(n.Data)
 		if err != nil {
 			return err
@@ -255,13 +255,13 @@ func (b *Builder) putOther(ref zklayout.Ref, n *Node) error {
 		return b.putReport(ref.Broker, n.Data)
 	case zklayout.KindDeleteTopic:
 		b.writableDeleting()[ref.Topic] = true
-	case zklayout.KindTombstone:
+	case zklayout.KindTombstone: // marks a deleted topic
 		t, err := zklayout.DecodeTombstone(n.Data)
 		if err != nil {
 			return err
 		}
 		b.writableTombstone(ref.ID).Tombstone = t
-	case zklayout.KindTombstoneConfirm:
+	case zklayout.KindTombstoneConfirm: // a broker has deleted its data of that topic
 		b.writableTombstone(ref.ID).Confirmed[ref.Broker] = true
 	case zklayout.KindBrokerConfig:
 		c, err := zklayout.DecodeConfig(n.Data)
@@ -383,7 +383,7 @@ func (b *Builder) setGroupConfig(entity string, c *groupConfig) {
 	next.groupNameBytes += (hashtrie.Len(next.groupConfigs) - before) * len(entity) // the difference is -1, 0 or 1
 }
 
-// writableTombstone returns a copy of a tombstone that the next image owns.
+// writableTombstone returns the next image's own copy of a tombstone.
 func (b *Builder) writableTombstone(id zklayout.ID) *Tombstone {
 	m := b.writableTombstones()
 	t := &Tombstone{Confirmed: map[int32]bool{}}

@@ -44,7 +44,7 @@ type Partition interface {
 	// AppendMarker writes a transaction marker, and calls done when it is replicated. strict says that each transaction
 	// has its own producer epoch (KIP-890), by which a repeated marker is recognized.
 	AppendMarker(producer int64, epoch int16, m batch.Marker, strict bool, done func(kerr.Code))
-	// Join checks that a batch may be part of its producer's transaction in this partition. AppendTxn then appends it.
+	// Join checks that this partition is in a batch's transaction, or adds it (Txn.Add). AppendTxn then appends.
 	Join(t *Txn, done func(Joined))
 	AppendTxn(j Joined, records []byte, budget *codec.Budget, acks int16, done func(AppendResult))
 	// Read appends record batches to dst for a consumer or a follower.
@@ -160,7 +160,7 @@ type ReadResult struct {
 	Aborted []batch.AbortedTxn
 	// Regions are the file regions of the result, in order, if Read.Regions allows them. Committed reads have none.
 	Regions []FileRegion
-	// Erased tells a follower that tombstones may be missing below this offset. It is 0 if the follower missed none.
+	// Erased is 0, or the offset below which compaction may have removed tombstones that the follower has not fetched.
 	Erased int64
 	// Producers is the producer state below the log start offset, for a follower that may have to start its log anew.
 	Producers []byte
@@ -185,8 +185,8 @@ type FileRegion struct {
 	From    io.WriterTo
 }
 
-// EndsFetch reports whether a leader's response for a partition ends the follower's outstanding fetch of it, so that
-// the follower must send its next position. Between our brokers, SnapshotID.EndOffset carries ReadResult.Erased.
+// EndsFetch reports whether a follower must send its next position in a partition. Until such a response, its fetch
+// stays open at the leader. Between our brokers, SnapshotID.EndOffset carries ReadResult.Erased.
 func EndsFetch(p *kmsg.FetchResponseTopicPartition) bool {
 	return len(p.RecordBatches) > 0 || p.ErrorCode != 0 || p.DivergingEpoch.Epoch >= 0 || p.SnapshotID.EndOffset > 0
 }

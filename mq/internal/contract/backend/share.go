@@ -26,7 +26,6 @@ type ShareMembers interface {
 	Agree(ctx context.Context, group, member string, own *share.ReceiverConfig) (share.Agreement, Outcome)
 	// Renew extends a member's session, and returns true, if its heartbeat would change nothing and bring no news.
 	Renew(share.Renewal) bool
-	// ShareSettings returns a group's settings.
 	ShareSettings(group string) *share.Settings
 	// DescribeShare describes a share group, or returns GroupIDNotFound.
 	DescribeShare(group string) (consumergroup.Description, kerr.Code)
@@ -41,12 +40,12 @@ type ShareStates interface {
 	Serve(c *share.Call, done func(share.Response))
 	// Call sends a call to its store on whichever broker, and retries until ctx ends.
 	Call(ctx context.Context, c *share.Call) share.Response
-	// End returns a partition's high watermark, or -1 if its leader does not respond.
+	// End returns where a partition ends for consumers: its high watermark, or -1 if its leader does not respond.
 	End(ctx context.Context, part share.Part) int64
-	// AdmitSource returns None if a client may have a group consume a topic, whose records can then become dead
-	// letters.
+	// AdmitSource returns None if a client may have a group consume a topic. That needs a check of its own, because the
+	// brokers then copy the topic's failed records to the group's dead-letter topic.
 	AdmitSource(ctx context.Context, group string, topic zklayout.ID, rights Rights) kerr.Code
-	// QueryNeeds returns what the groups and delayed messages on this broker still need of some topics.
+	// QueryNeeds returns which records of some topics this broker's groups and delayed messages still need.
 	QueryNeeds(q *share.NeedsQuery) *share.Needs
 	// Counts counts the unfinished records in the partitions that this broker serves to members of a group.
 	Counts(group string) map[share.Part]share.Counts
@@ -60,14 +59,15 @@ type QueueAdmin interface {
 
 // Queues delivers the records of the partitions that the broker leads to share groups, and holds delayed messages.
 type Queues interface {
-	// Begin advances a share session and applies the request's acknowledgements. On success the caller must call End.
+	// Begin advances a share session and applies the request's acknowledgements. It returns an exchange: the request in
+	// progress, through which the caller fetches records. On success the caller must call ShareExchange.End.
 	Begin(r *ShareRequest) (ShareExchange, kerr.Code)
 	// Disconnected ends the sessions whose last request came over a connection. If the broker has closed it because of
 	// its own failure, the locks that can be reclaimed stay.
 	Disconnected(conn any, brokerFailed bool)
 	// Drop is Disconnected for one member's session.
 	Drop(conn any, group, member string)
-	// CheckDelayed checks a client's batch for delay.Topic. It returns the zero value if the batch may be appended.
+	// CheckDelayed checks a client's batch of delayed messages. The zero result means that it may be appended.
 	CheckDelayed(records []byte, rights Rights) AppendResult
 }
 
@@ -105,7 +105,7 @@ type ShareRequest struct {
 
 	// Rights are checked for each partition, because a session remembers topics that the request does not name.
 	Rights Rights
-	// Waiter is woken when the exchange (see ShareExchange) may be able to proceed.
+	// Waiter is woken when the request's exchange may be able to proceed.
 	Waiter *Waiter
 	// Ended is nil, or an exchange whose response has been sent. Begin may reuse its memory.
 	Ended ShareExchange
@@ -122,11 +122,10 @@ type ShareRequest struct {
 	Reclaims []share.Reclaim // asks for the locks that the member had from an earlier leader
 
 	// The remaining fields are results, which Begin and the exchange set.
-	Outcomes  []int32         // one for each of Reclaims; a leader epoch means that the lock is granted
+	Outcomes  []int32         // for each of Reclaims: the granting leader's epoch, ReclaimRefused or ReclaimLater
 	Notice    share.Notice    // facts about the queue for which Kafka's protocol has no field
 	Cancelled []share.Reclaim // the member's locked records that were cancelled
-	// Paused points to the time until which a quota withholds records from the session. Begin sets the pointer, and
-	// the caller stores the time, which lasts across the session's requests.
+	// Paused points into the session. The caller keeps there the uptime until which a quota withholds records.
 	Paused *atomic.Int64
 }
 
@@ -153,7 +152,7 @@ type ShareResult struct {
 	Code, AckCode kerr.Code
 	AckMessage    string
 	Expiring      bool  // a record may have a time to live
-	ClockLag      int64 // the most by which a slow clock has made such a record seem older, in milliseconds
+	ClockLag      int64 // the most by which a slow clock has dated such a record too early, in milliseconds
 	Reclaimable   bool  // the locks can outlive this leader
 	LeaderEpoch   int32 // in which the records were acquired
 	Records       []byte

@@ -25,11 +25,11 @@ func (c *Controller) placeReplicas(spec placement.Spec) [][]int32 {
 	if len(preferred) == 0 {
 		preferred = available
 	}
-	fallback := without(available, preferred)
-	if spec.Replicas > len(available) {
+	fallback := without(available, preferred) // those whose disks or links fail
+	if spec.Replicas > len(available) {       // add those that are down
 		fallback = slices.DeleteFunc(without(c.knownBrokers(), preferred), c.isBeingRemoved)
 	}
-	if spec.Replicas > len(preferred)+len(fallback) {
+	if spec.Replicas > len(preferred)+len(fallback) { // add those that are being removed
 		fallback = without(c.knownBrokers(), preferred)
 	}
 	if len(preferred) == 0 || spec.Replicas > len(preferred)+len(fallback) {
@@ -38,7 +38,7 @@ func (c *Controller) placeReplicas(spec placement.Spec) [][]int32 {
 
 	spec.Brokers = preferred
 	spec.Racks = c.racks(preferred)
-	spec.Dead = fallback
+	spec.Dead = fallback // used only for the replicas that spec.Brokers cannot hold
 	return placement.RoundRobin(spec, c.cfg.Rand)
 }
 

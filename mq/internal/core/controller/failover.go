@@ -18,14 +18,14 @@ import (
 //  3. If it is the controller that refuses, the refused broker suspects and replaces it (replaceController).
 //  4. A suspected broker that is alive refutes the suspicion (Refute, noteISRRejoins).
 //
-// So a suspicion may be wrong. Safety does not depend on it: the elections are clean ones, fenced by leader epoch and
-// controller epoch.
+// So a suspicion may be wrong. That is safe: the elections are clean ones, fenced by leader epoch and controller epoch.
+// Step 3 also replaces a "sick" controller: one that runs, but whose disk or links fail, by the brokers' reports.
 
 // dialsToSuspect is how many dials in a row must be refused.
 const dialsToSuspect = 2
 
-// RefuteMillis is how long a suspected broker waits before it declares that it is alive. Its port does refuse
-// connections, so its partitions should move first. A suspected broker that stays silent for twice as long is dead.
+// RefuteMillis is how long a suspected broker that is alive waits before it refutes. Others cannot connect to it, so
+// its partitions should move first. A suspicion that lasts twice as long is "confirmed": the broker counts as dead.
 const RefuteMillis = 1000
 
 // Peer is one registration of a broker.
@@ -52,7 +52,7 @@ type failover struct {
 
 	failoverDirty         bool // planFailover must run again
 	writingFailover       bool // a write of planFailover is in flight
-	refusedFailoverWrites int  // by ZooKeeper, since a broker or a suspicion last changed
+	refusedFailoverWrites int  // multis that ZooKeeper has rejected, since a broker or a suspicion last changed
 }
 
 // contact holds a broker's registration and the results of dialing that broker.
@@ -61,8 +61,8 @@ type contact struct {
 	session   int64
 
 	// An accepted dial clears the three fields below.
-	refusedInARow      int  // the reason for a suspicion; a failed dial clears it too
-	refusedSinceAccept bool // some dial was refused; see mayBeCutOff
+	refusedInARow      int  // dialsToSuspect of them cause a suspicion; DialFailed clears it too
+	refusedSinceAccept bool // some dial was refused; DialFailed does not clear it
 	// refusalsIgnored prevents flapping and mutual accusations: the contact's refusals cause no new suspicion once
 	//   - any broker has suspected the contact (planFailover, failoverDone);
 	//   - the contact has won an election although it refuses this broker (noteElected); or
@@ -70,9 +70,8 @@ type contact struct {
 	refusalsIgnored bool
 }
 
-// suspicion is a znode below /brokers/suspicions. It holds until the suspected registration ends, or until the broker
-// refutes it by a sign of life. One that has held for twice RefuteMillis is confirmed: the broker has proved dead.
-// The controller has no clock, so it measures that age by the times that Dialed is given.
+// suspicion is a znode below /brokers/suspicions. It holds until the suspected registration ends, or the broker refutes
+// it. The controller has no clock, so Dialed, which is given the time, measures its age and confirms it.
 type suspicion struct {
 	incarnation int64
 	returned    map[TopicPartition]bool // the ISRs that the suspected broker has rejoined
@@ -167,8 +166,9 @@ func (c *Controller) shouldSuspect(broker int32) bool {
 }
 
 // mayBeCutOff reports whether a firewall may be making all others refuse this broker. If it suspected them all, it
-// would be the only member of every ISR, and nobody could take over from it. So it raises one suspicion at a time: the
-// next must wait until each broker whose refusals it ignores has accepted a connection again, or has proved dead.
+// would be the only member of every ISR, and nobody could take over from it. So it raises one suspicion at a time. Say
+// brokers 2 and 3 both refuse. It suspects 2, which sets refusalsIgnored for 2. It may suspect 3 only when 2 has
+// accepted a connection again, or the suspicion of 2 is confirmed.
 func (c *Controller) mayBeCutOff() bool {
 	return slices.ContainsFunc(c.watched, func(p Peer) bool {
 		k := c.contacts[p.Broker]
@@ -198,7 +198,7 @@ func (c *Controller) brokerChanged(broker int32) {
 	c.refusedFailoverWrites = 0
 	c.out.Watch = c.out.Watch || broker == c.cfg.Broker // tells the caller to look at Suspected again
 	c.enqueueBroker(broker)
-	c.diagnose() // decides again which brokers are sick: alive, but with a failing disk or failing links
+	c.diagnose() // decides again which brokers are sick
 }
 
 // noteISRRejoins refutes the suspicion of a broker that a leader has let back into the same ISR twice. One return
@@ -277,7 +277,7 @@ func (c *Controller) isController(b int32) bool {
 func (c *Controller) updateWatched() {
 	var peers []Peer
 	for _, b := range slices.Sorted(maps.Keys(c.liveIncarnations)) {
-		// The features are in the incarnation znode, of which only the former registration's version may be known yet.
+		// Each registration writes its features to the incarnation znode, whose data version is the incarnation.
 		featuresStale := int64(c.znodeVersions[zklayout.IncarnationPath(b)].version) < c.liveIncarnations[b]
 		if !c.candidate || !c.features[b].Failover || featuresStale {
 			peers = nil
@@ -319,7 +319,6 @@ func (c *Controller) planSuspicions() {
 	}
 }
 
-// suspicionOp is the operation that records a suspicion.
 func (c *Controller) suspicionOp(p Peer) zklayout.Op {
 	path := zklayout.SuspicionPath(p.Broker)
 	data := zklayout.EncodeSuspicion(zklayout.Suspicion{Incarnation: p.Incarnation, By: c.cfg.Broker})

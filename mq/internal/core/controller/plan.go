@@ -29,7 +29,7 @@ const refusalsMax = 8
 // planQueued plans the queued topics and partitions until Config.WritesMax writes are in flight.
 func (c *Controller) planQueued() {
 	if len(c.tombstoneQueue) > 0 {
-		c.planTombstones()
+		c.planTombstones() // the znodes that tell brokers of deleted topic ids
 	}
 	// Requests that await their replies may proceed for the topics that have changed since the last check.
 	if c.hasRequests() {
@@ -58,7 +58,7 @@ func (c *Controller) plan(t *topic, partition int32) {
 	}
 	switch {
 	case t.deleting || (t.exists && c.znodeExists(zklayout.TombstonePath(t.value.ID))):
-		// A tombstone tells brokers that a topic id is deleted. Those that have seen it may have deleted their data.
+		// Brokers that have seen the tombstone may have deleted their data, so the deletion must go on.
 		c.planDeletion(t)
 	case !t.exists:
 		c.forgetTopic(t)
@@ -212,7 +212,7 @@ func (c *Controller) enqueueAll() {
 
 // enqueueBroker queues everything affected by a broker's death or return, starting with the partitions that it leads.
 func (c *Controller) enqueueBroker(broker int32) {
-	c.recheckAll()
+	c.recheckAll() // any pending request may now proceed
 	if !c.role.Active {
 		return
 	}

@@ -14,20 +14,19 @@ import (
 // The receivers of one queue may be configured differently, as during a deploy. Each sends its ReceiverConfig with its
 // heartbeats. The group's coordinator combines them (registry.go), and responds with an Agreement.
 
-// receiverConfigBytesMax bounds the text of a ReceiverConfig.
 const receiverConfigBytesMax = filterBytesMax + 2<<10
 
 // ReceiverConfig is what one receiver asks of its queue. Times are in milliseconds.
 type ReceiverConfig struct {
-	// Topic is the topic of priority 0. The receiver config holds for the topics of all priorities.
+	// A queue has a topic for each priority. Topic is that of priority 0, and the config holds for all of them.
 	Topic  string `json:"topic"`
 	Filter Filter `json:"filter,omitzero"`
 	Guarantees
 	Limits
-	// Declares makes a heartbeat an explicit declaration of the queue. It is never stored.
+	// Declares marks the heartbeat of mq.Queue.Declare, which configures a queue without receiving. It is never stored.
 	Declares bool `json:"declares,omitempty"`
-	// Placeholder sets up a queue that has had no receiver yet, without a filter or guarantees (placeholder.go).
-	// Earlier releases ignore the field, and take the heartbeat for a declaration.
+	// Placeholder comes from a purge or a cancellation, which must set up a queue that has had no receiver yet. It asks
+	// for no filter or guarantee (placeholder.go). Earlier releases ignore the field, and see a declaration.
 	Placeholder bool `json:"placeholder,omitempty"`
 }
 
@@ -48,7 +47,7 @@ func (g Guarantees) with(h Guarantees) Guarantees {
 	return Guarantees{g.Ordered || h.Ordered, g.DurableLocks || h.DurableLocks, window, fixed}
 }
 
-// Limits are the settings that receivers write themselves, under their own rights. A zero field asks for nothing.
+// Limits are group settings that each receiver stores itself, with its own ACL rights. A zero field asks for nothing.
 type Limits struct {
 	DeliveriesMax int    `json:"deliveriesMax,omitempty"` // negative: no limit
 	LockDuration  int64  `json:"lockMs,omitempty"`
@@ -75,14 +74,13 @@ type Agreement struct {
 	// Limits combines the limits of all running receivers. Its DeadLetters is the group's dead-letter topic, or empty
 	// if no receiver names that topic.
 	Limits
-	// Plain reports a member without a receiver config, which may have overwritten the limits.
+	// Plain reports a member that sends no receiver config, such as another client. It may have overwritten the limits.
 	Plain bool `json:"plain,omitempty"`
-	// Unset reports that the settings which every receiver writes at its start have been deleted, or that a member
-	// without a receiver config has lowered the limits.
+	// Unset asks the receiver to store its group settings again: they were deleted, or a plain member has lowered them.
 	Unset bool `json:"unset,omitempty"`
-	// KeepsFinished reports that the topic of some priority lacks KeyDeleteFinished.
+	// KeepsFinished reports that the topic of some priority is not set to delete finished messages (KeyDeleteFinished).
 	KeepsFinished bool `json:"keepsFinished,omitempty"`
-	// Differences names the fields of QueueConfig about which the running receivers disagree.
+	// Differences names the fields of mq.QueueConfig about which the running receivers disagree.
 	Differences string `json:"differences,omitempty"`
 	// Levels is the number of priorities that have a topic.
 	Levels int `json:"levels"`
@@ -114,7 +112,7 @@ func ParseReceiverConfig(b []byte) (*ReceiverConfig, error) {
 	if config.Topic == overflowTopic { // reserved for the entry that sums up what does not fit into a Registry
 		return nil, fmt.Errorf("%q is not the name of a topic", config.Topic)
 	}
-	if config.Placeholder { // it needs the rights of a declaration; its other fields are meant for earlier releases
+	if config.Placeholder { // drop the fields meant for earlier releases; Declares demands AlterConfigs on the group
 		config = &ReceiverConfig{Topic: config.Topic, Declares: true, Placeholder: true}
 	}
 	return config, config.check()
@@ -133,7 +131,7 @@ func (c *ReceiverConfig) check() error {
 
 // ID identifies a receiver config. It is never 0.
 func (c ReceiverConfig) ID() uint64 {
-	c.Declares = false
+	c.Declares = false // it describes the heartbeat, not the config
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(JSON(&c)))
 	return max(h.Sum64(), 1)

@@ -18,10 +18,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
 )
 
-// This file wires a Host together. Each part gets the shared values (env), the registry of open replicas, and functions
-// for what it needs from other parts. A function named …Soon only wakes another goroutine; applySoon wakes the loop
-// that applies the cluster's metadata to the replicas. Packages repair, upkeep and health do not know Replica, so the
-// rest of the file adapts it to their interfaces. A replica's core is its pure state machine, a replicastate.Replica.
+// New wires a Host together. Each part gets the shared values (env), the registry of open replicas, and functions for
+// what it needs from other parts. A function named …Soon only wakes another goroutine; applySoon wakes the loop that
+// applies the cluster's metadata to the replicas. The rest of the file adapts Replica to other packages' interfaces.
 
 // New returns a host without replicas, which works until ctx ends.
 func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *peer.Dialer, view *zksession.View) *Host {
@@ -35,23 +34,24 @@ func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *p
 	dirs.PackWhen(h.shouldPack) // decides which replicas share one journal instead of having their own files
 
 	h.fetchers = newFetcherPool(fetchConfig{env: e, dialer: dialer, ticks: &h.ticks, throttle: newThrottle(cfg, view.Image, brokercfg.FollowerThrottle)})
-	h.states = &stateReader{env: e, wake: make(chan struct{}, 1)}
+	h.states = &stateReader{env: e, wake: make(chan struct{}, 1)} // reads partitions' states from ZooKeeper
 	// Forgotten topics have files here, but the ensemble did not know them at the start.
 	h.forgotten = &forgottenTopics{image: view.Image}
-	h.watermarks = &watermarkFiles{env: e, replicas: replicas, forgotten: h.forgotten}
+	h.watermarks = &watermarkFiles{env: e, replicas: replicas, forgotten: h.forgotten} // saves the high watermarks
 	// Relaxed topics acknowledge records before they are synced.
 	h.relaxed = &relaxedTopics{env: e, replicas: replicas, applySoon: h.wakeUp}
 	h.deleter = &deleter{env: e, replicas: replicas, watermarks: h.watermarks, release: h.release, applySoon: h.wakeUp}
 	h.trust = &trustCheck{env: e, replicas: replicas} // leaves the ISRs for which the broker's data may be incomplete
 
-	// repairs and offline need each other, so AmendSoon looks h.offline up at each call.
+	// repairs mends damaged logs, offline reports them to the controller, and reopener retries failed ones. repairs is
+	// built before offline, so AmendSoon looks h.offline up at each call.
 	h.repairs = repair.New(ctx, repair.Config{
 		Broker: cfg, Dirs: dirs, Image: view.Image, Session: e.repairSession, Find: replicas.findForRepair,
 		AmendSoon: func() { h.offline.updateSoon() }, ApplySoon: h.wakeUp, Finished: h.finishedOffsets,
 	})
 	h.offline = &offlineReporter{env: e, replicas: replicas, repairs: h.repairs, wake: make(chan struct{}, 1)}
 	h.reopener = &reopener{env: e, replicas: replicas, repairs: h.repairs, offline: h.offline, applySoon: h.wakeUp, openFailed: make(chan struct{}, 1)}
-	h.moves = &mover{
+	h.moves = &mover{ // moves replicas between data directories
 		env: e, replicas: replicas, watermarks: h.watermarks, repairing: h.repairs.Pending, reportSoon: h.offline.updateSoon, applySoon: h.wakeUp,
 		wake: make(chan struct{}, 1), lock: make(chan struct{}, 1),
 	}
@@ -60,7 +60,7 @@ func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *p
 	h.watchdog = health.New(ctx, health.Config{
 		Broker: cfg, Dirs: dirs, Dialer: dialer, View: view, Pace: e.pace, Go: e.wg.Go,
 		Replicas: replicas.forHealth, Fetchers: h.fetchers.progress,
-		DiskResumed: h.ChangedAll,           // applyPartition has skipped the replicas on that disk
+		DiskResumed: h.ChangedAll,           // applies the metadata again, which skipped the hung disk's replicas
 		Disconnect:  func() { h.Unblock() }, // closes all connections, since some may wait for a hung disk
 	})
 	h.upkeep = upkeep.New(ctx, upkeep.Config{
@@ -69,16 +69,16 @@ func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *p
 		Queues:          func() upkeep.Queues { return h.Queues },
 		AfterCheckpoint: func() {
 			h.watermarks.saveIfDirty()
-			h.relaxed.syncHardened() // the topics that are no longer relaxed
+			h.relaxed.syncHardened() // syncs the topics that are no longer relaxed
 		},
 	})
 
-	h.supervisor = &dirSupervisor{
+	h.supervisor = &dirSupervisor{ // takes failed data directories out of use, and brings them back
 		env: e, replicas: replicas, repairs: h.repairs, offline: h.offline, trust: h.trust, deleter: h.deleter, loop: h,
 		saveWatermarks: h.watermarks.save, stopFetchers: h.fetchers.closeDir, shrinkLogs: h.upkeep.Shrink,
 		moveSoon: func() { wake.Up(h.moves.wake) },
 	}
-	h.services = &services{
+	h.services = &services{ // all that a Replica can reach outside itself
 		env: e, hooks: &h.Hooks, ticks: &h.ticks, upkeep: h.upkeep, repairs: h.repairs, watermarks: h.watermarks,
 		assignFetcher: h.fetchers.assign, readState: h.states.add, reopenLater: h.reopener.add,
 		reportOffline: h.offline.updateSoon, wakeRequests: replicas.wakeWaiters,
@@ -117,6 +117,7 @@ func (r *registry) forHealth() []health.Replica {
 // control implements health.Replica, repair.Control and upkeep.Control. It keeps their methods out of Replica's API.
 type control struct{ *Replica }
 
+// WithCore calls fn with the replica's core: its pure state machine.
 func (p control) WithCore(fn func(*replicastate.Replica)) { p.withCore(fn) }
 
 func (p control) Leads() bool { return p.leads.Load() }
@@ -149,6 +150,7 @@ func (p control) UpkeepStatus() upkeep.Status {
 	}
 }
 
+// Retained takes the log start offset after a run of retention, and whether that run has raised it.
 func (p control) Retained(logStart int64, raised bool) {
 	p.withCore(func(c *replicastate.Replica) {
 		c.SetLogStart(logStart)
@@ -158,7 +160,7 @@ func (p control) Retained(logStart int64, raised bool) {
 	})
 }
 
-// finishedOffsets implements repair.Config.Finished.
+// finishedOffsets returns the offsets of a partition that the queues have finished with.
 func (h *Host) finishedOffsets(key logdir.Key) (intervals.Set, error) {
 	if h.Queues == nil {
 		return nil, nil

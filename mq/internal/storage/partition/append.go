@@ -9,7 +9,7 @@ import (
 )
 
 // An append must change both the log and the state that is derived from it (epochs, producers, transactions), or
-// neither. Invariant: the state has only batches that the log has (K22).
+// neither. Invariant: the state has only batches that the log has (K22 in .github/IDS.md).
 //
 //  1. A leader checks each batch against its producer, and assigns offsets. A follower checks offsets and epochs. Both
 //     only fill scratch space.
@@ -187,7 +187,7 @@ func (p *Partition) write(s *Settings, now int64, preferred syncMode) error {
 		return p.store.failUnlessExhausted(err)
 	}
 
-	survivesKill := l.Kept()
+	survivesKill := l.Kept() // the manifest lists the newest segment
 	p.live.mu.Lock()
 	if err := p.applyLocked(int64(size)); err != nil {
 		p.live.mu.Unlock()
@@ -196,7 +196,7 @@ func (p *Partition) write(s *Settings, now int64, preferred syncMode) error {
 	end := p.live.state.end
 	mode := p.chooseSync(s, preferred, survivesKill)
 	if mode == syncInBackground || mode == syncNewSegment {
-		p.pendingSyncs.push(end)
+		p.pendingSyncs.push(end) // for Partition.synced, which the flusher calls in these two modes
 	}
 	p.live.mu.Unlock()
 
@@ -207,7 +207,7 @@ func (p *Partition) write(s *Settings, now int64, preferred syncMode) error {
 // applyLocked applies p.records, which have size bytes, to the state, and publishes the new log end.
 func (p *Partition) applyLocked(size int64) error {
 	st := p.live.state
-	p.Txns.forgetReplicatedLocked()
+	p.Txns.forgetReplicatedLocked() // drops the transactions whose markers can no longer be truncated
 	for i := range p.headers {
 		if err := st.apply(&p.headers[i], p.records[i].Payload); err != nil {
 			return err
@@ -345,6 +345,6 @@ func (p *Partition) restartAt(base int64) error {
 	p.live.mu.Lock()
 	p.live.state.end = base
 	p.live.mu.Unlock()
-	p.store.notifyDiscard() // the batch that follows has records below the log start
+	p.store.notifyDiscard() // the next batch has records below the log start, which count as discarded
 	return nil
 }

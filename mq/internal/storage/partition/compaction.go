@@ -135,7 +135,7 @@ func (c *compaction) each(from int64, fn func(h *batch.Header, b []byte) (bool, 
 	return eachBatch(c.log, Range{from, c.to}, c.closed, c.pace, fn)
 }
 
-// findSupersededInMemory is the fallback after errCannotSort. It covers only as many keys as fit into a map.
+// findSupersededInMemory is the first pass when Compactor.Compact starts over after errCannotSort.
 func (c *compaction) findSupersededInMemory() error { return c.scanKeys(compactKeysMax) }
 
 // findSuperseded reads the keys: into a map if they are few, and otherwise by sorting them.
@@ -178,8 +178,7 @@ func (c *compaction) scanKeys(keysMax int) error {
 		}
 		return true, nil
 	})
-	// A producer with few batches in the dirty part has some of its last batches in the compacted part, if there is
-	// one.
+	// A producer with few batches in the dirty part may have the rest of its last batches in the compacted part.
 	if err != nil || dirtyFrom == c.from || !c.lastBatches.incomplete() {
 		return err
 	}
@@ -208,7 +207,7 @@ func (c *compaction) sortKeys() error {
 	c.keysScannedTo = c.to
 	c.lastBatches.forgetSeen() // this scan sees the batches of scanKeys again
 
-	var cleanRecords uint64 // records in the compacted part
+	var cleanRecords uint64 // records in the compacted part; only those after them can supersede others
 	err := c.each(c.from, func(h *batch.Header, b []byte) (bool, error) {
 		if finder.Records()-cleanRecords >= cmp.Or(c.settings.Compaction.recordsMax, compactRecordsMax) {
 			c.keysScannedTo = h.BaseOffset
@@ -254,7 +253,7 @@ func (c *compaction) unpack(h *batch.Header, b []byte) ([]byte, bool) {
 		return section, !h.IsControl()
 	}
 	var err error
-	c.section, err = codec.Decompress(c.section[:0], section, h.Codec(), 0)
+	c.section, err = codec.Decompress(c.section[:0], section, h.Codec(), 0) // 0: the default size limit
 	return c.section, err == nil
 }
 

@@ -8,11 +8,10 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
-// OffsetOfMaxTimestamp returns the first of the records with the largest timestamp
-// among those below upTo and at or above the log start; ok is false if none has a
-// timestamp.
+// OffsetOfMaxTimestamp returns the first of the records with the largest timestamp among those below upTo and at or
+// above the log start; ok is false if none has a timestamp.
 func (rd *Reader) OffsetOfMaxTimestamp(upTo int64) (found Found, ok bool, err error) {
-	for tries := 0; tries < readTries || errors.Is(err, wal.ErrClosed); tries++ { // a retry after a move does not count
+	for tries := 0; tries < readTries || errors.Is(err, wal.ErrClosed); tries++ { // a move closes the wal: always retry then
 		found, err = rd.offsetOfMaxTimestamp(min(upTo, rd.live.leo.Load()))
 		if !rd.store.interrupted(err) { // by a truncation, or a move to another directory
 			break
@@ -72,7 +71,7 @@ func (rd *Reader) scanForMax(from, upTo int64) (Found, error) {
 		if err != nil || h.BaseOffset >= upTo {
 			return best, err
 		}
-		if h.MaxTimestamp <= best.Timestamp && h.MaxTimestamp != batch.NoTimestamp {
+		if h.MaxTimestamp <= best.Timestamp && h.MaxTimestamp != batch.NoTimestamp { // an undated header rules nothing out
 			continue
 		}
 		err = eachTime(&h, rec.Payload, func(f Found) bool {

@@ -16,17 +16,14 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// A connection can be ended by its client, by a takeover, by a limit or by the gateway's shutdown, from any goroutine.
+// A connection holds its client id's lock: a znode that gives it the right to change that id's session. It can be ended
+// from any goroutine: by its client, a limit, a shutdown, or a takeover, in which a new connection claims the lock.
 //
 // Invariant: the session is saved, and the client's publications are written, before the client id's lock is released.
-// If either fails, a sweeper or the next connection continues from the last save.
+// If either fails, the next connection or a sweeper of abandoned sessions (sweep.go) continues from the last save.
 //  1. read handles the client's packets until one of them, an error or a call of stop ends the connection.
 //  2. stop cancels the connection's context. The writing goroutine sends what is left, and closes the socket.
-//  3. leave removes the client from the feed, saves or deletes its session, and releases the lock.
-//
-// The lock is a znode that gives one connection the right to change a client id's session. In a takeover, a new
-// connection with the same id claims it. The feed reads the topics, and offers each record to the subscribed clients. A
-// sweeper looks after stored sessions that have no connection.
+//  3. leave quits the feed (the reader of the topics), saves or deletes the session, and releases the lock.
 
 const (
 	// writeBytes is about how much one write takes, and how many bytes of replies may wait before reading pauses.
@@ -99,7 +96,7 @@ type conn struct {
 		draining         bool   // the gateway is shutting down, and takes no more publications
 		broken           bool   // a write or a save has failed, so later output must not follow
 		stopped          bool   // stop has been called
-		inputLeft        bool   // the gateway stopped reading first, so the socket may hold more input
+		inputLeft        bool   // read ended before any stop; unread input may remain, so close lingers
 		disconnectPacket []byte // the DISCONNECT to send
 	}
 }
@@ -132,7 +129,7 @@ func (c *conn) run() {
 	c.mu.Unlock()
 	c.leave()
 	c.writer.Wait()
-	c.uncountQueue()
+	c.uncountQueue() // its queued output no longer counts against the gateway's memory
 	c.b.remove(c)
 }
 
@@ -260,7 +257,7 @@ func (c *conn) awaitLocked(ctx context.Context, ready func() bool) error {
 	return nil
 }
 
-// awaitReplies pauses reading while the client leaves many replies unread.
+// awaitReplies pauses reading while the client leaves many replies unread. Memory pressure lowers that limit.
 func (c *conn) awaitReplies() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -345,7 +342,7 @@ func (c *conn) leave() {
 	c.mu.Lock()
 	subs := c.mu.session.Subscriptions()
 	shares := c.mu.shares
-	c.mu.session.ReturnShared()
+	c.mu.session.ReturnShared() // unacknowledged messages of shared subscriptions go to other clients
 	c.mu.Unlock()
 
 	b.feed.leave(c, subs)

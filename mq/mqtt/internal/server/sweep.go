@@ -28,6 +28,9 @@ import (
 // A sequence id is the producer id and sequence under which a QoS 2 publication is written, so that the brokers drop a
 // repeat (once.go). But they may forget the producer before the client returns. So once the record is in the log, a
 // sweeper clears the id, which marks the publication as written.
+//
+// Visits are timed by the monotonic clock, Steady. A session's deadlines are dates, on which this machine and the
+// ensemble may disagree. So an absence begins by the later clock (dates.later), and ends by the earlier (dates.nowFor).
 
 const (
 	// sweepPause is the least time between two scans of the sessions' due times. A will may be late by this much.
@@ -91,7 +94,7 @@ func (s *sweeper) run() {
 			if err != nil {
 				s.b.cancel(err)
 			}
-			for _, name := range append(all, s.b.stored.names()...) { // some may have been deleted unnoticed
+			for _, name := range append(all, s.b.stored.names()...) { // also those seen earlier, which may be deleted by now
 				names[name] = true
 			}
 		}
@@ -101,13 +104,13 @@ func (s *sweeper) run() {
 				return nil
 			})
 		}
-		// Reading a session also enters its filters in the index of the feed, which reads the logs for subscribers.
-		// Tell the feed that the visits of all stored sessions have begun. Only the first call has an effect.
+		// The feed, which reads the logs for subscribers, has an index of the sessions' filters, and visits fill it.
+		// The first round visits all sessions, so tell the feed that it has begun. Later calls do nothing.
 		s.b.feed.indexLoaded()
 		if len(names) == 0 {
 			select {
 			case <-s.more:
-			case <-s.b.dates.local.Stepped(): // the machine may have slept
+			case <-s.b.dates.local.Stepped(): // the wall clock has jumped, as when the machine has slept
 				s.clientChanged(zk.Event{Type: zk.EventResync})
 				s.b.refreshDate(ctx)
 			case <-time.After(wait):
@@ -194,7 +197,7 @@ func (s *sweeper) visit(name string) {
 func (s *sweeper) sweepIfDue(name string) error {
 	b := s.b
 	state, err := b.store.session(b.ctx, name)
-	now := b.dates.nowFor(name, state) // without a state, this forgets the session
+	now := b.dates.nowFor(name, state) // called for a nil state too, so that dates forgets the session
 	if state == nil {
 		return err
 	}
@@ -212,7 +215,7 @@ func (s *sweeper) sweepIfDue(name string) error {
 
 // nextDue returns when a session next needs a sweeper: for its will, its expiry, or its sequence ids.
 func (s *sweeper) nextDue(state *session.State, now int64) int64 {
-	due := state.Due()
+	due := state.Due() // the will's time or, without a will, the expiry
 	if due <= now || !state.HasSequenceIDs() {
 		return due
 	}
@@ -228,8 +231,7 @@ func (s *sweeper) nextDue(state *session.State, now int64) int64 {
 	return min(due, max(firstCheck, nextCheck))
 }
 
-// sweepSession locks the session of an absent client, and makes the changes that are due. It does nothing if the
-// session is locked.
+// sweepSession locks an absent client's session, unless another holds the lock, and makes the changes that are due.
 func (b *backend) sweepSession(name, clientID string) error {
 	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 	defer cancel()
@@ -242,7 +244,7 @@ func (b *backend) sweepSession(name, clientID string) error {
 		err = gateway.Ignore(b.applyDueChanges(ctx, l), errTakenOver)
 	}
 	if err != nil {
-		_ = retry.Sleep(b.ctx, time.Second) // the release makes every gateway try again
+		_ = retry.Sleep(b.ctx, time.Second) // spaces the retries, since the release makes every gateway try again at once
 	}
 	return errors.Join(err, l.release(b.ctx)) // even a failed try may have taken the lock
 }
@@ -265,12 +267,11 @@ func (b *backend) applyDueChanges(ctx context.Context, l *lock) error {
 	return err
 }
 
-// applyDeadlines sends the will of a session without a connection if the will is due, and ends the session if it has
-// expired. It reports whether the session still exists.
+// applyDeadlines sends an absent client's will and ends its session, each if due. alive is false if the session ends.
 func (b *backend) applyDeadlines(ctx context.Context, l *lock, state *session.State) (alive bool, _ error) {
 	changed := b.noteDisconnection(ctx, state)
 	now := b.dates.nowFor(l.name, state)
-	if now >= state.Ends() {
+	if now >= state.Ends() { // the session has expired
 		return false, b.endSession(ctx, l, state)
 	}
 
@@ -287,8 +288,7 @@ func (b *backend) applyDeadlines(ctx context.Context, l *lock, state *session.St
 	return true, l.save(ctx, state)
 }
 
-// noteDisconnection refreshes the date. If the session's gateway has died without recording when the client left, the
-// client counts as leaving now.
+// noteDisconnection reads the ensemble's clock, and sets state.Left to now if a dead gateway has left it unset.
 func (b *backend) noteDisconnection(ctx context.Context, state *session.State) (changed bool) {
 	b.refreshDate(ctx)
 	if state.Left != 0 {
