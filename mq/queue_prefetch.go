@@ -15,7 +15,7 @@ import (
 //
 //   - Quick handlers: share.Pace says how many messages to prefetch, and the sessions divide that number.
 //   - Slow or unmeasured handlers, or QueueConfig.Credit: nothing is prefetched. The sessions take turns to fetch for
-//     the idle handlers, or for the unused Credit or InFlightMax.
+//     the idle handlers, or for the unused part of Credit or InFlightMax, the two bounds on unsettled messages.
 //
 // A fetched message first counts as awaitingHandler, and then as handedOut until it is settled. Three numbers follow
 // from those counts:
@@ -28,13 +28,13 @@ import (
 // long poll for 2 messages. If all three return full, two messages run, and the demand is -4. The sessions release that
 // surplus at a tick (every sessionTick), which uses up no delivery.
 //
-// To avoid such waste, sessions that expect a backlog at their brokers fetch one after the other (fetchSizeLocked).
+// To avoid such waste, sessions that expect a backlog (messages ready at their brokers) take turns (fetchSizeLocked).
 
 // fetchedWaitMax bounds how long a fetched message waits for a handler. The message is then released, and
 // receiver.handlersStalled stops all fetches until a handler is free.
 const fetchedWaitMax = 20 * time.Second
 
-// turnWait is how long Apache Kafka holds a fetch while other sessions wait for their turns.
+// turnWait is the maximum wait of a fetch from Apache Kafka while other sessions wait for their turns.
 const turnWait = 10 * time.Millisecond
 
 // fetchPacing is the state by which a session decides when to fetch.
@@ -52,7 +52,6 @@ func (s *shareSession) fetchingPausedLocked() bool {
 	return s.pausedUntilTick || s.pausedForBusyHandlers || s.r.handlersStalled
 }
 
-// expectsBacklog reports whether the broker probably has messages, as after a full fetch.
 func (p *fetchPacing) expectsBacklog() bool { return !p.backlogExpectedAt.IsZero() }
 
 // reportBusyLocked tells r.pace, which estimates the time per message, how many handlers are busy.
@@ -62,8 +61,7 @@ func (r *receiver) reportBusyLocked() {
 
 func (r *receiver) updatePaceLocked() { r.pace.Update(time.Since(r.started).Microseconds()) }
 
-// prefetchLimitLocked returns how many messages of each session may wait for a handler. 0 means that the handlers are
-// slow.
+// prefetchLimitLocked returns how many messages of each session may wait for a handler. 0 selects the slow regime.
 func (r *receiver) prefetchLimitLocked() int {
 	if r.q.cfg.Credit > 0 {
 		return 0
@@ -75,64 +73,14 @@ func (r *receiver) prefetchLimitLocked() int {
 	return ahead
 }
 
-// Grant limits each receiver of this Queue to fetching and handing out total messages, counted from the receiver's
-// start. It is for a program that forwards messages, and learns only over time how many its peer accepts. The last call
-// applies, also to later receivers. Messages fetched beyond a lowered total are released within 200 ms, without using
-// up a delivery.
-//
-// Grant does not block. It fails only if QueueConfig.Credit is not set; that limit still applies.
-func (q *Queue) Grant(total int64) error {
-	if q.cfg.Credit == 0 {
-		return errors.New("mq: Grant needs QueueConfig.Credit")
-	}
-	total = max(total, 0)
-	lowered := q.grantedTotal.Swap(total) > total
-
-	q.mu.Lock()
-	receivers := q.mu.receivers
-	q.mu.Unlock()
-	for _, r := range receivers {
-		r.mu.Lock()
-		r.wakeHandlers.Broadcast()
-		if lowered {
-			r.routeLocked() // wakes the sessions, which end their fetches
-		} else if q.cfg.StrictPriorities && len(r.members) > 1 {
-			r.assumeBacklogsLocked()
-		}
-		r.mu.Unlock()
-	}
-	return nil
-}
-
-// assumeBacklogsLocked makes the idle sessions expect a backlog, so that the receiver hears from every priority before
-// it chooses one.
-func (r *receiver) assumeBacklogsLocked() {
-	for _, m := range r.members {
-		for _, s := range m.sessions {
-			if s.pendingFetch == nil && m.awaitingHandler == 0 && len(s.assigned) > 0 {
-				s.backlogExpectedAt = time.Now()
-			}
-		}
-	}
-}
-
 // creditLocked returns how many more messages a receiver with QueueConfig.Credit may hand out now. Two limits apply:
 // Credit for the unsettled messages, and the total of Queue.Grant for all messages since the receiver's start.
 func (r *receiver) creditLocked() int {
 	return int(max(min(int64(r.q.cfg.Credit-r.handedOut), r.q.grantedTotal.Load()-r.handedOutTotal), 0))
 }
 
-// atUnsettledLimitLocked reports whether the loop of Messages must wait until one of the messages that it was given is
-// settled.
-func (r *receiver) atUnsettledLimitLocked() bool {
-	if r.q.cfg.Credit > 0 {
-		return r.creditLocked() == 0
-	}
-	// An explicit InFlightMax limits the fetches instead. Without one, the limit is twice Concurrency for each session.
-	return r.q.cfg.InFlightMax == 0 && r.handedOut >= 2*r.q.cfg.Concurrency*max(r.sessionCount, 1)
-}
-
-// demandLocked returns how many more messages a receiver with slow handlers takes. It is negative for a surplus.
+// demandLocked returns the demand, which is negative for a surplus. Without Credit, the receiver can take one message
+// for each idle handler, or the unused part of InFlightMax if that is set and larger.
 func (m *shareMember) demandLocked() int {
 	if m.r.q.cfg.Credit > 0 {
 		return m.r.creditLocked() - m.awaitingHandler
@@ -183,14 +131,14 @@ func (s *shareSession) budgetLocked() int {
 	return free
 }
 
-// tooSmallToFetchLocked reports whether less than half of the capacity is free, while the handlers still have messages.
+// tooSmallToFetchLocked avoids small fetches: while the handlers still have messages, half the capacity must be free.
 func (s *shareSession) tooSmallToFetchLocked(free, capacity int) bool {
 	return 2*free < capacity && s.member.awaitingHandler > 0
 }
 
-// mayFetchLocked reports whether the session may send an ordinary fetch, of whatever size.
 func (s *shareSession) mayFetchLocked() bool {
 	cannotSend := s.conn == nil || s.pendingFetch != nil
+	// Fetched retries that await a handler run first, or newer messages would take their turn.
 	if cannotSend || s.fetchingPausedLocked() || s.runsRetriesFirstLocked() {
 		return false
 	}
@@ -207,15 +155,15 @@ func (s *shareSession) mayFetchLocked() bool {
 	return !pollsForPeer || s.emptyCheckPendingLocked()
 }
 
-// fetchSizeLocked returns how many messages the session is to fetch now: its budget, or 0 if another session goes
-// first. A session with slow handlers that stays away from its broker for lack of demand expects a backlog afterwards.
+// fetchSizeLocked returns how many messages the session is to fetch now: its budget, or 0 if another session has the
+// turn. A turn lasts until the response, or for one sessionTick, and then goes to the session that has waited longest.
 func (s *shareSession) fetchSizeLocked() int {
 	budget := s.budgetLocked()
 	if s.r.prefetchLimitLocked() > 0 || s.r.isolation.active { // the sessions take no turns
 		return budget
 	}
 	if s.pendingFetch == nil && len(s.assigned) > 0 && s.member.demandLocked() <= 0 {
-		s.backlogExpectedAt = time.Now() // messages may arrive while the session does not ask
+		s.backlogExpectedAt = time.Now() // without demand the session does not ask, so messages may pile up
 	}
 	if budget <= 0 || !s.expectsBacklog() {
 		return budget
@@ -271,7 +219,7 @@ func (s *shareSession) unwantedFetchLocked() bool {
 	if s.pendingFetch.interrupted || !s.r.onVivarium || s.r.isolation.fetcher == s {
 		return false
 	}
-	predatesEmptyCheck := s.lastFetch < s.r.emptyCheck.firstFetch
+	predatesEmptyCheck := s.lastFetch < s.r.emptyCheck.firstFetch // the check counts only fetches sent after it began
 	if s.r.stopped() || s.r.isolation.active || predatesEmptyCheck {
 		return true
 	}
@@ -308,4 +256,54 @@ func (s *shareSession) surplusLocked() int {
 		return s.awaitingHandler - 2*prefetchLimit - r.idleHandlers
 	}
 	return 0 // quick handlers keep all that InFlightMax has let them fetch
+}
+
+// atUnsettledLimitLocked reports whether the iterator Queue.Messages must wait until a message is settled.
+func (r *receiver) atUnsettledLimitLocked() bool {
+	if r.q.cfg.Credit > 0 {
+		return r.creditLocked() == 0
+	}
+	// An explicit InFlightMax limits the fetches instead. Without one, the limit is twice Concurrency for each session.
+	return r.q.cfg.InFlightMax == 0 && r.handedOut >= 2*r.q.cfg.Concurrency*max(r.sessionCount, 1)
+}
+
+// Grant limits each receiver of this Queue to fetching and handing out total messages, counted from the receiver's
+// start. It is for a program that forwards messages, and learns only over time how many its peer accepts. The last call
+// applies, also to later receivers. Messages fetched beyond a lowered total are released within 200 ms, without using
+// up a delivery.
+//
+// Grant does not block. It fails only if QueueConfig.Credit is not set; that limit still applies.
+func (q *Queue) Grant(total int64) error {
+	if q.cfg.Credit == 0 {
+		return errors.New("mq: Grant needs QueueConfig.Credit")
+	}
+	total = max(total, 0)
+	lowered := q.grantedTotal.Swap(total) > total
+
+	q.mu.Lock()
+	receivers := q.mu.receivers
+	q.mu.Unlock()
+	for _, r := range receivers {
+		r.mu.Lock()
+		r.wakeHandlers.Broadcast()
+		if lowered {
+			r.routeLocked() // wakes the sessions, which end their fetches
+		} else if q.cfg.StrictPriorities && len(r.members) > 1 {
+			r.assumeBacklogsLocked()
+		}
+		r.mu.Unlock()
+	}
+	return nil
+}
+
+// assumeBacklogsLocked makes the idle sessions expect a backlog. Through awaitsResponseLocked, the receiver then hears
+// from every priority before it spends a new grant on one.
+func (r *receiver) assumeBacklogsLocked() {
+	for _, m := range r.members {
+		for _, s := range m.sessions {
+			if s.pendingFetch == nil && m.awaitingHandler == 0 && len(s.assigned) > 0 {
+				s.backlogExpectedAt = time.Now()
+			}
+		}
+	}
 }

@@ -156,7 +156,7 @@ func (s *shareSession) addOrphanLocked(key leaseKey, o *orphan) bool {
 		m.orphans = map[leaseKey]*orphan{}
 		s.r.wg.Go(m.tendOrphans) // cannot race with wg.Wait, since wg still counts the session's goroutine
 	}
-	o.waitUntil = m.r.q.c.running().Now().Add(s.lockDuration)
+	o.waitUntil = m.r.q.c.running().Now().Add(s.lockDuration) // running() is the client's clock for locks
 	m.orphans[key] = o
 	return true
 }
@@ -304,7 +304,7 @@ func (s *shareSession) adoptLocked(o *orphan, lockedAt time.Time) {
 	}
 
 	l.orphaned = false
-	// If the message is suspected of crashes and runs alone (queue_isolation.go), the new leader has yet to be told.
+	// A leader assumes that a reclaimed message runs beside others, until told otherwise (queue_isolation.go).
 	l.savedCompany = share.Accompanied
 	l.lock = o.lock
 	l.session = s

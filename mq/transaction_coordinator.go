@@ -49,7 +49,7 @@ type transactor struct {
 	p           *Producer
 	coordinator groupClient
 	busy        atomic.Bool // a transaction is in progress
-	renewable   atomic.Bool // the coordinator can tell this producer's InitProducerID from a new producer's
+	renewable   atomic.Bool // the coordinator has KIP-360, so InitProducerID can renew an expired TransactionalID
 
 	// These fields need no lock. They belong to the goroutine that set busy. Transaction.renewID, which renews an
 	// expired TransactionalID, may use them from another goroutine, but the transaction waits for it.
@@ -59,7 +59,7 @@ type transactor struct {
 	fenced          bool // a newer producer has taken over the TransactionalID, for good
 	endUnconfirmed  bool // the coordinator has not confirmed the end of the last transaction
 	maybeCommitted  bool // a commit of that transaction may have been executed
-	joinsImplicitly bool // as in Transaction; kept for an abort that is repeated later
+	joinsImplicitly bool // the last transaction used KIP-890, so its EndTxn must too, even if repeated later
 
 	mu struct {
 		sync.Mutex
@@ -102,7 +102,6 @@ func (t *transactor) begin(ctx context.Context) (*Transaction, error) {
 	return tx, nil
 }
 
-// cleanUp cleans up after a transaction, so that the next can begin.
 func (t *transactor) cleanUp(tx *Transaction) {
 	tx.detachCtx()
 	tx.cancel()
@@ -301,7 +300,7 @@ func (t *transactor) abortOpen(ctx context.Context) (txnOutcome, error) {
 	outcome := txnAborted
 	if t.maybeCommitted && nothingToAbort {
 		outcome = txnCommitted
-	} else if t.maybeCommitted {
+	} else if t.maybeCommitted { // no other error tells whether the commit was executed
 		outcome = txnUnknown
 	}
 	if !nothingToAbort && !producerForgotten {
@@ -432,7 +431,7 @@ func (tx *Transaction) addPartitions(id int64, epoch int16, unjoined []*producer
 // request sends a request of the transaction to its coordinator.
 func (tx *Transaction) request(req kmsg.Request, check func(kmsg.Response) error) error {
 	k := &tx.transactor.coordinator
-	return tx.retry(tx.ctx, k, func(ctx context.Context) error { return k.once(ctx, 0, req, check) })
+	return tx.retry(tx.ctx, k, func(ctx context.Context) error { return k.once(ctx, 0, req, check) }) // 0: no long poll
 }
 
 // retry repeats an attempt at a coordinator after temporary errors. When ctx ends, it waits a little longer for an

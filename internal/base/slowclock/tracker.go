@@ -20,9 +20,9 @@ import (
 // If nobody sets the clock right, it passes 12:00 by itself, and the suspicion "lapses". Perhaps the clock was fast
 // before, and is right now. The period's Lag is 0, so no date is shifted unless the clock still jumps forward later.
 //
-// There is a second cause of suspicion. Package clock compares the clocks of all processes in a "vote", and takes the
-// median. If one of two brokers shows 12:00 and the other 09:00, the vote is tied, and neither knows who is right. Both
-// open a period from about 09:00. The first broker's Lead is 3 h, and so is its period's Lag; the second's is 0.
+// The second cause of suspicion is a tie. Package clock compares the clocks of all processes in a "vote". If broker A
+// shows 12:00 and B 09:00, neither knows who is right, and both open a period from about 09:00. A Lag is measured
+// against the local clock. So A, which may take over B's data, has a Lag of 3 h (its Lead over B), and B has one of 0.
 
 const (
 	// tolerance is how far a clock may lie behind a date that it has reached without becoming suspect.
@@ -41,7 +41,7 @@ const (
 
 // Record is the state of a Tracker that outlives its process.
 type Record struct {
-	// Date is the clock's last reading, and Reached the highest Observation.Trusted so far.
+	// Date is the clock's last reading. Reached is the latest date that retention may have taken for the present.
 	Date    int64 `json:"date"`
 	Reached int64 `json:"reached"`
 	// Open has the periods of the current suspicion. Their lags are relative to the clock at Date.
@@ -51,7 +51,6 @@ type Record struct {
 	CorrectedAt int64    `json:"correctedAt,omitempty"`
 }
 
-// behindUntil returns the date below which the clock is behind what it has reached.
 func (r Record) behindUntil() int64 { return r.Reached - tolerance }
 
 // Observation is the state of a clock at one moment.
@@ -75,7 +74,7 @@ func (o Observation) dateBeforeStep() int64 { return o.Now - o.Step }
 // does not expire early after a correction. Times are in milliseconds. It is not safe for concurrent use.
 type Tracker struct {
 	record      Record
-	since       int64 // the date since which a suspect clock has run without a jump
+	since       int64 // this clock's date when the running period began; History shifts no date shown since
 	peerSuspect bool  // the clock of some peer is suspect
 	history     *History
 	// lapsed has the periods of suspicions that ended although nothing corrected the clock: it passed the date that it
@@ -87,10 +86,11 @@ type Tracker struct {
 // the time between the two processes counts as a jump, since downtime cannot be told from a correction.
 func Resume(saved Record, o Observation) *Tracker {
 	t := &Tracker{record: saved.clone()}
-	// Estimate the last date that the former process may have put on data.
+	// A period that was left running ends at the last date that the former process may have put on data: unsavedMax
+	// after its save, but before this start, unless the clock has gone back.
 	lastDate := saved.Date + unsavedMax
 	if o.Now > saved.Date {
-		lastDate = min(lastDate, o.Now-margin)
+		lastDate = min(lastDate, o.Now-margin) // endPeriod adds the margin again
 	}
 	t.endPeriod(lastDate, o.Now-saved.Date)
 
@@ -126,6 +126,34 @@ func (t *Tracker) observeSuspect(o Observation) {
 	t.publish()
 }
 
+// beginPeriod opens a running period at the present date. If this clock is the faster one in a tie, the period begins
+// at the slower clock's date instead, since this process may take over data which that clock has dated.
+func (t *Tracker) beginPeriod(o Observation) {
+	t.since = o.Now - margin
+	p := Period{From: t.since, Lag: o.Lead, Running: true}
+	if o.Lead > 0 {
+		p.From = o.Now - o.Lead - reportDelay
+	}
+	t.record.Open = newest(append(t.record.Open, p))
+}
+
+// continuesPeriod reports whether a period is running, and no clock has been set since it began. A jump of this clock
+// shows in Step, and a jump of the slower half of a tie changes Lead.
+func (t *Tracker) continuesPeriod(o Observation) bool {
+	return o.Step == 0 && slices.ContainsFunc(t.record.Open, func(p Period) bool {
+		leadAtBegin := p.Lag // as beginPeriod has set it
+		return p.Running && leadAtBegin == o.Lead
+	})
+}
+
+// endPeriod ends the running period at lastDate, the clock's reading just before it jumped by step. The dates of all
+// open periods now lie that much further behind the clock, so their lags grow by step.
+func (t *Tracker) endPeriod(lastDate, step int64) {
+	for i, p := range t.record.Open {
+		t.record.Open[i] = Period{From: p.From, To: p.end(lastDate), Lag: p.Lag + step}
+	}
+}
+
 // observeNoLongerSuspect ends the suspicion, by a lapse or by a correction. before is the record as of the previous
 // observation.
 func (t *Tracker) observeNoLongerSuspect(o Observation, before Record) {
@@ -141,15 +169,6 @@ func (t *Tracker) observeNoLongerSuspect(o Observation, before Record) {
 		t.endSuspicion(o.Now)
 	}
 	t.publish()
-}
-
-// continuesPeriod reports whether a period is running, and no clock has been set since it began. A jump of this clock
-// shows in Step, and a jump of the slower half of a tie changes Lead.
-func (t *Tracker) continuesPeriod(o Observation) bool {
-	return o.Step == 0 && slices.ContainsFunc(t.record.Open, func(p Period) bool {
-		leadAtBegin := p.Lag // as beginPeriod has set it
-		return p.Running && leadAtBegin == o.Lead
-	})
 }
 
 // lapse ends the suspicion of a clock that has not jumped, and keeps its periods for a later jump.
@@ -182,27 +201,6 @@ func (t *Tracker) correctLapsed(o Observation) {
 	t.publish()
 }
 
-// BehindUntil returns the date below which the clock is suspect.
-func (t *Tracker) BehindUntil() int64 { return t.record.behindUntil() }
-
-// beginPeriod opens a running period at the present date. If this clock is the faster one in a tie, the period begins
-// at the slower clock's date instead, since this process may take over data which that clock has dated.
-func (t *Tracker) beginPeriod(o Observation) {
-	t.since = o.Now - margin
-	p := Period{From: t.since, Lag: o.Lead, Running: true}
-	if o.Lead > 0 {
-		p.From = o.Now - o.Lead - reportDelay
-	}
-	t.record.Open = newest(append(t.record.Open, p))
-}
-
-// endPeriod ends the running period at the last date before a step, and adds the step to the lags of the open periods.
-func (t *Tracker) endPeriod(lastDate, step int64) {
-	for i, p := range t.record.Open {
-		t.record.Open[i] = Period{From: p.From, To: p.end(lastDate), Lag: p.Lag + step}
-	}
-}
-
 // addClosed adds to Record.Closed those periods whose clock has turned out slow. The list is sorted by corrected end.
 func (t *Tracker) addClosed(periods []Period) {
 	all := slices.Concat(t.record.Closed, periods)
@@ -213,7 +211,6 @@ func (t *Tracker) addClosed(periods []Period) {
 	t.record.Closed = newest(slices.Compact(all))
 }
 
-// newest returns the last periodsMax periods of a list.
 func newest(periods []Period) []Period { return periods[max(len(periods)-periodsMax, 0):] }
 
 // Learn merges the Records of the peers, because this process may take over data that their clocks have dated. The
@@ -243,6 +240,9 @@ func (t *Tracker) publish() {
 		peerSuspect: t.peerSuspect, correctedAt: r.CorrectedAt,
 	}
 }
+
+// BehindUntil returns the date below which the clock is suspect.
+func (t *Tracker) BehindUntil() int64 { return t.record.behindUntil() }
 
 // History returns the same pointer until something changes.
 func (t *Tracker) History() *History { return t.history }

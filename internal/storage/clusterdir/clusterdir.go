@@ -10,7 +10,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// MembersMax is the highest number that counts as an id. A name such as mq-2026 is somebody's copy.
+// MembersMax is the highest id of a member: a broker or a ZooKeeper server, whose directory mq-ID or zk-ID lies in the
+// cluster's. A name such as mq-2026 is somebody's copy.
 const MembersMax = 100
 
 // Size has the highest ids among a cluster's directories mq-ID and zk-ID, or 0 where there is none.
@@ -35,6 +36,19 @@ func SizeOf(names []string) (size Size) {
 	return size
 }
 
+// Members counts the brokers and the servers among the names.
+func Members(names []string) (brokers, servers int) {
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		if idOf(name, "mq-") > 0 {
+			brokers++
+		}
+		if idOf(name, "zk-") > 0 {
+			servers++
+		}
+	}
+	return brokers, servers
+}
+
 // idOf returns the id that follows prefix in name, or 0.
 func idOf(name, prefix string) int {
 	id, _ := strconv.Atoi(strings.TrimPrefix(name, prefix))
@@ -49,8 +63,8 @@ func idOf(name, prefix string) int {
 // process. It lets a repair notice that one of them is gone.
 const MembersFile = "members"
 
-// A node has one ZooKeeper server. When a node takes over the directory of a cluster with several, it merges their
-// files into one new directory.
+// A node is one broker with one ZooKeeper server. When it takes over the directory of a cluster with several servers,
+// it merges their files into one new directory.
 const (
 	MergingDir = "uniting" // its name while it is written
 	MergedDir  = "united"  // its name when it is complete
@@ -58,10 +72,10 @@ const (
 
 var seedFiles = lazy.Regexp{Expr: `^(lock|myid|epochs|` + VotersFile + `|snapshot\.[0-9a-f]{16})(\.tmp)?$`}
 
-// IsSeedFile reports whether the restore of a server may have written a file of this name, as it does in MergingDir.
+// IsSeedFile reports whether name is one of the files with which a restore or a merge begins a server's directory.
 func IsSeedFile(name string) bool { return seedFiles.Get().MatchString(name) }
 
-// IsMember reports whether name is that of a broker's or a server's directory.
+// IsMember reports whether name has the form mq-N or zk-N. Unlike idOf, it also accepts mq-01 and mq-2026.
 func IsMember(name string) bool {
 	kind, id, _ := strings.Cut(name, "-")
 	_, err := strconv.ParseUint(id, 10, 31)
@@ -71,19 +85,6 @@ func IsMember(name string) bool {
 // IsOwnName reports whether a cluster may keep a file or a directory of this name in its directory.
 func IsOwnName(name string) bool {
 	return IsMember(name) || slices.Contains([]string{MembersFile, MergingDir, MergedDir, "mq", "zk"}, name)
-}
-
-// Members counts the brokers and the servers among the names.
-func Members(names []string) (brokers, servers int) {
-	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
-		if idOf(name, "mq-") > 0 {
-			brokers++
-		}
-		if idOf(name, "zk-") > 0 {
-			servers++
-		}
-	}
-	return brokers, servers
 }
 
 const (

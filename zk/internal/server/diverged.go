@@ -20,7 +20,7 @@ import (
 //  1. Package zab fails with a DivergedError. If the leader belongs to another ensemble, A keeps its data and stops.
 //     Otherwise it goes on. recoverableDivergence decides which.
 //  2. A saves its "tail", the entries that the leader lacks, in a file. It then empties its directory and its tree
-//     (startOverIfDiverged).
+//     (startOverIfDiverged). To find the tail, it uses the epochs that B and C have skipped (proposeEpochGap).
 //  3. A restarts the protocol, and the leader synchronizes it.
 //
 // "Disks that go back" in DESIGN.md has the limits of this.
@@ -32,11 +32,11 @@ const tailPruneInterval = time.Hour
 type divergedState struct {
 	diverged     *zab.DivergedError // why the protocol has failed, until startOverIfDiverged has restarted it
 	pruneTailsAt time.Duration      // the uptime at which pruneTailsIfDue next acts
-	awaited      []zab.ServerID     // voters that elections wait for after a start; kept to log that once
+	awaited      []zab.ServerID     // voters that an election waits for, lest it lose their entries; leaderless.go logs them
 }
 
 // recoverableDivergence returns err as a DivergedError if the server may start over because of it, and otherwise nil.
-// Nothing is removed for a leader that does not identify its ensemble (R16).
+// The server never starts over for a leader that does not identify its ensemble.
 func (s *loop) recoverableDivergence(err error) *zab.DivergedError {
 	d, ok := errors.AsType[*zab.DivergedError](err)
 	if !ok {
@@ -70,7 +70,7 @@ func (s *loop) startOverIfDiverged() {
 		return
 	}
 	s.diverged = nil
-	rec, _ := s.zab.Recovered() // the state with which the protocol can start again
+	rec, _ := s.zab.Recovered() // the state to restart the protocol with; valid, since no write is outstanding
 	if !s.mayYieldTo(s.peerInfos[d.Leader]) {
 		s.startProtocol(rec) // the leader has gone meanwhile: the next one decides
 		return
@@ -87,12 +87,11 @@ func (s *loop) startOverIfDiverged() {
 		s.fail(fmt.Errorf("zk: %w: %w", d, err))
 		return
 	}
-	s.acceptingEpoch = d.Epoch
+	s.acceptingEpoch = d.Epoch // the leader's epoch, which the emptied store has just accepted
 	s.replaceTree(tree.New(s.cfg.TreeConfig()))
 	s.startProtocol(zab.Recovered{HasVoterMark: rec.HasVoterMark, AcceptedEpoch: d.Epoch})
 }
 
-// storeInUse reports whether a write, a snapshot or a task is in progress.
 func (s *loop) storeInUse() bool {
 	return s.outstandingWrite != nil || s.snapshots.busy || s.diskTaskRunning
 }
@@ -114,7 +113,7 @@ func (s *loop) pruneTailsIfDue(now time.Duration) {
 	}
 }
 
-// proposeEpochGap is the part of the new leader, B or C above. It cannot know which epochs A has used, and one zxid
+// proposeEpochGap runs on the new leader, B or C above, which cannot know which epochs A has used, and one zxid
 // must never name two entries. So an election that gives up waiting for a voter after a start skips hundreds of epochs.
 // proposeEpochGap records such a gap in the history, from which A later finds which of its entries the ensemble lacks.
 func (s *loop) proposeEpochGap() {

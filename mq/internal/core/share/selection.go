@@ -2,62 +2,25 @@ package share
 
 import "slices"
 
-// The members of a group may have different filters, so a fetch passes over the records that wait for other members.
-// Each unfinished record that the group has read has an entry, which is "free" while any member may lock it.
+// The members of a group, also called receivers, may have different filters. This file decides which member may have a
+// record. Each unfinished record that the group has read has an entry, which is "free" while any member may lock it.
 //
 // Say A fetches only invoices, B only orders, and A's fetch comes to the free entry of an order:
 //
 //  1. memberWants finds that A's filter excludes the record.
-//  2. leaveOrDrop leaves the entry free, since B wants it, and marks the entry with the bit of A's filter.
+//  2. leaveOrDrop leaves the entry free, since B wants it (anyReceiverWants), and marks it with a bit for A's filter.
 //  3. At A's next fetch, firstFree skips the marked entry without reading the record again.
 
 // ReasonUnwanted is the LetterReason of a record that awaited another delivery when the last matching filter went away.
 const ReasonUnwanted = "no receiver's filter matches the message any more"
 
-// selection assigns the bits to the filters.
+// selection assigns the bits to the filters. It starts over when the receivers' configurations change.
 type selection struct {
-	settingsHash uint64    // Settings.configsHash when filters was last emptied
+	settingsHash uint64    // the hash of those configurations when it last started over
 	filters      []*Filter // bit i of entry.excludingFilters stands for filters[i]
 	anyExcluded  bool      // a bit has been set since then
 }
 
-// guarantees returns what holds for every record. Settings.For has merged in what the present receivers ask for.
-func (s *Settings) guarantees() Guarantees {
-	return Guarantees{s.Ordered, s.DurableLocks, s.DuplicateWindow, s.FixedWindow}
-}
-
-// longestWindow returns the longest duplicate window that any record gets.
-func (s *Settings) longestWindow() int64 {
-	window := s.DuplicateWindow
-	for i := range s.receiverConfigs {
-		window = max(window, s.receiverConfigs[i].DuplicateWindow)
-	}
-	return window
-}
-
-// anyReceiverWants reports whether any receiver (a consumer of the queue) wants a record, and returns the record's
-// guarantees. receiverConfigs has each receiver's filter and guarantees, and keeps them for a grace period after the
-// receiver has left. The guarantees of such an absent receiver apply only to records that no present receiver wants.
-func (s *Settings) anyReceiverWants(r *Record, headers queueHeaders) (g Guarantees, wanted bool) {
-	g = s.guarantees()
-	if s.receiverConfigs == nil {
-		return g, s.Filter.Matches(headers.subject, r.Headers)
-	}
-	for i := range s.receiverConfigs {
-		config := &s.receiverConfigs[i]
-		if !config.Filter.Matches(headers.subject, r.Headers) {
-			continue
-		}
-		if config.present() {
-			return s.guarantees(), true // not g: the record waits for no absent receiver
-		}
-		g = g.with(config.Guarantees)
-		wanted = true
-	}
-	return g, wanted
-}
-
-// filterOf returns the filter of the member that fetches.
 func (p *Partition) filterOf(f *Fetch) *Filter {
 	if f.Filter != nil {
 		return f.Filter
@@ -79,7 +42,7 @@ func (p *Partition) leaveOrDrop(f *Fetch, e *entry, r *Record, headers queueHead
 	case wanted:
 		p.exclude(f, e)
 		return true
-	case e.deliveries > 0 || headers.onlyForGroup != nil: // a dead letter that is sent back names its group
+	case e.deliveries > 0 || headers.onlyForGroup != nil: // the latter: delivered, given up, and sent back to this group
 		p.reasons[e.offset] = ReasonUnwanted
 		p.setFate(e, Rejected, noDue)
 	default:
@@ -104,7 +67,7 @@ func (p *Partition) assignBit(f *Fetch) uint64 {
 		return 1 << i
 	}
 
-	const bits = 64
+	const bits = 64 // the width of entry.excludingFilters
 	if !upToDate || len(s.filters) == bits {
 		p.forgetExclusions()
 	}
@@ -128,7 +91,7 @@ func (p *Partition) exclusionBit(f *Fetch) uint64 {
 	return p.assignBit(f)
 }
 
-// firstFree returns the first free entry that a fetch has yet to look at.
+// firstFree returns the first free entry that a fetch may want, beyond those that it has looked at (freeScannedTo).
 func (p *Partition) firstFree(f *Fetch) (offset int64, ok bool) {
 	i, _ := slices.BinarySearch(p.freeOffsets, f.freeScannedTo)
 	return p.firstWanted(f, p.freeOffsets[i:])
@@ -158,3 +121,39 @@ func (p *Partition) firstWanted(f *Fetch, offsets []int64) (offset int64, ok boo
 // Selective reports whether some record has been left for another member. Then each waiting fetch has to be woken for
 // a record, since the first may not take it.
 func (p *Partition) Selective() bool { return p.selection.anyExcluded }
+
+// anyReceiverWants reports whether any receiver wants a record, and with which guarantees, such as order by key.
+// receiverConfigs has the filter and guarantees of each receiver, even for a grace period after it has left. A record
+// gets s.guarantees(). If only absent receivers want it, it waits for them, and gets their guarantees as well.
+func (s *Settings) anyReceiverWants(r *Record, headers queueHeaders) (g Guarantees, wanted bool) {
+	g = s.guarantees()
+	if s.receiverConfigs == nil {
+		return g, s.Filter.Matches(headers.subject, r.Headers)
+	}
+	for i := range s.receiverConfigs {
+		config := &s.receiverConfigs[i]
+		if !config.Filter.Matches(headers.subject, r.Headers) {
+			continue
+		}
+		if config.present() {
+			return s.guarantees(), true // not g: the record waits for no absent receiver
+		}
+		g = g.with(config.Guarantees)
+		wanted = true
+	}
+	return g, wanted
+}
+
+// guarantees returns what holds for every record: the group's settings, which include what present receivers ask for.
+func (s *Settings) guarantees() Guarantees {
+	return Guarantees{s.Ordered, s.DurableLocks, s.DuplicateWindow, s.FixedWindow}
+}
+
+// longestWindow returns the longest time for which any record's id is remembered to detect duplicates.
+func (s *Settings) longestWindow() int64 {
+	window := s.DuplicateWindow
+	for i := range s.receiverConfigs {
+		window = max(window, s.receiverConfigs[i].DuplicateWindow)
+	}
+	return window
+}

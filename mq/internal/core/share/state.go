@@ -18,7 +18,7 @@ import (
 // All fields but Runs are simply replaced by the change's. Most of them serve one of these features:
 //
 //   - Reclaims (Claimant, Reclaimable, ReservedUntil). A member locks the records that it is handed. After a change of
-//     leader it may ask the new leader for the same locks, which keeps the records for it for a few seconds.
+//     leader it may ask for the same locks again, so the new leader reserves those records for a few seconds.
 //   - Suspects (Crashes, Window, SuspectsEnd). A record that was in flight during a crash may have caused that crash.
 //     The leader does not save each fetch. With Next 12 and Window 50 it may hand out the records 12-61 without a save,
 //     and after a crash the next leader suspects them all.
@@ -58,7 +58,6 @@ const (
 	Expired               // its time to live has passed
 )
 
-// givesUp reports whether the fate is Rejected, Exhausted or Expired.
 func (f Fate) givesUp() bool { return f > Done }
 
 // Run is a range of records, from First to Last, that all have the same state.
@@ -67,7 +66,7 @@ type Run struct {
 	Claimant    Claimant // who may reclaim the lock; see reclaim.go
 	Fate        Fate
 	Count       int16   // deliveries that have ended
-	Due         int64   // no delivery before this time, in milliseconds; if Fate.givesUp, the dead letter's BatchID
+	Due         int64   // no delivery before this time (ms); a record that is given up keeps its dead letter's BatchID here
 	Key         uint64  // hash of the key in a group that keeps order, else 0
 	Crashes     Crashes // counts the crashes during which the record may have been in flight
 	HasBacklog  bool    // every later record of the key below State.Next is unfinished too, and in no Run
@@ -75,8 +74,8 @@ type Run struct {
 	// AsOf is 0 unless the clock that chose Due may be wrong. Then it is a date that the same clock showed during the
 	// wait, so that the next leader knows that at most Due minus AsOf is left.
 	AsOf int64
-	// Renewal is 0, or the duration of a lock that outlasts its leader and whose renewals are not saved. The next
-	// leader holds the record back for that long.
+	// Renewal is 0, or the duration of a lock that outlasts its leader. The member may have renewed that lock without a
+	// save, so the next leader holds the record back for one whole duration.
 	Renewal   int64
 	LastError string // why the last delivery failed
 }
@@ -120,7 +119,7 @@ func (s *State) Pending() int64 {
 	for _, r := range s.Runs {
 		n += r.Last - r.First + 1
 	}
-	return min(n, s.Next)
+	return min(n, s.Next) // Backlogged is only an estimate
 }
 
 // truncated returns the state without the records from an offset on.

@@ -50,11 +50,11 @@ func (s *Settings) ExpiresAt(group, topic string, r *Record) int64 {
 	return headers.expiresAt(&r.Record)
 }
 
-// ReadAheadOffset returns the offset that the next page for ReadAhead must include, and false if the group has read the
-// records below end or can keep track of no more.
+// ReadAheadOffset returns the offset from which the caller is to read the log for ReadAhead. It returns false if the
+// group has read all records below end, or can keep track of no more (AtLimit).
 //
-// That offset, idsReadTo, normally equals firstUnread. It is lower while a new leader rereads earlier records for their
-// message ids (rereadsIDs).
+// That offset, idsReadTo, normally equals firstUnread. It is lower while a new leader rereads earlier records, to learn
+// the message ids by which it detects duplicates (rereadsIDs).
 func (p *Partition) ReadAheadOffset(end int64) (int64, bool) {
 	return p.idsReadTo, p.rereadsIDs() || (p.firstUnread < end && !p.AtLimit())
 }
@@ -94,7 +94,7 @@ func (p *Partition) readAheadRecord(now int64, r *Record) {
 		return
 	}
 
-	e := entry{offset: r.Offset, key: orderingKey, firstFetchSize: 1, expiresQuietly: headers.quiet}
+	e := entry{offset: r.Offset, key: orderingKey, firstFetchSize: 1, expiresQuietly: headers.quiet} // 1: part of no fetch
 	backlogKey := orderingKey
 	if p.expired(now, r, headers) {
 		e.deferredFate = Expired // enterPhase gives the record up
@@ -112,14 +112,6 @@ func (p *Partition) readAheadRecord(now int64, r *Record) {
 		p.suspectInWindow(added)
 	}
 	p.enterPhase(now, added) // normally makes it free for any member to lock
-}
-
-// NoteQuiet notes that a record is meant to expire (HeaderQuiet), so that its expiry is not reported. That flag is not
-// saved, so an entry that was loaded from the Store lacks it.
-func (p *Partition) NoteQuiet(offset int64) {
-	if e := p.findEntry(offset); e != nil {
-		e.expiresQuietly = true
-	}
 }
 
 // Expire gives up records whose time to live is over. A record that is locked or behind its key is given up when it
@@ -165,8 +157,8 @@ func (e *entry) awaitsDelivery() bool {
 // example, a member holds the record, or it is behind another of its key. The entry then gets a deferredFate, which
 // applies when it would next be free. The caller calls pruneFree afterwards.
 func (p *Partition) setFateWhenFree(e *entry, fate Fate) {
-	unheld := e.phase == free || e.phase == retryable || e.phase == waiting
-	mayBeRunning := fate == Expired && e.reserved() // a member may yet reclaim the lock that an earlier leader gave it
+	unheld := e.phase == free || e.phase == retryable || e.phase == waiting // retryable: its wait for a retry is over
+	mayBeRunning := fate == Expired && e.reserved()                         // a member may yet reclaim the lock that an earlier leader gave it
 	if unheld && !mayBeRunning {
 		p.setFate(e, fate, noDue)
 	} else {
@@ -182,4 +174,12 @@ func (p *Partition) pruneFree() {
 	p.freeOffsets = prune(p.freeOffsets, free)
 	p.retries.round = prune(p.retries.round, retryable)
 	p.retries.nextRound = prune(p.retries.nextRound, retryable)
+}
+
+// NoteQuiet notes that a record is meant to expire (HeaderQuiet), so that its expiry is not reported. That flag is not
+// saved, so an entry that was loaded from the Store lacks it.
+func (p *Partition) NoteQuiet(offset int64) {
+	if e := p.findEntry(offset); e != nil {
+		e.expiresQuietly = true
+	}
 }

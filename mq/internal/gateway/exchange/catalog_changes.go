@@ -9,14 +9,12 @@ import (
 )
 
 // Virtual hosts, exchanges, queues, bindings, consumers and gateways are stored as znodes, and the catalog is this
-// gateway's copy of them. This file keeps the running objects in step with that copy. A queue is served only while its
-// state is Ready. The sweeper cleans up in the background: for example expired queues, and dangling bindings, whose
-// queue or exchange is gone. readLettersLocked starts to read a queue's dead letters, if it can have any.
+// gateway's copy of them. This file keeps the running objects in step with that copy.
 
 // znodeChangedLocked passes a change of the catalog, which any gateway may have made, to the queues and the parts that
 // depend on the znode. before is empty for a new znode, and e is nil for a deleted znode.
 func (b *backend) znodeChangedLocked(n znodeName, before topology.Znode, e *entry) {
-	b.sweeper.markMaybeDanglingLocked(n, before)
+	b.sweeper.markMaybeDanglingLocked(n, before) // the background cleanup checks for bindings whose queue or exchange is gone
 	b.sweeper.sweepSoon()
 
 	after := e.contents()
@@ -30,7 +28,7 @@ func (b *backend) znodeChangedLocked(n znodeName, before topology.Znode, e *entr
 			b.delays.reader.startLocked()
 		}
 	case topology.QueuesDir:
-		b.sweeper.watchQueueLocked(n.name)
+		b.sweeper.watchQueueLocked(n.name) // for example for its expiry
 		b.queueChangedLocked(before.Queue, after.Queue)
 	case topology.ConsumersDir:
 		if changed := cmp.Or(after.Consumer, before.Consumer); changed != nil {
@@ -51,8 +49,8 @@ func (b *backend) hostChangedLocked(name string, host *topology.Host) {
 			continue
 		}
 		q.applyPolicies(host)
-		q.used = time.Now() // the queue's expiry counts from now
-		q.readLettersLocked()
+		q.used = time.Now()   // the queue's expiry counts from now
+		q.readLettersLocked() // a policy may have given the queue a dead-letter exchange
 		b.sweeper.watchQueueLocked(q.znode())
 	}
 }
@@ -73,17 +71,18 @@ func (b *backend) queueChangedLocked(before, after *topology.Queue) {
 	if q == nil {
 		q = b.newQueue(after, b.catalog.table.Hosts[after.VirtualHost])
 		if !q.exclusive() && after.State == topology.Ready {
-			b.rights.warnOfTwinLocked(after) // if a collision of names has given it a topic that ACLs may miss
+			b.rights.warnOfTwinLocked(after) // warns if its usual topic name was taken, so that ACLs on that name miss it
 		}
 	}
 
 	if after.State == topology.Ready {
 		b.catalog.queues[after.ID] = q
-		// Publishers' confirms are withheld while a deletion with if-empty counts the messages (Closing).
+		// Closing is set while a deletion with if-empty counts the messages. Publishers' confirms are withheld
+		// meanwhile, and go out here once it is cleared.
 		q.closing = after.Closing
 		q.reportWithheldLocked()
 	}
-	q.readLettersLocked()
+	q.readLettersLocked() // starts to read dead letters, if q can have any; a q that is not Ready was built only for this
 }
 
 // consumersChangedLocked resumes a queue with x-single-active-consumer, whose active consumer may now be a local one.

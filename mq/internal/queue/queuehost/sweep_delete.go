@@ -18,11 +18,11 @@ import (
 //     300.
 //  3. deleteBelow checks that the queues and the topic's settings still allow the deletion, and deletes.
 //
-// Deleted records are erased from the files by copying the rest of their segment, so deleting one small job may write a
-// megabyte. Each deletion therefore has an allowance of bytes, which grows with its number of records. If the cost is
-// too far above that, the log's budget refuses, and sets a deadline at most a day ahead. The deletion then waits until
-// more records are finished, or until that deadline. The budget is asked before step 2, to save the query, and again in
-// step 3, because the floor may have fallen.
+// Deleted records are erased by copying the rest of their segment, so deleting one small job may write a megabyte: its
+// cost. Each deletion has an allowance of bytes, which grows with its number of records. The log's budget adds up the
+// costs beyond the allowances, and refuses a deletion that would make this debt too large. The deletion then waits for
+// more finished records, or for budget.deadline, at most a day. The budget is asked before step 2, to save the query,
+// and again in step 3, because the floor may have fallen.
 
 // finishedBelow returns the offset below which the log's declared queues need nothing.
 func (l *sweptLog) finishedBelow() int64 {
@@ -67,7 +67,7 @@ func (k *sweeper) deleteFinished(img *metadata.Image, due []*sweptLog) {
 			logs = append(logs, l)
 		}
 	}
-	if len(logs) == 0 || !img.ReceiverConfigs() { // a broker without this feature would not respond to the query below
+	if len(logs) == 0 || !img.ReceiverConfigs() { // a cluster feature; brokers that predate it do not respond to the query below
 		return
 	}
 
@@ -87,7 +87,6 @@ func (k *sweeper) deleteFinished(img *metadata.Image, due []*sweptLog) {
 	}
 }
 
-// deleteBelow deletes the records below an offset.
 func (k *sweeper) deleteBelow(l *sweptLog, floor int64) {
 	now := k.s.now()
 	cost := l.log.DeletionCost(floor)
@@ -99,7 +98,7 @@ func (k *sweeper) deleteBelow(l *sweptLog, floor int64) {
 	img := k.s.cfg.Cluster.Image() // a queue may have been declared during the query
 	hasNewQueue := slices.ContainsFunc(k.s.declared(img).of(l.topic.Name), func(group string) bool { return l.watches[group] == nil })
 	if t := img.TopicByID(l.Topic); hasNewQueue || !deletesFinished(t) || !k.s.cfg.Cluster.Rules(img, t).Deletes {
-		return
+		return // a new queue needs the records, or the topic's setting or its cleanup policy now keeps them
 	}
 
 	if _, code := l.log.DeleteRecords(floor); code != kerr.None {

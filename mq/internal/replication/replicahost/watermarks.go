@@ -37,7 +37,7 @@ func (w *watermarkFiles) saveAll() {
 }
 
 // lowerWatermark saves the high watermarks if the replica's may be too high on disk: its log is about to be truncated,
-// or its loss has been accepted. The log is locked.
+// or it begins to lead although it has lost records. The log is locked.
 func (p *Replica) lowerWatermark() error {
 	p.mu.Lock()
 	tooHigh := p.mu.savedWatermarkMax > p.mu.core.Checkpoint()
@@ -51,7 +51,7 @@ func (p *Replica) lowerWatermark() error {
 // save writes the high watermarks of one data directory. Until the write has succeeded, the file may hold a replica's
 // old value or its new one. So savedWatermarkMax is raised before the write, and lowered only after it.
 func (w *watermarkFiles) save(d *logdir.Dir) error {
-	defer w.saveTopicNames(d)
+	defer w.saveTopicNames(d) // a separate file, which is refreshed on the same occasions
 	written := map[*Replica]int64{}
 	beforeWrite := func() []partition.Offset {
 		var offsets []partition.Offset

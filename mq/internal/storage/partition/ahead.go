@@ -40,13 +40,13 @@ func (s *futureTime) effective(stored, now int64) int64 {
 	return s.seen
 }
 
-// segmentTimes tells the ages of a log's segments, and seals the active one when it is old. upkeepMu guards it.
+// segmentTimes tells the ages of a log's segments. upkeepMu guards it.
 type segmentTimes struct {
 	clock *clock.Clock
 	fail  func(error) error // makes the log refuse further changes, after an I/O error
 
-	active      activeSegment
-	appendAhead futureTime // corrects the time of the last append
+	active      activeSegment // for rollIfDue, which seals the active segment when it is old
+	appendAhead futureTime    // corrects the time of the last append
 }
 
 // lastAppend returns the time from which the age of segments[0] counts. segments must reach to the log's end.
@@ -61,13 +61,13 @@ func (t *segmentTimes) lastAppend(segments []wal.SegmentInfo) int64 {
 	}
 	for _, later := range segments[1:] {
 		if last := reading.Correct(later.LastAppend); !datedAhead(last, reading.Now) {
-			return min(reading.Correct(later.FirstAppend), last)
+			return min(reading.Correct(later.FirstAppend), last) // segments[0] was complete before either append
 		}
 	}
 
 	// Nothing has been appended since the clock went back.
 	newest := reading.Correct(segments[len(segments)-1].LastAppend)
-	return reading.Correct(t.appendAhead.effective(newest, reading.Now))
+	return reading.Correct(t.appendAhead.effective(newest, reading.Now)) // the substitute may come from a slow clock too
 }
 
 // tombstonesSince returns the time from which delete.retention.ms counts for the tombstones that compaction has kept,

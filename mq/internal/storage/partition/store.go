@@ -33,7 +33,7 @@ type logStore struct {
 	settings      atomic.Pointer[Settings]
 	live          *liveState // the log's current state; leo is the log end offset
 
-	compactMu ioMutex // for a compaction, a thinning or an erasure
+	compactMu ioMutex // for whatever rewrites segments, such as a compaction
 	upkeepMu  ioMutex // for checkpoints, the log start and truncation
 	changeMu  ioMutex // for appends, truncation and epochs
 	openMu    ioMutex // for opening the wal
@@ -44,7 +44,7 @@ type logStore struct {
 	// changeMu guards these fields.
 	dirExists  bool        // the directory exists, with its meta file
 	needsReset bool        // the wal is new, and has yet to be told the offset at which the log begins
-	dirty      atomic.Bool // meta says that the log may have changed; Cold reads it without the lock
+	dirty      atomic.Bool // meta.dirty is known to be durable; Partition.Cold reads this without the lock
 
 	// changeMu guards meta until dirty is set, and then upkeepMu does. To read meta.compacted, upkeepMu suffices.
 	meta   meta
@@ -91,16 +91,16 @@ func (ls *logStore) markDirty() error {
 	return err
 }
 
-// resumeDirty makes a dirty meta file that Open has found durable, since appends will not write it again. The last
-// process may have died before it synced the file's name, and a crash would then bring back a clean one. derived says
-// that the file is torn, and that m is the content which it must have had (first_meta.go).
+// resumeDirty is called when Open finds the meta file m dirty. The last process may have died before it synced the
+// file's name, and a crash would then bring back the clean file. So resumeDirty syncs the name before it sets ls.dirty.
+// If the file was torn, and Open has derived m (first_meta.go), it writes the file anew instead.
 func (ls *logStore) resumeDirty(m meta, derived bool) (err error) {
 	if derived {
 		err = ls.writeMetaFile(m)
 	} else {
 		err = vfs.SyncName(ls.cfg.FS, ls.dir.path(metaFile))
 	}
-	if vfs.Exhausted(err) {
+	if vfs.Exhausted(err) { // out of disk space, descriptors or memory
 		return nil // the log can be read, and prepareWrite stores the file before a change
 	}
 	if err != nil {
@@ -155,7 +155,7 @@ func (ls *logStore) prepareWrite(size int) (*wal.Log, error) {
 	}
 
 	if !ls.dirty.Load() {
-		// This leaves meta.compacted alone, which a compaction may be reading.
+		// Not writeMeta: that assigns all of ls.meta, while a compaction may be reading meta.compacted.
 		m := ls.meta
 		m.dirty = true
 		m.logStart = ls.live.logStart.Load()
@@ -259,7 +259,6 @@ func (ls *logStore) segmentBytes(s *Settings) int64 {
 	return n
 }
 
-// writeMetaFile replaces the meta file.
 func (ls *logStore) writeMetaFile(m meta) error {
 	return replaceMeta(ls.cfg.FS, ls.cfg.Dir, m.encode())
 }
