@@ -39,7 +39,7 @@ const agreeTimeout = 3 * time.Second
 // applyAgreement acts on the response to a heartbeat, before its assignment is used. A receiver has one group member
 // for each priority, and only that of priority 0 calls it. It returns false if it has left work for the next heartbeat.
 func (r *receiver) applyAgreement(a share.Agreement, hasAgreement bool) (complete bool) {
-	ctx, cancel := r.q.c.running().WithTimeout(r.ctx, agreeTimeout)
+	ctx, cancel := r.q.c.running().WithTimeout(r.ctx, agreeTimeout) // on the clock that leaves out pauses of the process
 	defer cancel()
 	q := r.q
 	last := r.lastAgreement
@@ -56,7 +56,7 @@ func (r *receiver) applyAgreement(a share.Agreement, hasAgreement bool) (complet
 		q.c.cfg.Logger.Warn("other receivers of the queue have another QueueConfig", "queue", q.cfg.Name, "about", a.Differences)
 	}
 	r.lastAgreement = a
-	moreLevels := a.Levels > max(last.Levels, len(q.topics))
+	moreLevels := a.Levels > max(last.Levels, len(q.topics)) // q.topics has one topic for each configured priority
 	complete = true
 	if moreLevels || (hasAgreement && q.settingsOutdated(a, last)) {
 		complete = r.storeAgreement(ctx, a, last)
@@ -76,7 +76,7 @@ func (r *receiver) applyAgreement(a share.Agreement, hasAgreement bool) (complet
 func (q *Queue) settingsOutdated(a, last share.Agreement) bool {
 	deleted := a.Unset && !last.Unset // the settings that every receiver stores at its start are gone
 	deleteFinishedUndone := q.cfg.DeleteFinished && a.KeepsFinished && !last.KeepsFinished
-	mayBeOverwritten := a.Plain != last.Plain // by a member that sends no receiver config
+	mayBeOverwritten := a.Plain != last.Plain // a member without a receiver config, which may set limits, came or went
 	undone := deleted || deleteFinishedUndone || mayBeOverwritten
 	return undone || a.Limits != last.Limits
 }

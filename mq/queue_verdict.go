@@ -30,7 +30,7 @@ import (
 type verdict struct {
 	leaseKey
 	lastOffset int64
-	kind       int8 // share.Accept, Release, Reject, Renew or Gap
+	kind       int8 // share.Accept, Release, Reject, Renew, or Gap for an offset without a record
 	mayWait    bool // an accept that may be held back, to share a request with later ones
 	lock       share.Lock
 	share.Remark
@@ -52,7 +52,6 @@ func (v *verdict) canMerge(next *verdict) bool {
 	return alike && next.result == nil && adjacent
 }
 
-// waitDuration returns the wait before the retry.
 func (v *verdict) waitDuration() time.Duration {
 	return time.Duration(min(v.Wait, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond
 }
@@ -103,8 +102,8 @@ func (l *lease) settle(failure error, result chan<- error) {
 		l.queueVerdictLocked(v)
 	}
 
-	// The session may be waiting to batch verdicts (queue_verdict_batching.go). A failure or a call of Settle ends that
-	// wait. Otherwise the session is woken only if it is not in such a wait.
+	// To batch verdicts, the session may linger (send nothing) or hold accepts (only fetch), and is then not woken.
+	// But a failure or a call of Settle must not wait. See queue_verdict_batching.go.
 	if settleWaits || failure != nil {
 		l.session.endLingerLocked()
 	}
@@ -192,7 +191,7 @@ func (l *lease) failLocked(v verdict, postponed bool) {
 		v.Wait = max(v.Wait, 1)
 	}
 
-	olderBroker := !l.session.sendsNotices // Kafka or an earlier release: only current brokers send notices
+	olderBroker := !l.session.sendsNotices // Kafka or an earlier release, whose responses lack a share.Notice
 	// An orphaned lease has left its session to wait for a new leader, so olderBroker says nothing about it.
 	clientMustWait := !r.onVivarium || (v.Untouched && olderBroker && !l.orphaned)
 	switch {
@@ -211,7 +210,7 @@ func (l *lease) failLocked(v verdict, postponed bool) {
 		}
 		l.setStateLocked(leaseBackoff)
 		l.retryAt = l.member.r.q.c.running().Now().Add(v.waitDuration())
-		l.bodyReturned = false // so that the session renews the lock
+		l.bodyReturned = false // true would end the lock's renewals, as after the body of a loop over Queue.Messages
 		l.releaseUncounted = v.Untouched
 		v.finish(nil)
 		l.ctx.end(nil)

@@ -30,9 +30,11 @@ type repairState struct {
 // repairPause is the least time between two repairs of a running server, whose disk may spoil every copy.
 const repairPause = 10 * time.Second
 
-// checkRecovered returns an error if the opened directory is too damaged to start from. A lone server has no peer to
-// copy from, so it refuses an incomplete history unless an operator has salvaged it: has kept its readable part with
-// the offline command vivarium repair.
+// checkRecovered returns an error if the opened directory is too damaged to start from. There are three cases:
+//  1. The history is incomplete, and the server is lone: it has no peer to copy from. It starts only from a "salvage",
+//     the readable part that an operator has kept with the offline command vivarium repair.
+//  2. The server has a history but has lost its right to vote, and no other voter can restore that right.
+//  3. The history is a salvage, but the server has peers, whose history may differ.
 func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
 	s.damageToRewrite = store.DamageAtOpen()
 	last := rec.Snapshot
@@ -41,20 +43,19 @@ func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
 	}
 
 	lostSyncedEntries := last < rec.EpochStart       // the log had reached EpochStart when the current epoch began
-	incomplete := rec.Repairing || lostSyncedEntries // Repairing: step 2 is done, and step 3 is not
-	if incomplete && datadir.IsOnlyCopy(&s.cfg) {
+	incomplete := rec.Repairing || lostSyncedEntries // Repairing: files were set aside, and no copy has replaced them
+	if incomplete && datadir.IsOnlyCopy(&s.cfg) {    // case 1
 		if err := s.adoptSalvaged(store, rec, last); err != nil {
 			return err
 		}
 	}
 
-	// The voter mark, in the file epochs, says that the server has forgotten nothing. Only a new server votes without
-	// it. A server with a history, no mark and no other voter could never get its vote back.
+	// The right to vote is a mark in the file named "epochs". A new server (Bootstrap, Newcomer) needs none.
 	mayVote := rec.HasVoterMark || rec.Bootstrap || rec.Newcomer
-	if last != 0 && !mayVote && !s.cfg.OthersVote() {
+	if last != 0 && !mayVote && !s.cfg.OthersVote() { // case 2
 		return s.damagef("the file epochs is missing")
 	}
-	if rec.Repairing && store.Salvaged() { // only a lone server may use a salvage, and has cleared Repairing above
+	if rec.Repairing && store.Salvaged() { // case 3: for a lone server, adoptSalvaged has cleared Repairing
 		return s.damagef("it holds what vivarium repair has kept, which the other servers may not have")
 	}
 	wasRepairing := s.repairing.Swap(rec.Repairing)
@@ -64,12 +65,11 @@ func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
 	return nil
 }
 
-// adoptSalvaged gives a lone server its vote back, if its incomplete history, which ends at last, is what an operator
-// has salvaged with vivarium repair. Otherwise it returns the damage.
+// adoptSalvaged gives a lone server its vote back if its history, which ends at last, is a salvage. Otherwise it fails.
 func (s *loop) adoptSalvaged(store *txnlog.Store, rec *zab.Recovered, last zab.Zxid) error {
 	voters, _, _ := txnlog.Voters(s.cfg.FS, s.cfg.DataDir) // if unknown, trust the configuration: it has no peers
 	switch {
-	case len(voters) > 1: // the directory shows that the server only seems to be alone
+	case len(voters) > 1: // the configuration names no other voter, but the stored membership does
 		return s.damagef("the servers %v hold its history too: list them in its configuration", voters)
 	case !rec.Repairing: // a salvage would have set Repairing, so the log has simply lost its end
 		return s.damagef("the history ends at %v, and was durable up to %v", last, rec.EpochStart)
@@ -84,7 +84,6 @@ func (s *loop) adoptSalvaged(store *txnlog.Store, rec *zab.Recovered, last zab.Z
 	return nil
 }
 
-// damagef returns an error that reports damage of the data directory.
 func (s *loop) damagef(format string, args ...any) error {
 	return &txnlog.Damage{Path: s.cfg.DataDir, Err: fmt.Errorf("%s: %s", s.cfg.DataDir, fmt.Sprintf(format, args...))}
 }
@@ -134,7 +133,7 @@ func (s *loop) repairIfDue(now time.Duration) {
 
 // replaceStore closes the damaged store, moves its files out of the way, and opens an empty store.
 func (s *loop) replaceStore() error {
-	s.disk.watchdog.Enter()
+	s.disk.watchdog.Enter()         // disconnects clients and peers if Close hangs
 	_ = s.disk.store.Load().Close() // its files are given up
 	s.disk.watchdog.Leave()
 	if err := s.writeBlocking(func() error { return s.abandonFiles(s.damageToRepair) }); err != nil {

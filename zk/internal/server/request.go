@@ -139,7 +139,7 @@ func (s *loop) onLeaderResponse(w *peer.Work) {
 	}
 	if w.Kind == peer.WorkRenewed { // the leader confirms that it has renewed w.Sessions; see lease.go
 		s.leases.onRenewed(w)
-		if len(w.Sessions) == 0 {
+		if len(w.Sessions) == 0 { // a new leader renews nothing until it has applied its history
 			s.activeSinceTick = true // keeps an idle loop from sleeping through the next tick, which must ask again
 		}
 		return

@@ -18,7 +18,7 @@ type Need int
 const (
 	Ordinary  Need = iota // refused once the budget is used up
 	Essential             // may overdraw the budget: brokers need it to run, and to delete topics
-	Futile                // changes nothing, and only fills the log
+	Futile                // changes nothing; ranks above the needs that store data, so those decide a multi
 	Session               // begins or moves a session
 	Freeing               // deletes a znode
 	Always                // ends a session, or is the server's own
@@ -38,8 +38,8 @@ func (n Need) Overdraft(base, snapshot int64, purges bool) int64 {
 		return Unlimited
 	}
 
-	// Every entry stays for good. The log may use the space reserved for a snapshot, but clients never get the last
-	// eighth of the base: a budget ends at half of the base, and an overdraft adds at most three eighths.
+	// Without purges every entry stays for good, so all overdrafts are bounded. They may take the snapshot's space. Of
+	// the base, the budget itself includes 4/8 and an overdraft adds at most 3/8, so clients never get the last eighth.
 	switch n {
 	case Futile:
 		return snapshot + base/8

@@ -45,8 +45,8 @@ func StoredSize(dir string) (clusterdir.Size, error) {
 	names, hasMemberList := storedNames(vfs.OS, dir)
 	size := clusterdir.SizeOf(names) // the highest ids
 	hasID1 := slices.Contains(names, BrokerName(1)) || slices.Contains(names, ServerName(1))
-	isLaterNode := size.Servers > 0 && !hasID1
-	mayBeFirstNode := size.Servers == 1 && !hasMemberList
+	isLaterNode := size.Servers > 0 && !hasID1            // node 2 or higher: a whole cluster would have id 1
+	mayBeFirstNode := size.Servers == 1 && !hasMemberList // node 1 looks like a cluster of one, except for its voters
 	switch {
 	case slices.ContainsFunc(names, configkeys.IsApacheData):
 		return size, fmt.Errorf("%s is the data of an Apache Kafka: name an empty directory, and move the topics with vivarium copy", dir)
@@ -70,7 +70,7 @@ func RefuseOneNode(disk vfs.FS, dir string) error {
 	}
 
 	id := int32(clusterdir.SizeOf(names).Servers) // the highest id, and so that of the only server
-	isLaterNode := id > 1 && !hasMemberList       // it may have no vote yet
+	isLaterNode := id > 1 && !hasMemberList       // known by its id, since its files may list no other voters yet
 	if isLaterNode || hasOtherVoters(disk, dir, id) {
 		return oneNodeError(dir)
 	}

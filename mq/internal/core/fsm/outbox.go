@@ -73,7 +73,7 @@ func (o *Outbox) Written(id uint64, offset int64, code kerr.Code) {
 func (o *Outbox) Expire(now int64) {
 	for _, w := range o.pending {
 		if now <= w.Deadline {
-			break
+			break // requests expire in the order of their writes
 		}
 		o.replyOnce(w, kerr.CoordinatorNotAvailable)
 	}

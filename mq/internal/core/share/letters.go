@@ -7,8 +7,8 @@ package share
 //  2. When that id is saved, Letters returns the same records with it, and the caller writes the batch.
 //  3. LettersWritten finishes the records. If the batch is refused, PostponeLetters lets others go first.
 //
-// A record's Fate says why it was given up. setFate stores a fate together with a batch id, or with noDue. Once that is
-// saved, a dying record appears in Partition.dyingWithBatchID if it has an id, and otherwise in Partition.dying.
+// A record's Fate says why it was given up. setFate stores a fate with a batch id, or noDue for none. Once that
+// is saved, a dying record appears in Partition.dyingWithBatchID if it has an id, and otherwise in Partition.dying.
 
 // Letter is a record whose dead letter is to be written.
 type Letter struct {
@@ -69,7 +69,7 @@ func (p *Partition) letterReason(e *entry) string {
 	case e.fate == Exhausted && e.suspect():
 		return ReasonCrashed
 	case e.fate == Expired:
-		return p.stats.lastError(e.offset)
+		return p.stats.lastError(e.offset) // the error of its last failed delivery, if any
 	}
 	return p.reasons[e.offset]
 }
@@ -86,7 +86,7 @@ func (p *Partition) AssignBatchID(n int, id BatchID) {
 		p.setFate(e, e.fate, int64(id))
 	}
 	p.dying = p.dying[n:]
-	p.batchIDChange = p.ForceChange()
+	p.batchIDChange = p.ForceChange() // the number of the save that will carry the id
 }
 
 // LettersWritten records that the Letters with a batch id are written.

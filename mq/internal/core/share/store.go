@@ -112,7 +112,7 @@ func (k *storedState) noteRecord(slot int, state *State) {
 }
 
 // noteClockSetBack keeps a clock that was set back from lengthening locks and retry waits. The only sign of that is a
-// last write in the future, so its date is copied into the waits before another write replaces it.
+// k.savedAt in the future, which the next write replaces. So State.savedAt stamps each wait with that date (Run.AsOf).
 func (k *storedState) noteClockSetBack(date int64) {
 	if setBackSince(k.savedAt, date) > 0 {
 		k.state = history{base: k.state.current().savedAt(k.savedAt)}
@@ -129,7 +129,6 @@ func (k *storedState) snapshotDue() bool {
 	return k.slot >= earlierSlotsMax
 }
 
-// recordValue is the value of a record.
 type recordValue struct {
 	leaderEpoch int32
 	owner       uint64
@@ -324,7 +323,7 @@ func (s *Store) claim(now int64, token fsm.Token, c *Call) {
 	}
 
 	// The stored ends of locks and retry waits are dates. Allow for a clock that has been set back since, and then for
-	// one that was slow when it chose them.
+	// one that was slow when it chose them: s.History lists the periods of slow clocks.
 	stored.noteClockSetBack(s.Date(now))
 	stored.state = history{base: stored.state.current().Corrected(Date{s.Date(now), s.History})}
 

@@ -35,7 +35,7 @@ func (t *task) cancel(ctx context.Context, rights backend.Rights) {
 	if !readable {
 		return
 	}
-	if len(offsets) == 0 {
+	if len(offsets) == 0 { // nothing is chosen in this partition, so the task is complete
 		t.part.Unfinished = false
 		return
 	}
@@ -54,14 +54,15 @@ func (t *task) awaitTransactions(ctx context.Context, offsets []int64) {
 	}
 }
 
-// readTargets reads the records at some ascending offsets. If the request has an id, it leaves out those with another.
+// readTargets reads the records at some ascending offsets. If the request names a message id, only records with that id
+// are targets. The log is readable from t.start up to t.end, which an open transaction holds back.
 func (t *task) readTargets(offsets []int64) (targets []share.Target, readable bool) {
-	var pg *page
+	var pg *page // the records read last; nil includes nothing
 	for _, offset := range offsets {
 		if t.awaitsTransaction(offset) {
 			t.refuseCancel(fmt.Errorf("the message at offset %d waits for an open transaction; cancel it when that has ended", offset))
 		}
-		if offset < t.start || offset >= t.end { // outside the log's readable range, as is an offset that was just refused
+		if offset < t.start || offset >= t.end { // this also skips an offset that was just refused
 			continue
 		}
 		if !pg.includes(offset) {
@@ -83,9 +84,9 @@ func (t *task) refuseCancel(why error) {
 	t.part.Refusal = queueadmin.Refusal(kerr.InvalidRecordState, "partition %d of %s: %v", t.Index, t.topic, why)
 }
 
-// cancelIn does steps 2 and 3.
+// cancelIn does steps 2 and 3 on p.mu.core, the queue's delivery state in the partition.
 func (t *task) cancelIn(ctx context.Context, p *partition, targets []share.Target) {
-	p.finishRemoved(t.start) // the records below the log's start
+	p.finishRemoved(t.start) // the queue skips what has been deleted from the log
 	end, known := t.reachableEnd(p, targets)
 	if !known {
 		return
@@ -124,17 +125,17 @@ func (t *task) reachableEnd(p *partition, targets []share.Target) (end int64, kn
 	}
 	p.lock()
 	firstUnread := p.mu.core.Tally(p.nowLocked(), t.start).Next
-	capacity := int64(p.mu.core.Capacity())
+	capacity := int64(p.mu.core.Capacity()) // how many more unfinished messages the queue can track
 	p.unlock()
 
 	last := targets[len(targets)-1].Offset
 	if last < firstUnread+capacity {
 		return last + 1, true
 	}
-	// Only the records that the queue takes use up its capacity. The index is a bitmap of those, built up to x.next.
-	// The result is known once the index covers the last target, or cannot grow.
+	// The targets may still be in reach, since only the records that the queue selects (t.takes) use up capacity.
+	// withIndex builds x, a bitmap of those records, which ends at x.next if time runs out or x is full.
 	t.withIndex(t.settings.Selection(), firstUnread, t.takes, func(x *recordIndex) {
-		known = x.next > last || x.full()
+		known = x.next > last || x.full() // otherwise a repeated request may get further
 		for _, target := range targets {
 			if unread, _ := x.count(firstUnread, target.Offset+1); unread > capacity {
 				return
@@ -145,7 +146,7 @@ func (t *task) reachableEnd(p *partition, targets []share.Target) (end int64, kn
 	return end, known
 }
 
-// cancelledLocks returns as many of the session's cancelled records as fit into a response.
+// cancelledLocks is step 4. It returns as many of the session's cancelled records as fit into a response.
 func (m *session) cancelledLocks() (list []share.Reclaim) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -158,7 +159,7 @@ func (m *session) cancelledLocks() (list []share.Reclaim) {
 		p.mu.Unlock()
 
 		for _, offset := range offsets[:min(len(offsets), share.ReclaimsMax-len(list))] {
-			list = append(list, share.Reclaim{Part: p.Part, Offset: offset})
+			list = append(list, share.Reclaim{Part: p.Part, Offset: offset}) // the type only names a record here
 		}
 	}
 	return list

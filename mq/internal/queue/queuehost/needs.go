@@ -22,12 +22,11 @@ import (
 //
 //	internal topic       knows                                  for the topics in
 //	__consumer_offsets   the offsets of consumer groups         NeedsQuery.Positions
-//	__share_group_state  the progress of share groups (stores)  NeedsQuery.Positions
+//	__share_group_state  the progress of share groups           NeedsQuery.Positions
 //	__delayed_messages   when the waiting messages were sent    NeedsQuery.Delays
 //
-// Each broker reports the lowest offsets that its groups need (Needs.Keep), and lists the internal partitions that it
-// has looked at (Needs.Covered). A partition that nobody lists may hold a group that needs everything. So callers
-// delete only if allResponded.
+// Each response lists the internal partitions that its broker has looked at (Needs.Covered). A partition that nobody
+// lists may hold a group that needs everything. So callers delete only if allResponded.
 
 // queryCluster asks the leaders of the internal topics that a query concerns. Those that do not respond leave it
 // incomplete.
@@ -88,13 +87,13 @@ func allResponded(img *metadata.Image, n *share.Needs, topics ...string) bool {
 	return true
 }
 
-// QueryNeeds implements backend.ShareStates. It responds for the partitions that this broker leads. A query has up to
-// four parts, each with a field of its own.
+// QueryNeeds implements backend.ShareStates. It responds for the partitions that this broker leads. Parts 1 and 4 are
+// the questions of the table above. Part 3 extends part 1, and part 2 is a separate question in the same message type.
 func (s *Service) QueryNeeds(q *share.NeedsQuery) *share.Needs {
 	img := s.cfg.Cluster.Image()
 	n := share.NewNeeds()
 
-	// 1. Positions: which offsets of these topics do groups need? The group named by Except does not count.
+	// 1. Positions: which offsets of these topics do groups need? n.Keep collects the lowest of each partition.
 	names := map[zklayout.ID]string{}
 	partitions := map[string]int32{}
 	for _, name := range q.Positions {
@@ -108,16 +107,15 @@ func (s *Service) QueryNeeds(q *share.NeedsQuery) *share.Needs {
 		s.addStoreNeeds(names, q, n)
 	}
 
-	// 2. Gaps: which offsets are missing from the middle of this log? LeaderGaps asks that of the log's leader alone.
+	// 2. Gaps: which offsets are missing from the middle of this log? Only the log's leader is asked (thinning.go).
 	if q.Gaps != nil {
 		if log := s.cfg.Logs.Replica(q.Gaps.Topic, q.Gaps.Index); log != nil {
 			n.Gaps = log.Gaps()
 		}
 	}
 
-	// 3. Except: does any other group use the topics at all? Beyond part 1, a group that has read nothing yet counts if
-	// its configuration names them. Every broker checks its own metadata for that, since a group's coordinator sees a
-	// new configuration before the others do.
+	// 3. Except: does any group but this one use the topics? Part 1 has found the other groups that have offsets. Add
+	// those whose configuration names the topics. Every broker looks, since a group's coordinator sees a change first.
 	if len(q.Except) > 0 {
 		s.addConfigNeeds(img, q, n)
 	}
@@ -137,7 +135,7 @@ func (s *Service) addStoreNeeds(names map[zklayout.ID]string, q *share.NeedsQuer
 	selected := func(group string, part share.Part) bool { return names[part.Topic] != "" && group != string(q.Except) }
 	for _, shard := range s.Stores.Shards() {
 		code := shard.Do(func(store *share.Store, _ int64) {
-			if q.Progress != nil { // for this one partition, report all that each group has not finished
+			if q.Progress != nil { // the query wants detail on one partition: all that each group has not finished
 				n.Groups = append(n.Groups, store.GroupNeeds(*q.Progress)...)
 			} else if len(names) > 0 { // report only the lowest offset that is needed of each partition
 				store.EachNeed(selected, func(part share.Part, offset int64) { n.Keep(names[part.Topic], part.Index, offset) })

@@ -5,17 +5,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// A member reclaims the locks that it had from an earlier leader (share/reclaim.go). Whatever this broker cannot decide
-// at once gets share.ReclaimLater, and the member asks again.
-//
-// An exchange is one request of a member, with its response. The claimant identifies the member to all brokers, whereas
-// the holder identifies its session with this one. A partition's core is its share.Partition, which is nil until the
-// group's state is loaded.
+// After a change of leader, a group member asks the new leader for the record locks that it had: it "reclaims" them
+// (share/reclaim.go). Whatever this broker cannot decide at once gets share.ReclaimLater, and the member asks again.
 
-// reclaim decides the request's Reclaims. A granted lock must be saved first, so it goes to x.unsaved, and its outcome
-// stays ReclaimLater until exchange.Settled finds it saved.
+// reclaim decides the Reclaims of x, which is one request with its response.
 func (x *exchange) reclaim() {
-	claimant := share.Claimant(x.session.claimant.Load())
+	claimant := share.Claimant(x.session.claimant.Load()) // identifies the member to all brokers
 	readsLeft := pagesPerFetch
 	x.Outcomes = make([]int32, len(x.Reclaims))
 	for i, r := range x.Reclaims {
@@ -23,7 +18,8 @@ func (x *exchange) reclaim() {
 	}
 }
 
-// reclaimOne returns the outcome so far of r, the request's ith reclaim.
+// reclaimOne returns the outcome so far of r, the request's ith reclaim. It first gathers two things: whether the log
+// still has the member's record, and the group's state of that offset. It judges the lock only once it has both.
 func (x *exchange) reclaimOne(i int, r share.Reclaim, claimant share.Claimant, readsLeft *int) int32 {
 	p, code := x.partitionFor(r.Part)
 	if code == kerr.TopicAuthorizationFailed {
@@ -49,7 +45,7 @@ func (x *exchange) reclaimOne(i int, r share.Reclaim, claimant share.Claimant, r
 		return share.ReclaimRefused
 	}
 	x.unsaved = append(x.unsaved, pendingChange{p: p, change: change, result: i, saves: savesReclaim})
-	return share.ReclaimLater
+	return share.ReclaimLater // exchange.Settled changes this outcome once the granted lock is saved
 }
 
 // hasRecordOf reports whether the log still has the record that a member got. After an unclean election its offset may
@@ -59,17 +55,21 @@ func (p *partition) hasRecordOf(r share.Reclaim) (same, known bool) {
 	if r.LeaderEpoch >= p.epoch {
 		return true, r.LeaderEpoch == p.epoch
 	}
-	code, _, end := p.log.EpochEnd(p.epoch, r.LeaderEpoch)
+	code, _, end := p.log.EpochEnd(p.epoch, r.LeaderEpoch) // where the member's epoch ends in this log
 	return r.Offset < end, code == kerr.None
 }
 
-// readForReclaim reads as much of the log as the core needs to decide on an offset, and reports whether that is done.
+// readForReclaim feeds the log to the core, the group's delivery state, and reports whether the core can now decide on
+// an offset. The core can lock only a record that it has read, and the old leader may have read further than it saved.
+//
+// The log is read without the mutex. So each pass hands over the page of the previous pass, if the core still wants
+// that page, and then asks the core what to read next.
 func (p *partition) readForReclaim(offset int64, readsLeft *int) bool {
-	var pg *page
+	var pg *page // nil in the first pass, and then includes nothing
 	for {
 		settings := p.lock()
 		core := p.mu.core
-		if core == nil {
+		if core == nil { // not loaded yet
 			p.unlock()
 			return false
 		}
@@ -91,11 +91,12 @@ func (p *partition) readForReclaim(offset int64, readsLeft *int) bool {
 			return false
 		}
 		if pg.belowLogStart {
-			p.finishRemoved(pg.To)
+			p.finishRemoved(pg.To) // those records are deleted, so the core skips them
 		}
 	}
 }
 
+// reclaim asks the core to give the lock to h, the member's session with this broker.
 func (p *partition) reclaim(h share.Holder, claimant share.Claimant, r share.Reclaim) (change int64, granted bool) {
 	p.lock()
 	defer p.unlock()
@@ -107,7 +108,7 @@ func (m *session) detachLocks() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, p := range m.mu.joined {
-		p.mu.Lock()
+		p.mu.Lock() // unlike p.lock and p.unlock, this refreshes no settings and triggers no save
 		if p.mu.core != nil {
 			p.mu.core.DetachLocks(m.holder)
 		}

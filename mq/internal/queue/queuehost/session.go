@@ -35,13 +35,13 @@ type session struct {
 	unknownParts *atomic.Int64
 	// filter is the member's own filter, or nil.
 	filter atomic.Pointer[share.Filter]
-	// catchingUp is set while the image lacks the member's receiver config. blockedFetch is the last fetch that waits
-	// for it.
+	// catchingUp is set while the image lacks the member's receiver config: the filter, guarantees and limits that it
+	// asks of its queue. blockedFetch is the last fetch that waits for that config.
 	catchingUp        atomic.Bool
 	blockedFetch      atomic.Pointer[backend.Waiter]
 	mode              atomic.Int32  // a share.Mode: how fetches treat records that may have caused a crash
 	claimant          atomic.Uint32 // a share.Claimant: the id by which the member reclaims locks from a new leader
-	crashesMax        atomic.Int32  // see share.Fetch
+	crashesMax        atomic.Int32  // after how many such crashes a record is given up
 	sentDeliveriesMax atomic.Int32  // the delivery limit that the member was last sent
 	paused            atomic.Int64  // until when a quota pauses the session; see backend.ShareRequest.Paused
 	// Service.mu guards conn and epoch, which is the epoch of the next request.
@@ -171,8 +171,8 @@ func (s *Service) partitionFor(sess *session, part share.Part, rights backend.Ri
 	authorized := s.mayAddLetterSource(rights, set, part.Topic) // case 1 or 2
 	p, wasDenied := sess.joinedPartition(part)
 
-	// A starting partition checks case 3 in the background, and ends if it does not hold. So the client is let in for
-	// now, and a later request finds wasDenied set.
+	// Case 3 is checked by the goroutine that joinPartition starts, which ends p on a denial. So the client is let in
+	// for now, and a later request finds wasDenied set.
 	mayHaveProgress := set.LettersFrom == "" && !wasDenied
 	if !authorized && !mayHaveProgress {
 		return nil, denyLetterSource(rights, set)
@@ -244,8 +244,8 @@ func (s *Service) joinPartition(sess *session, part share.Part) (*partition, ker
 // The values of end's parameter closed.
 const closedByMember, endedByBroker = true, false
 
-// end leaves the session's partitions, which releases its records. It returns the state changes which record that the
-// member fetches no more (share.Partition.CloseWindow).
+// end leaves the session's partitions, which releases its records. It returns the state changes that must be saved
+// so that the next leader does not suspect unfetched records of a crash (see partition.leave).
 func (m *session) end(closed bool) (changes []pendingChange) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

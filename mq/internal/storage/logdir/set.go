@@ -139,7 +139,7 @@ func (set *Set) Among(all []zklayout.Directory) bool {
 	return slices.ContainsFunc(set.Online(), func(d *Dir) bool { return d.among(all) })
 }
 
-// JoinCluster checks that the used directories belong to this cluster, and only then claims the new ones for it (R12).
+// JoinCluster checks that the used directories belong to this cluster, and only then claims the new ones for it.
 func (set *Set) JoinCluster(id string) error {
 	// Used directories take a new cluster id only if the operator has consented to that (consent.go).
 	if err := set.changeCluster(id); err != nil {
