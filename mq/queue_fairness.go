@@ -107,7 +107,7 @@ func (s *shareSession) balanceAfterFetchLocked(call *shareCall, result *fetchRes
 
 // allLackLocked reports whether no broker is known to have the kind of message that a fetch has asked for first.
 func (m *shareMember) allLackLocked(preferred share.Preference) bool {
-	if preferred != share.NewFirst && preferred != share.RetriesFirst {
+	if preferred != share.NewFirst && preferred != share.RetriesFirst { // NewOnly presumed that a broker has some
 		return false
 	}
 	for _, s := range m.sessions {

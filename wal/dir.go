@@ -26,7 +26,7 @@ func (l *Log) makeDir() error {
 	if err := l.syncAncestorsOnce(parent); err != nil {
 		return err
 	}
-	if err := l.fs.MkdirAll(l.dir, 0o700); err != nil {
+	if err := l.fs.MkdirAll(l.dir, 0o700); err != nil { // the call above creates nothing under a durable parent
 		return err
 	}
 	err := l.syncDir(parent)
@@ -39,7 +39,7 @@ func (l *Log) makeDir() error {
 
 // syncAncestorsOnce creates and syncs the whole path to the log, unless parent is known to be durable.
 func (l *Log) syncAncestorsOnce(parent string) error {
-	if l.parentDurable {
+	if l.parentDurable { // the caller has promised that in Config.ParentDurable
 		return nil
 	}
 	if usableAsMapKey := reflect.TypeOf(l.fs).Comparable(); !usableAsMapKey {

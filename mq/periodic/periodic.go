@@ -99,7 +99,7 @@ func Run(ctx context.Context, client *mq.Client, queue *mq.Queue, cfg Config) er
 
 	select {
 	case <-client.Stopping():
-		return client.Err()
+		return client.Err() // nil, unless the client's own node has ended by itself
 	case <-ctx.Done():
 		return nil
 	default:

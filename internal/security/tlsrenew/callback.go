@@ -16,7 +16,7 @@ import (
 
 // hasLoadedCallback reports whether c's GetConfigForClient is one that Load has set, and not a function of the caller.
 func hasLoadedCallback(c *tls.Config) bool {
-	var anyOrigin *origin
+	var anyOrigin *origin // only names the method, which is not called
 	return sameMethod(c.GetConfigForClient, anyOrigin.configForClient)
 }
 
@@ -27,14 +27,14 @@ func (o *origin) configForClient(hello *tls.ClientHelloInfo) (*tls.Config, error
 	switch {
 	case !readable:
 		return nil, nil // the handshake keeps its configuration; our own listeners renew that through Serving
-	case inUse == nil: // the caller has made the hello up
+	case inUse == nil: // no handshake: the program calls this function with a hello of its own
 		return o.withCurrentFiles(o.loaded), nil
-	case originOf(inUse) == o:
+	case originOf(inUse) == o: // o.loaded, or a clone of it
 		return o.withCurrentFiles(inUse), nil
-	case hasLoadedCallback(inUse):
+	case hasLoadedCallback(inUse): // a copy that lacks the mark
 		return o.mergeUnmarked(inUse), nil
 	}
-	return o.withCurrentFiles(o.loaded), nil // the caller's own callback has chosen these files
+	return o.withCurrentFiles(o.loaded), nil // inUse is unrelated, and its own callback has delegated to this one
 }
 
 // mergeUnmarked serves a configuration that has o's callback without o's mark: the caller has built it field by field,
@@ -44,8 +44,8 @@ func (o *origin) mergeUnmarked(c *tls.Config) *tls.Config {
 	c = o.withCurrentFiles(c)
 	loaded := o.withCurrentFiles(o.loaded)
 	//lint:ignore SA1019 see originKey
-	builtByField := c.NameToCertificate == nil
-	if builtByField && len(loaded.Certificates) > 0 { // such a caller relies on the callback, and has only placeholders
+	builtByField := c.NameToCertificate == nil        // BuildNameToCertificate would have left a map
+	if builtByField && len(loaded.Certificates) > 0 { // such a caller expects the callback to supply the certificates
 		c.Certificates = loaded.Certificates
 	}
 	o.mark(c)
@@ -90,8 +90,7 @@ func addVerifiers(c, loaded *tls.Config) {
 	}
 }
 
-// handshakeConfig returns the configuration of the handshake that hello belongs to; nil for a hello that a caller made
-// up.
+// handshakeConfig returns the configuration of the handshake that hello belongs to; nil if it belongs to none.
 //
 // crypto/tls has no accessor for that configuration, so the field is read by reflection. A server of another library,
 // such as net/http, needs this to get both a clone's settings and renewed files. If Go removes the field, readable is

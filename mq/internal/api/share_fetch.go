@@ -236,7 +236,7 @@ func (op *shareOp) run(wait time.Duration) {
 	}
 
 	cl.waiting = op   // lets the next request call endWait
-	cl.inline = false // the call leaves the connection's reading goroutine
+	cl.inline = false // inline means that the goroutine which responds also writes to the socket
 	cl.conn.shares.run(s, func() {
 		defer s.parkingBudget.put(parked)
 		if pause > 0 {
@@ -258,7 +258,7 @@ func (op *shareOp) advance(clientWaitOver bool) bool {
 		// Take memory from the budget that all responses share, fetch, and give back what the records do not need.
 		responses := &op.cl.conn.server.responseBudget
 		free := responses.takeUpTo(int64(max(op.bytesMax, 1)))
-		bytes, hasResults, stillLoading := op.Fetch(max(int(free), 1))
+		bytes, hasResults, stillLoading := op.Fetch(max(int(free), 1)) // fetches even if the budget is used up
 		op.cl.responseBytes = min(int64(bytes), free)
 		responses.put(free - op.cl.responseBytes)
 		mayWait := !clientWaitOver || stillLoading // a loading partition may turn out to have records
@@ -279,7 +279,7 @@ func (op *shareOp) quotaPause() time.Duration {
 	if !op.fetching || op.cl.metered == nil {
 		return 0
 	}
-	pausedUntil := time.Duration(op.Paused.Load())
+	pausedUntil := time.Duration(op.Paused.Load()) // an uptime, which an earlier response has stored in the session
 	return (pausedUntil - op.cl.conn.server.uptime()).Truncate(time.Millisecond)
 }
 

@@ -71,7 +71,7 @@ func RepairDataDir(fsys vfs.FS, dataDir, dataLogDir string, apply bool) (out Dat
 		}
 	}()
 	replay := newReplayer(fsys, dataDir, dataLogDir)
-	scan, err := txnlog.Salvage(replay.storeConfig, apply, replay)
+	scan, err := txnlog.Salvage(replay.storeConfig, apply, replay) // only reads; with apply it takes exclusive access, for Keep
 	if err != nil {
 		return out, err
 	}

@@ -13,7 +13,7 @@ import (
 //
 // Origin is the server that submitted the request, and Seq is its number there, or 0 if no client waits for it.
 // DigestZxid is the last entry that the leader had applied when it proposed this one. Digest is the digest of the
-// leader's tree at that zxid, which package digest compares (P10).
+// leader's tree at that zxid, which each server compares with its own to detect that the trees have diverged.
 type Envelope struct {
 	Origin     zab.ServerID
 	Seq        uint64

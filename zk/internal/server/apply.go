@@ -63,7 +63,7 @@ func (b *batch) reset() {
 	b.notified = b.notified[:0]
 }
 
-// apply applies committed entries and publishes them in batches (R4). If a client of this server has queued a read
+// apply applies committed entries and publishes them in batches. If a client of this server has queued a read
 // behind its write, the batch ends after that write, so that the read sees no later one.
 func (s *loop) apply(entries []zab.Entry) {
 	if len(entries) == 0 {
@@ -103,7 +103,7 @@ func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
 	}
 
 	s.digests.Compare(&envelope)
-	// The reply to a reconfiguration is held back until the next entry, which is this one.
+	// The reply to a reconfiguration waits for the next entry, this one: only now may removed servers be stopped.
 	if len(s.reconfigReplies) > 0 {
 		s.releaseReconfigReplies()
 		s.publish() // reads that are queued behind those reconfigurations must not see this entry
@@ -142,7 +142,6 @@ func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
 	return s.completeRequest(own, e.Zxid), nil
 }
 
-// decodeEntry decodes an entry's transaction into txn, and returns the envelope that precedes the transaction.
 func decodeEntry(data []byte, txn *tree.Txn) (logentry.Envelope, error) {
 	envelope, encoded, err := logentry.CutEnvelope(data)
 	if err != nil {
@@ -155,7 +154,7 @@ func decodeEntry(data []byte, txn *tree.Txn) (logentry.Envelope, error) {
 func (s *loop) followSessions(envelope *logentry.Envelope) {
 	if s.appliedResult.Err != jute.CodeOK {
 		if s.lead != nil && s.appliedTxn.Kind == tree.KindAttachSession {
-			delete(s.lead.sessionOwners, s.appliedTxn.Session) // there is no such session
+			delete(s.lead.sessionOwners, s.appliedTxn.Session) // admitSession has noted an owner for a session that is gone
 		}
 		return
 	}

@@ -21,7 +21,7 @@ type backlog struct {
 const (
 	// smallResponseBytes bounds a response without data or names.
 	smallResponseBytes = 128
-	// namesShare sets the estimate for a child's name, which is the longest possible name divided by namesShare. Most
+	// A child's name is estimated at 1/namesShare of the longest path, or of the queued write that creates it. Most
 	// names are far shorter, and even a response with the longest names still fits into OutputBytesMax.
 	namesShare = 16
 )
@@ -64,7 +64,7 @@ func (b *backlog) estimateReply(f *frontend, op jute.OpCode, body jute.Reader) i
 		bytes += b.writeBytes / namesShare // the queued writes may create children
 	case jute.OpGetACL, jute.OpGetEphemerals: // rare, and their size is not at hand
 		bytes = outputPauseBytes
-	case jute.OpSetWatches, jute.OpSetWatches2: // each path may bring an event
+	case jute.OpSetWatches, jute.OpSetWatches2: // each path may bring an event, which adds headers to the path
 		bytes = 8 * body.Len()
 	}
 	return smallResponseBytes + bytes

@@ -23,7 +23,7 @@ import (
 // entry that creates the session, or attaches it, which makes this server its owner (negotiate). Last, it registers the
 // connection, and responds. Local and read-only sessions have no such entry.
 //
-// Our own client may then ask for leases on its session (asksForLeases).
+// Our own client may then ask for leases, which tell it when its session's timer was last restarted (asksForLeases).
 
 // passwordBytes is the length of a session's password.
 const passwordBytes = 16
@@ -44,8 +44,7 @@ func (f *frontend) openSession(ctx context.Context, c *conn, hello *jute.Connect
 		return err
 	}
 
-	// behindClient is an error while the client has seen a later zxid than this server. If that remains so without a
-	// sync, the connection just ends. If it remains so after a sync, the client is told that its session has expired.
+	// behindClient is an error while the client has seen a later zxid than this server. A sync may cure that.
 	behindClient := f.checkZxid(hello.LastZxidSeen)
 	caughtUp := false
 	if behindClient != nil && !readOnly {
@@ -53,7 +52,7 @@ func (f *frontend) openSession(ctx context.Context, c *conn, hello *jute.Connect
 		behindClient = f.checkZxid(hello.LastZxidSeen)
 	}
 	if behindClient != nil && !caughtUp {
-		return behindClient // another server may have the zxid
+		return behindClient // no sync was possible: hang up, since another server may have the zxid
 	}
 
 	f.stats.ConnectRequests.Add(1)
@@ -66,7 +65,7 @@ func (f *frontend) openSession(ctx context.Context, c *conn, hello *jute.Connect
 		return behindClient
 	}
 
-	c.lease.opened = time.Since(f.started)
+	c.lease.opened = time.Since(f.started) // the first lease: the session's timer restarts no earlier than this
 	timeout, err := f.negotiate(ctx, c, hello)
 	if errors.Is(err, errRefused) {
 		f.respondExpired(c, hello)
@@ -217,7 +216,7 @@ func (f *frontend) newSessionID() int64 {
 	return int64(binary.BigEndian.Uint64(b))
 }
 
-// password returns a session's password. It is a MAC of the id, so every server can check it without storing it (S13).
+// password returns a session's password. It is a MAC of the id, so every server can check it without storing it.
 func (f *frontend) password(session int64) []byte {
 	mac := hmac.New(sha256.New, f.tree.Load().Property(identity.SecretProperty))
 	_ = binary.Write(mac, binary.BigEndian, session) // a hash does not fail

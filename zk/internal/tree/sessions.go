@@ -7,14 +7,13 @@ import (
 )
 
 // Sessions and the server's properties are stored as hidden entries of the tree, so that versions, snapshots and the
-// digest cover them. A session reuses a znode's fields: owner holds its timeout, aversion the id of its server, and
-// children its ephemerals.
+// digest cover them. A property is a named value that the servers replicate for their own use. A session reuses a
+// znode's fields: owner holds Txn.Timeout, aversion holds Txn.Owner (its server's id), and children its ephemerals.
 //
 // An entry holds the versions of one path, and head is the newest. The entry may outlast a deletion for the sake of
-// readers, and is then reused; e.live returns nil for such an entry, and for a nil one. Txn.Owner is the id of the
-// server that a session is attached to. A property is a named value that the servers replicate for their own use.
+// readers, and is then reused; e.live returns nil for such an entry, and for a nil one.
 
-// createSession adds a session, or changes the timeout and the owner of one.
+// createSession adds a session, or changes the timeout and the server of one.
 func (t *Tree) createSession(txn *Txn) jute.Code {
 	if txn.Session == 0 {
 		return jute.CodeBadArguments
@@ -32,7 +31,7 @@ func (t *Tree) createSession(txn *Txn) jute.Code {
 	return jute.CodeOK
 }
 
-// attachSession changes the timeout and the owner of a session.
+// attachSession changes the timeout and the server of a session.
 func (t *Tree) attachSession(txn *Txn) jute.Code {
 	e := t.session(txn.Session)
 	if e == nil {

@@ -12,7 +12,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
-// The rules for producers' ids and transactions.
+// The rules for producers' ids and transactions. A rule returns true if the handler is to run. Otherwise the client
+// gets the response denied. permits stores an error code there, and reports whether it is None.
+//
+// To refuse only some items, removeDenied takes them out of the request, and mergeDenied has their errors added to the
+// handler's response. amend registers any other change to that response. Need logs a denial, and Can does not.
 
 func (a *Access) initProducerID(req *kmsg.InitProducerIDRequest, denied *kmsg.InitProducerIDResponse) bool {
 	denied.ProducerEpoch = -1

@@ -8,14 +8,13 @@ import (
 )
 
 // A Partition uses the wall clock (the date), since its times are stored and compared with timestamps. When the date
-// steps (jumps), locks keep their remaining duration.
+// steps (jumps), locks keep their remaining duration (Step). Some also do when the process was frozen (Paused).
 //
 // A retry's wait ends at its stored date, or when its duration has passed, whichever comes first:
 //
 //   - A forward step shortens the wait, since the machine may have been suspended for that time.
 //   - A backward step moves the end of the wait in memory only, since the new date may be the wrong one.
-//   - A slow clock is one that shows a date in the past, as after a boot without a battery (package slowclock). When
-//     it is corrected, the waits that began under it move forward by the correction.
+//   - The correction of a slow clock, as after a boot without a battery, moves the waits that began under that clock.
 //
 // For example, a retry begins a wait of 10 minutes at 12:00, so its due time is 12:10. At once the clock steps:
 //
@@ -23,6 +22,9 @@ import (
 //	forward to 13:00                       12:10            at once
 //	back to 11:00                          12:10            at 11:10 (dueOf)
 //	to 13:00, which corrects a slow clock  13:10            at 13:10 (correctWait)
+//
+// In the last two cases the wait also stores an "asOf": a reading of the clock that chose the due time. From due 12:10
+// and asOf 12:00, a leader with any clock can tell that at most 10 minutes are left.
 
 // Date is a reading of the wall clock in milliseconds, with what is known of slow clocks at that moment.
 type Date struct {
@@ -33,14 +35,12 @@ type Date struct {
 // Correct returns a stored date as this clock would have written it.
 func (d Date) Correct(stored int64) int64 { return d.History.Correct(stored, d.Now) }
 
-// asOf returns the date to store beside a due time that is chosen now: the present date if the clock may be slow, and
-// otherwise 0 for none. With due 12:10 and asOf 12:00, any later clock can tell that at most 10 minutes are left. A
-// clock that was reset to 1970 may itself show 0, so the date is at least 1.
+// asOf returns the asOf of a wait that begins now. It is 0, for none, unless the clock may be slow.
 func (d Date) asOf() int64 {
 	if !d.History.Suspect() {
 		return 0
 	}
-	return max(d.Now, 1)
+	return max(d.Now, 1) // a clock that was reset to 1970 may show 0
 }
 
 // correctWait returns a wait's due time and asOf by this clock. They change only if a slow clock has chosen them. The
@@ -57,11 +57,9 @@ func (d Date) correctWait(due, asOf int64) (newDue, newAsOf int64) {
 // Step tells the partition that the date has stepped by the given number of milliseconds. The caller sets Date, and
 // calls Step before it passes the new date to any other method.
 func (p *Partition) Step(by int64) {
-	p.clockLevel += by // the sum of all steps
-	// Two other things hold dates: the time until which members may reclaim an earlier leader's locks, and the message
-	// ids that are kept to detect duplicates.
-	p.stepWindow(by)
-	p.recentIDs.step(by, p.Date)
+	p.clockLevel += by           // the sum of all steps
+	p.stepWindow(by)             // moves the time until which members may reclaim an earlier leader's locks
+	p.recentIDs.step(by, p.Date) // the message ids that detect duplicates have dates too
 
 	for i := range p.entries {
 		e := &p.entries[i]                    // the state of one record
@@ -85,7 +83,7 @@ func (p *Partition) stepWait(e *entry) {
 	if due, asOf := p.Date.correctWait(e.due, e.asOf); due != e.due { // a slow clock was corrected
 		e.due = due
 		e.asOf = asOf
-		e.since = p.clockLevel // for setBackDuringWait, the wait begins anew
+		e.since = p.clockLevel // in a waiting entry, since is the sum of the steps before the wait
 	}
 
 	// The next leader will not have seen a backward step. So store what the clock would show now without the step:

@@ -36,8 +36,7 @@ type queue struct {
 	closing          bool
 	withheldOutcomes []func(error)
 
-	// cachedCount caches the number of ready messages for Get, as of countedAt. It is 0 or less if the number is
-	// unknown.
+	// cachedCount is the number of ready messages for Get, as of countedAt; 0 or less if unknown.
 	cachedCount int
 	countedAt   time.Time
 
@@ -66,7 +65,7 @@ func (b *backend) newQueue(def *topology.Queue, host *topology.Host) *queue {
 	q := &queue{b: b, def: def, resource: def.Topic, used: time.Now()}
 	q.applyPolicies(host)
 	if q.exclusive() {
-		q.resource = b.queueTopic(def.VirtualHost, def.Name)
+		q.resource = b.queueTopic(def.VirtualHost, def.Name) // only a name: the queue has no topic
 	}
 	return q
 }
@@ -172,13 +171,12 @@ func (q *queue) surplusUntilLocked(except sourceKey) (until time.Time) {
 }
 
 // awaitOtherSources waits until the gateway's other sources have given back their surplus messages, so that a source
-// does not hand out later messages first. If the source with this key has lost its consumers, it also waits for the
-// surplus that those have left.
+// does not hand out later messages first.
 func (q *queue) awaitOtherSources(ctx context.Context, key sourceKey) error {
 	q.b.mu.Lock()
 	except := key
 	if s := q.sources[key]; s != nil && !key.polls && len(s.consumers) == 0 {
-		except = exceptNone
+		except = exceptNone // this source has lost its consumers, so wait for their surplus too
 	}
 	until := q.surplusUntilLocked(except)
 	q.b.mu.Unlock()

@@ -23,7 +23,6 @@ import (
 //     If the store is on this broker, an acknowledgement may send its change itself, and save only retries it.
 //  4. end removes the partition, when it is unused, is fenced, or has lost its leadership.
 
-// run is the partition's goroutine.
 func (p *partition) run() {
 	if ownsState := p.serve(); ownsState {
 		// If the leadership has moved, save that this leader has stopped in good order ("retired"). The next one would
@@ -74,8 +73,8 @@ func (p *partition) claim() bool {
 	var failures retry.Lasting
 	for p.alive() {
 		code := kerr.None
-		// The group's failed records get copied to its dead-letter topic, so it needs a permission to consume this
-		// topic (letter_sources.go). If no member or setting gives that permission, earlier progress here may.
+		// Consuming this topic lets a group write to its dead-letter topic, and so needs permission: from a member's
+		// rights or a setting, or else from saved progress in this topic (letter_sources.go).
 		if !p.isAdmittedLetterSource(set) {
 			code = p.s.admitIfGroupHasState(p.s.ctx, set, p.group, p.Topic)
 		}
@@ -130,7 +129,7 @@ func (p *partition) claimOnce(set *share.Settings, start int64) kerr.Code {
 	state := resp.State.Corrected(dateOf(now)) // adjusts the due times that a slow clock has set
 	p.mu.core = share.NewPartition(now.Now, p.group, set, state)
 	p.mu.core.Topic = topic
-	p.mu.core.Recover(now.Now, resp.State, inherited) // suspects what a crashed leader may have handed out
+	p.mu.core.Recover(now.Now, resp.State, inherited) // suspects what a crashed leader may have handed out; ignores this state's due times
 	if p.s.retired.Load() {                           // the broker is stopping
 		p.mu.core.Retire()
 	}
@@ -192,7 +191,7 @@ func (p *partition) step() (*share.Call, int64) {
 func (p *partition) changeLocked() *share.Call {
 	c := &p.mu.change
 	p.mu.nothingToStore = p.mu.core.OnlyConfirms()
-	c.State, _ = p.mu.core.Change()
+	c.State, _ = p.mu.core.Change() // not the core's number, which also counts changes that the store never sees
 	c.Number++
 	p.mu.changeSentAt = time.Now()
 	return c
@@ -250,14 +249,14 @@ func (p *partition) storeResponded(resp share.Response) {
 		wasConfirmed := p.stateConfirmedLocked()
 		givenUp = p.mu.core.Saved(p.nowLocked())
 		p.wakeSaveWaitersLocked()
-		if !wasConfirmed && p.stateConfirmedLocked() { // reconfirmState has held back all fetches until this save
+		if !wasConfirmed && p.stateConfirmedLocked() { // all fetches have waited for this proof that the state is current
 			p.waitQueue.wakeAll()
 		} else {
 			p.waitQueue.Wake()
 		}
 	}
-	p.unlock() // p.mu.Unlock, which also wakes serve if it has work
-	p.notifySweeper()
+	p.unlock()        // p.mu.Unlock, which also wakes serve if it has work
+	p.notifySweeper() // the sweeper deletes the records that all groups have finished
 	for _, g := range givenUp {
 		p.s.cfg.Logger.Warn("the broker gives up messages", "queue", p.group, "topic", p.topicName(), "partition", p.Index,
 			"messages", g.Records, "first offset", g.First, "reason", g.Reason)

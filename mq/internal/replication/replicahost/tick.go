@@ -17,7 +17,7 @@ import (
 // While no timeout is running, the broker is quiet: to save wake-ups, tick then runs only once in a beat.QuietPeriod,
 // and adds the ticks that it has skipped to the clock. A signal on h.activity restores the normal pace.
 func (h *Host) tick() {
-	timer := h.pace.New(health.Tick)
+	timer := h.pace.New(health.Tick) // fires once; Again sets it for the next tick, AgainQuiet for the quiet period
 	defer timer.Stop()
 	var quietSince time.Time // zero unless ticks are being skipped
 
@@ -71,7 +71,7 @@ func (h *Host) countSkippedTicks(slept time.Duration) {
 // tickReplicas advances the clock of each replica in services.toTick, and takes the replica out of that set.
 func (h *Host) tickReplicas() {
 	for p := range h.services.toTick.Take() {
-		h.pace.Wake()
+		h.pace.Wake() // in tests, keeps the timers from slowing down as in an idle cluster
 		p.mu.Lock()
 		p.mu.queuedForTick = false // drainLocked sets it again if a follower still lags
 		p.mu.Unlock()

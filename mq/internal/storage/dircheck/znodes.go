@@ -8,8 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// This file reads a cluster's metadata from the files of its stopped ZooKeeper servers. A process lists the brokers and
-// servers that share one directory. If that has a members file, the ensemble has no servers or files elsewhere.
+// This file reads a cluster's metadata from the files of its stopped ZooKeeper servers. The type process describes the
+// brokers and servers under one directory. If that has a members file, the ensemble has no servers or files elsewhere.
 
 // znodes is what a stopped ensemble knows of a cluster.
 type znodes struct {
@@ -68,7 +68,7 @@ func (p process) newestServer() (newest string, known bool) {
 		const apply = false // only inspect the directory
 		found, err := zk.RepairDataDir(dir, "", apply)
 		allHere := p.hasMembersFile || (found.Voters > 0 && found.Voters <= len(p.servers))
-		if err != nil || !allHere || p.mayHaveLogDir(dir, found) {
+		if err != nil || !allHere || p.mayHaveLogDir(dir, found) { // its log may be in a separate dataLogDir
 			return "", false
 		}
 		if found.Zxid > zxid {

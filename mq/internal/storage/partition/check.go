@@ -15,8 +15,9 @@ import (
 // checkpoints of the state that the batches add up to, the times by which producers expire (ages), and the producers of
 // batches that the log does not have (inherited).
 
-// Check reads the files of a partition that nobody has open, and calls checked for each file and for the log. It
-// changes nothing. replicated is the high watermark that the broker has saved, which the log must reach; 0 if unknown.
+// Check reads the files of a partition that nobody has open, and changes nothing. It calls checked for the meta file,
+// each checkpoint and the log, and for the other files only if they fail. replicated is the high watermark that the
+// broker has saved, which the log must reach; 0 if unknown.
 func Check(fsys vfs.FS, dir string, replicated int64, checked func(path, summary string, err error)) {
 	name := filepath.Join(dir, metaFile)
 	m, err := checkMeta(fsys, dir)
@@ -43,16 +44,15 @@ func Check(fsys vfs.FS, dir string, replicated int64, checked func(path, summary
 	}
 	name = filepath.Join(dir, logDir)
 	summary, end, err := checkLog(fsys, name)
-	end = max(end, m.logStart)
+	end = max(end, m.logStart) // a log without records ends at its start
 	if endsEarly := err == nil && end < replicated; endsEarly {
 		err = fmt.Errorf("%w: the log ends at offset %d, and has had records up to %d", ErrCorrupt, end, replicated)
 	}
 	checked(name, summary, err)
 }
 
-// checkMeta reads the meta file of a partition of any topic.
 func checkMeta(fsys vfs.FS, dir string) (meta, error) {
-	b, _, err := readMetaFile(fsys, dir, [16]byte{})
+	b, _, err := readMetaFile(fsys, dir, [16]byte{}) // the topic id only serves to stand in for a new partition's torn file
 	if err != nil {
 		return meta{}, err
 	}

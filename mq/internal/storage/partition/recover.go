@@ -53,8 +53,7 @@ func (p *Partition) recover() (err error) {
 	}
 	p.store.cfg.Logger.Debug("partition recovered", "dir", p.store.cfg.Dir, "start", logStart, "end", st.end)
 	if st.end < logStart {
-		// The topic does not sync every append, and the log start was raised into a tail that is now lost. No record is
-		// left.
+		// The log start was raised into an unsynced tail that is now lost. No record is left.
 		if err := l.Reset(uint64(logStart)); err != nil {
 			return err
 		}
@@ -105,13 +104,14 @@ func (p *Partition) recoverEmpty(l *wal.Log) error {
 	return nil
 }
 
-// rebuild returns the state of the log's batches with base offsets from first to
-// below end, beginning at the newest checkpoint that fits the log.
+// rebuild returns the state after the batches whose base offsets are in [first, end). So end need not be the log end.
 func (cp *Checkpointer) rebuild(l *wal.Log, first, end int64) (*state, error) {
 	st := cp.newestUsable(l, first, end)
 
-	// The inherited producers are added when the replay, which begins at st.end, reaches inherited.below. If it begins
-	// beyond that offset, they count only if no checkpoint supersedes them, and the log start has not passed them.
+	// The inherited producers are a state as of the offset inherited.below, say 100. The replay begins at st.end:
+	//  - at 100 or before: it pauses at 100 to add them;
+	//  - later, from a checkpoint: the checkpoint supersedes them;
+	//  - later, without a checkpoint: they are added first, unless the saved log start is above 100.
 	inherited := cp.store.dir.loadInherited()
 	noCheckpointFits := st.lastBatchOffset < 0
 	upToDate := inherited.below >= st.end || (noCheckpointFits && inherited.below >= cp.store.meta.logStart)
@@ -167,7 +167,6 @@ func (s *state) fits(l *wal.Log, logStart, end int64) bool {
 	return sameBatch && h.NextOffset() == s.end
 }
 
-// headerAt returns the header of the batch with the given base offset.
 func headerAt(l *wal.Log, base int64) (batch.Header, error) {
 	r := l.NewReader(uint64(base))
 	defer r.Close()
@@ -178,8 +177,7 @@ func headerAt(l *wal.Log, base int64) (batch.Header, error) {
 	return RecordHeader(rec)
 }
 
-// RecordHeader parses the header of a batch in the log and compares it with its
-// key. The wal has verified the bytes.
+// RecordHeader parses the header of a batch in the log and compares it with its key. The wal has verified the bytes.
 func RecordHeader(rec wal.Record) (batch.Header, error) {
 	h, err := batch.ParseHeader(rec.Payload)
 	if err != nil {
@@ -195,8 +193,7 @@ func RecordHeader(rec wal.Record) (batch.Header, error) {
 // replayBufs holds buffers for one batch. A start may replay thousands of logs.
 var replayBufs = sync.Pool{New: func() any { return new([]byte) }}
 
-// replay applies to st the batches of the log from st.end on whose base offsets
-// are below end.
+// replay applies to st the batches of the log from st.end on whose base offsets are below end.
 func replay(l *wal.Log, st *state, end int64) error {
 	r := l.NewReader(uint64(st.end))
 	defer r.Close()

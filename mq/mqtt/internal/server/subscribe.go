@@ -34,14 +34,14 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 		return err
 	}
 
-	// 1. Find where the subscriptions begin.
+	// 1. Find where the subscriptions begin: at the logs' ends, or at the feed's position if that is further.
 	ends := c.b.feed.ends.find()
 	from, epochs := c.b.feed.subscriptionStart(ends) // leader epochs stand in for the ends that are unknown
 	if c.hasPassed(from) {
 		from = nil // no older record can reach the client, so there is no start to keep
 	}
 
-	// 2. Pause, and add the filters.
+	// 2. Pause, and add the filters. The backlog ends at the lower of those two offsets.
 	backlogEnd := c.pauseDeliveries(ends)
 	ack := &packet.Suback{ID: p.ID, Codes: make([]packet.ReasonCode, len(p.Subscriptions))}
 	var mayGetRetained []*session.Subscription
@@ -120,7 +120,7 @@ func (c *conn) pauseDeliveries(ends session.Offsets) session.Offsets {
 		return nil
 	}
 	c.position.backlogEnd = f.backlogEndLocked(ends)
-	s.Offered = f.offeredLocked(c)
+	s.Offered = f.offeredLocked(c) // tells the session how much of that backlog the feed has offered
 	return c.position.backlogEnd
 }
 
