@@ -37,8 +37,8 @@ type shareMember struct {
 	class       transport.Class // gives the member's sessions their own connections
 	coordinator groupClient
 	epoch       int32 // belongs to run
-	// agreementStamp identifies the last heartbeat response, which a renewal asks the coordinator to confirm. It is 0
-	// unless the member has applied that response fully. It belongs to run.
+	// agreementStamp is the coordinator's fingerprint of its last response. Renewals are granted while that stays the
+	// same. It is 0, which rules out renewals, unless the member has applied the response fully. It belongs to run.
 	agreementStamp uint64
 
 	// receiver.mu guards the remaining fields.
@@ -57,6 +57,7 @@ func newShareMember(r *receiver, level int) *shareMember {
 	var id [16]byte
 	_, _ = rand.Read(id[:])
 	c := r.q.c
+	// Heartbeats share the client's common connections of ProduceClass; only the sessions get a new class.
 	return &shareMember{
 		r: r, priority: level, topic: share.LevelTopic(r.q.cfg.Topic, level), id: base64.RawURLEncoding.EncodeToString(id[:]), class: c.pool.NewClass(),
 		coordinator: groupClient{c: c, group: r.q.cfg.Name, queue: true, class: transport.ProduceClass}, sessions: map[int32]*shareSession{}, started: time.Now(),
@@ -164,7 +165,8 @@ func (m *shareMember) heartbeat(ctx context.Context) (interval time.Duration, er
 			return err
 		}
 		m.epoch = resp.MemberEpoch
-		interval = max(time.Duration(resp.HeartbeatIntervalMillis)*time.Millisecond, sessionTick)
+		interval = max(time.Duration(resp.HeartbeatIntervalMillis)*time.Millisecond, sessionTick) // at least 100 ms
+
 		a, hasAgreement := agreementOf(resp) // the combined configuration of all the queue's receivers
 		m.agreementStamp = a.Stamp
 		if m.priority == 0 && m.epoch > 0 { // one member applies it for the whole receiver

@@ -18,8 +18,8 @@ import (
 // of one hour for as long as both clocks run evenly. A level changes only when its clock steps, that is, jumps by more
 // than stepMin. Two clocks agree if their levels are within tolerance.
 //
-// If two peers both have a level of one hour, the machine is outvoted. Its ownLevel stays 0, but the verdict's level is
-// one hour, and Now is Steady plus that hour.
+// If two peers both have a level of one hour, the machine is outvoted. Its own level stays 0, but the date (Now) is
+// Steady plus that hour. The vote takes three steps:
 //
 //  1. Hear stores the level of a peer's clock as that peer's vote. Asked then says how many peers gave none.
 //  2. update counts the votes, and publishes a verdict: which level is the date, and how far deletion must lag behind
@@ -188,7 +188,7 @@ func (c *Clock) Compared() bool {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.mu.absentPeers > notAsked
+	return c.mu.absentPeers > notAsked // notAsked is -1, and Asked stores a count
 }
 
 // Stepped is signalled when the machine's clock, Now or Expiry has stepped, or the History has changed. It is for one

@@ -20,11 +20,10 @@ import (
 // The server cannot tell whether its directory was moved or copied. The originals may still run on a, b and c, and a
 // copy must never disturb them. So members.Relocation limits whom the server talks to:
 //
-//   - Confined: it talks only to the given addresses, and serves no client. That holds if its own address is new, or if
-//     it goes along with a majority whose addresses are new.
-//   - MayMove: it dials the stored addresses, but a moved member may invite it to go along. That holds if it is not
-//     confined although it or a majority has new addresses, or if it started without stored ones.
-//   - InPlace: it goes by the stored addresses. That holds otherwise.
+//   - InPlace, the normal state: it goes by the stored addresses.
+//   - Confined: it talks only to the given addresses, and serves no client. The servers on x, y and z start so.
+//   - MayMove: it dials the stored addresses, but a moved member may invite it to go along. If only a and b have moved,
+//     the server on c starts so, and is Confined once it is invited.
 //
 // Confinement ends in one of two ways:
 //
@@ -57,8 +56,7 @@ func (s *loop) recoverRelocation() {
 	s.updateAddressSources()
 }
 
-// updateRelocation sets members.Relocation by comparing the configuration in force with the addresses that the server
-// was started with (members.AddressBook). It reports whether the value has changed.
+// updateRelocation compares the stored addresses with the given ones, sets members.Relocation, and reports a change.
 func (s *loop) updateRelocation() bool {
 	if !s.cfg.Relocate {
 		return false
@@ -78,7 +76,7 @@ func (s *loop) updateRelocation() bool {
 		s.members.AddressBook.Store(book.OverlaidWith(active)) // from now on the stored addresses override the given ones
 	case confined:
 		relocation = membership.Confined
-	case selfMoved || majorityMoved || s.noStoredConfig:
+	case selfMoved || majorityMoved || s.noStoredConfig: // not confined, but the lists differ or none was stored
 		relocation = membership.MayMove
 	}
 	previous := s.members.Relocation.Swap(relocation)
@@ -95,14 +93,14 @@ func (s *loop) hasApplied(m *membership.Membership) bool { return int64(s.applie
 // mustBeConfined reports whether the server may talk only to the given addresses.
 func (s *loop) mustBeConfined(active *membership.Membership, selfMoved, majorityMoved bool) bool {
 	if selfMoved {
-		return !s.reachedAtNewAddress // being reached ends the confinement of a minority (case 1)
+		return !s.reachedAtNewAddress // a moved minority is free once a member that stayed has dialed it
 	}
 	if majorityMoved && s.joinsMove(active) {
 		return true
 	}
 
-	// A majority's move may be just ending (case 2): the new addresses take effect before their entry is applied. The
-	// server keeps the old ensemble id until it has applied the move, so it stays confined until both are applied.
+	// A majority's move is two log entries: the new ensemble id, then the new addresses. Addresses take effect before
+	// they are applied, so nobody seems moved now. But the server may still have the old id, and so stays confined.
 	wasConfined := s.members.Relocation.Load() == membership.Confined
 	return wasConfined && !s.reachedAtNewAddress && !s.hasApplied(active)
 }
@@ -157,7 +155,7 @@ func (s *loop) advanceMove() {
 	}
 }
 
-// relocate carries out case 2, over several calls. The first proposes the new ensemble id. A later one, which finds
+// relocate commits a majority's move. The first call proposes the new ensemble id. A later call, which finds
 // that id applied, proposes the new addresses. The server must be a confined leader that has applied all its proposals.
 func (s *loop) relocate() {
 	if !s.lead.moveProposed {
@@ -166,7 +164,7 @@ func (s *loop) relocate() {
 		value := s.identity.WithMove(newID, s.zab.NextZxid())
 		s.proposeInternal(&tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: identity.MovesProperty, Value: value})
 	}
-	ownMoveApplied := s.identity.MovedAt() > s.lead.inheritedZxid // which is the last entry of earlier leaders
+	ownMoveApplied := s.identity.MovedAt() > s.lead.inheritedZxid // the move follows all earlier leaders' entries
 	if !ownMoveApplied {
 		return
 	}

@@ -29,6 +29,52 @@ import (
 //     only the changed znodes again.
 //   - A copy made after Hold, for a client too old to ask for one before (copyForEarlierClient).
 
+// snapshot syncs with the ensemble, fixes the state of the znodes, and appends the backup's header to dst.
+func (b *backup) snapshot(dst []byte) ([]byte, error) {
+	session := b.view.Session()
+	if session == nil {
+		return nil, errors.New("it has no session with the ensemble")
+	}
+	ctx, cancel := context.WithTimeout(b.ctx, backupwire.Lease)
+	defer cancel()
+	if err := session.ZK.Sync(ctx, "/"); err != nil {
+		return nil, err
+	}
+
+	synced := session.ZK.LastZxid()
+	write, chroot, err := b.chooseSource(ctx, synced)
+	if err != nil {
+		return nil, err
+	}
+
+	b.openZnodes(write)
+	if _, _, err := b.znodes.Next(nil); err != nil { // the header
+		b.closeZnodes()
+		return nil, err
+	}
+
+	h := b.znodes.Header
+	if h.Zxid < synced { // the session may have synced with another server than the one that took the snapshot
+		b.closeZnodes()
+		return nil, errors.New("its ZooKeeper server lags behind")
+	}
+	h.Chroot = chroot
+	h.Brokers = countBrokers(b.view.Image())
+	return appendJSON(dst, h)
+}
+
+// chooseSource returns the writer of the backup's znodes, and the path of the brokers' chroot among those znodes.
+func (b *backup) chooseSource(ctx context.Context, syncedZxid int64) (write snapshotWriter, chroot string, err error) {
+	if b.treeCopy != nil {
+		write, err = b.freezeCopy(ctx)
+		return write, b.cfg.Chroot(), err
+	}
+	if b.cfg.BackUpZnodes != nil { // this process has a ZooKeeper server
+		return b.cfg.BackUpZnodes, b.cfg.Chroot(), nil
+	}
+	return func(ctx context.Context, w io.Writer) error { return b.copyForEarlierClient(ctx, w, syncedZxid) }, "", nil
+}
+
 // copyPause is how long a request waits for the copy of the znodes.
 const copyPause = 100 * time.Millisecond
 
@@ -175,18 +221,6 @@ func (b *backup) copyForEarlierClient(ctx context.Context, w io.Writer, zxid int
 	return c.write(out)
 }
 
-// chooseSource returns the writer of the backup's znodes, and the path of the brokers' chroot among those znodes.
-func (b *backup) chooseSource(ctx context.Context, syncedZxid int64) (write snapshotWriter, chroot string, err error) {
-	if b.treeCopy != nil {
-		write, err = b.freezeCopy(ctx)
-		return write, b.cfg.Chroot(), err
-	}
-	if b.cfg.BackUpZnodes != nil { // this process has a ZooKeeper server
-		return b.cfg.BackUpZnodes, b.cfg.Chroot(), nil
-	}
-	return func(ctx context.Context, w io.Writer) error { return b.copyForEarlierClient(ctx, w, syncedZxid) }, "", nil
-}
-
 // znodeStream reads the output of a snapshotWriter through a pipe. The writer keeps its snapshot in memory until the
 // stream has been read to its end, or is canceled.
 type znodeStream struct {
@@ -207,40 +241,6 @@ func (b *backup) closeZnodes() {
 	b.znodes = nil
 }
 
-// snapshot syncs with the ensemble, fixes the state of the znodes, and appends the backup's header to dst.
-func (b *backup) snapshot(dst []byte) ([]byte, error) {
-	session := b.view.Session()
-	if session == nil {
-		return nil, errors.New("it has no session with the ensemble")
-	}
-	ctx, cancel := context.WithTimeout(b.ctx, backupwire.Lease)
-	defer cancel()
-	if err := session.ZK.Sync(ctx, "/"); err != nil {
-		return nil, err
-	}
-
-	synced := session.ZK.LastZxid()
-	write, chroot, err := b.chooseSource(ctx, synced)
-	if err != nil {
-		return nil, err
-	}
-
-	b.openZnodes(write)
-	if _, _, err := b.znodes.Next(nil); err != nil { // the header
-		b.closeZnodes()
-		return nil, err
-	}
-
-	h := b.znodes.Header
-	if h.Zxid < synced { // the session may have synced with another server than the one that took the snapshot
-		b.closeZnodes()
-		return nil, errors.New("its ZooKeeper server lags behind")
-	}
-	h.Chroot = chroot
-	h.Brokers = countBrokers(b.view.Image())
-	return appendJSON(dst, h)
-}
-
 // countBrokers counts the brokers that run or have replicas.
 func countBrokers(img *metadata.Image) int {
 	ids := img.BrokerIDs()
@@ -256,8 +256,7 @@ func countBrokers(img *metadata.Image) int {
 	return len(ids)
 }
 
-// readZnodes appends the next znodes. A client that is not known to be a super user gets none that ZooKeeper would
-// keep from it.
+// readZnodes appends the next znodes. It fails at one that not everybody may read, unless the client is a super user.
 func (b *backup) readZnodes(dst []byte) ([]byte, error) {
 	if b.znodes == nil {
 		return nil, errors.New("it has no snapshot of the znodes")

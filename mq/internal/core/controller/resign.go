@@ -18,13 +18,13 @@ import (
 // The elections are clean ones, so a wrong report costs no acknowledged record. The controller leaves the sick broker
 // in the ISR: the leader knows min.insync.replicas, and decides whether the partition is better off without it.
 //
-// Stalled disks are an exception: if all disks stall together, elections do not help. So the Controller, of which every
-// broker runs one, also looks at its own broker's disk:
+// Brokers that share a disk stall together, and recover one by one. The first to recover must not take over everything.
+// So the Controller, of which every broker runs one, treats another broker's stall according to its own disk:
 //
-//	own disk            rule
-//	fine                a stalled broker is replaced like any sick one
-//	has just been slow  a stalled broker keeps its roles for now (toleratesStall)
-//	stalled             this broker replaces no sick controller, and takes no missing report as proof of health
+//	own disk             the other, stalled broker
+//	fine                 is replaced like any sick one
+//	was slow or stalled  keeps its roles for a moment, since it is probably about to recover too (toleratesStall)
+//	is stalled now       loses a partition only to a broker whose report shows that it can lead it (replaceSickLeader)
 
 // healthState is what a broker knows about the health of all brokers.
 type healthState struct {
@@ -125,9 +125,9 @@ func (c *Controller) replaceSickLeader(t *topic, n int32) (zklayout.PartitionSta
 	}
 	successors := slices.DeleteFunc(slices.Clone(t.value.Replicas[n]), func(b int32) bool { return !c.healthyToLead(b, t, n) })
 	if c.ownDiskStalled() {
-		// The ensemble's disks may be stalled too, and delay reports. So a broker that reports no fault may be stalled
-		// as well. A Sick successor is different: its report has arrived, and does not list this partition.
-		// If a silent broker is really healthy, it replaces this controller, and then holds the election.
+		// Healthy brokers store no report, but this stall may be holding up the reports of stalled ones. So only Sick
+		// successors are trusted: their reports have arrived, and the faults in them spare this partition. If a broker
+		// without a report is really healthy, it replaces this controller, and then holds the election.
 		hasNoKnownFault := func(b int32) bool { return !c.diagnosis.Sick(b) }
 		successors = slices.DeleteFunc(successors, hasNoKnownFault)
 	}
@@ -177,6 +177,6 @@ func (c *Controller) TolerateStalls(tolerateStalls bool) {
 // toleratesStall reports whether TolerateStalls protects a sick broker. It protects none that the diagnosis also blames
 // for broken links.
 func (c *Controller) toleratesStall(broker int32) bool {
-	tolerant := c.tolerateStalls && !c.ownDiskStalled()
+	tolerant := c.tolerateStalls && !c.ownDiskStalled() // during an own stall, the callers have their own rules
 	return tolerant && c.diagnosis.Disk(broker) == zklayout.DiskStalled && !c.diagnosis.Blamed(broker)
 }

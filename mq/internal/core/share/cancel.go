@@ -7,18 +7,13 @@ import (
 )
 
 // A cancelled record is never delivered again. But it cannot always be finished at once: in a queue that keeps order by
-// key, that would start the key's next record while a handler still runs this one. So Cancel sets entry.cancelled,
-// which is saved, and then goes by who has the record:
+// key, that would start the key's next record while a handler still runs this one. So Cancel marks the record's entry,
+// its state in memory, and has the mark stored by the next change, a numbered save. Then it goes by who has the record:
 //
+//   - A member holds its lock. The lock stays, and the record is finished however the delivery ends. Responses tell the
+//     member of the cancellation (cancelledLocks), until the member confirms it in a renewal of the lock.
+//   - A member may still run it under a lock from an earlier leader (mayBeRunning). It is finished when that is over.
 //   - No member has it. It is finished now or, if it waits behind its key, when its turn comes (setFateWhenFree).
-//   - A member holds its lock. The lock stays, and can be renewed. The offset is listed in p.cancelledLocks, and
-//     responses tell the member of it until the member confirms that in a renewal. However the delivery ends, the
-//     record is then finished.
-//   - A member may still run it under a lock from an earlier leader (mayBeRunning). It only gets the mark for now.
-//
-// An entry is the state in memory of an unfinished record, and its fate is Open while it is still to be delivered. A
-// Target names a record by its offset and key. A change is a numbered save of the partition's state: ForceChange asks
-// for one and returns its number, and alsoToSave lists entries for it.
 
 // Capacity returns how many more unfinished records the group can keep track of.
 func (p *Partition) Capacity() int { return p.settings.PendingLimit() - p.tracked() }
@@ -30,7 +25,7 @@ func (p *Partition) Cancel(now int64, targets []Target) (cancelled, change int64
 	change = p.ForceChange()
 	for _, t := range targets {
 		e := p.findEntry(t.Offset)
-		if e == nil || e.fate != Open || e.cancelled {
+		if e == nil || e.fate != Open || e.cancelled { // Open: still to be delivered
 			refusal = cmp.Or(refusal, p.cancelRefusal(now, t))
 			continue
 		}
@@ -55,7 +50,7 @@ func (p *Partition) cancelRefusal(now int64, t Target) error {
 	switch {
 	case status == StatusDying:
 		return fmt.Errorf("the message at offset %d is given up, and becomes a dead letter", t.Offset)
-	case status == StatusFinished || p.findEntry(t.Offset) != nil:
+	case status == StatusFinished || p.findEntry(t.Offset) != nil: // Cancel has found that entry done or cancelled
 		return nil
 	case p.inBacklog(t):
 		return fmt.Errorf("the message at offset %d waits behind its key among more than %d unfinished messages; cancel it when its turn is nearer",
@@ -90,7 +85,7 @@ func (p *Partition) MayStillStart(targets []Target) bool {
 			return false
 		}
 		_, unconfirmed := p.cancelledLocks[e.offset]
-		return e.reserved() || (unconfirmed && e.mode != Plain)
+		return e.reserved() || (unconfirmed && e.mode != Plain) // reserved: for its holder under an earlier leader
 	})
 }
 

@@ -41,7 +41,7 @@ func (p *Partition) Change() (State, int64) {
 		Recall:      p.recentIDs.oldest(p.idsReadTo), // message ids from this offset on detect duplicates
 		Backlogged:  p.backlogs.records,
 		Dropped:     p.stats.dropped,
-		Provisional: p.provisional, // the records that the leader has read by itself, and not for a fetch
+		Provisional: p.provisional, // the records that were read ahead, only to cancel or expire one of them
 	}
 
 	// A first delivery needs no write. Instead each change announces a window: how many further records may be handed
@@ -59,7 +59,7 @@ func (p *Partition) Change() (State, int64) {
 	p.alsoToSave = append(p.alsoToSave, p.decided...)
 	slices.Sort(p.alsoToSave)
 	for _, offset := range slices.Compact(p.alsoToSave) {
-		if offset < p.sentFirstUnread { // the next loop adds the newer entries
+		if offset < p.sentFirstUnread { // below the last change's Next; the next loop adds the newer entries
 			s.add(p.savedForm(p.entryAt(offset)))
 		}
 	}
@@ -91,9 +91,9 @@ func (p *Partition) savedForm(e *entry) Run {
 	r.Key = e.key
 	r.Cancelled = e.cancelled
 	r.Crashes = e.crashes
-	r.Claimant = e.claimant
-	r.Renewal = int64(e.renewal)
-	if p.settings.LongJobs { // LastError is part of this feature, which earlier releases lack
+	r.Claimant = e.claimant      // the member that may ask the next leader for the lock
+	r.Renewal = int64(e.renewal) // renewals of a lock are not saved, so the next leader waits this long
+	if p.settings.LongJobs {     // LastError is part of this feature, which earlier releases lack
 		r.LastError = p.stats.lastError(e.offset)
 	}
 	r.HasBacklog = p.backlogAfter(e) != nil // later records of the same key wait, and have no entries
@@ -104,7 +104,7 @@ func (p *Partition) savedForm(e *entry) Run {
 	}
 	r.Due = e.due // the time of a retry, or the batch id of a dead letter
 	if r.waits() {
-		r.AsOf = e.asOf // a reading of the clock that chose Due, by which a later leader can correct it
+		r.AsOf = e.asOf // Due is a time; by this reading of the clock that chose it, a later leader can correct it
 	}
 	return r
 }
@@ -126,7 +126,7 @@ func (p *Partition) addLockToRun(r *Run, e *entry) {
 		r.Due = e.due // the next leader waits for the lock's end
 	}
 	if r.waits() {
-		r.AsOf = p.Date.asOf()
+		r.AsOf = p.Date.asOf() // this leader's clock has chosen the lock's end
 	}
 }
 
@@ -164,6 +164,6 @@ func (p *Partition) Idle() bool { return p.lockCount == 0 && p.AllWritten() }
 // AllWritten reports whether every change is saved, and every dead letter written.
 func (p *Partition) AllWritten() bool {
 	allSaved := !p.needsSave && p.sentChange == p.savedChange
-	unwrittenLetters := len(p.dying) + len(p.dyingWithBatchID)
+	unwrittenLetters := len(p.dying) + len(p.dyingWithBatchID) // a "dying" record waits for its dead letter
 	return allSaved && unwrittenLetters == 0
 }

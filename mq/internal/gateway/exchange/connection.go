@@ -17,9 +17,11 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A connection goes through Login, Open, the client's requests (do), and Close. A request first waits for the client's
+// earlier publications and verdicts, which are its acknowledgements and requeues.
+//
 // A Connection belongs to a backend: the gateway's state for one ZooKeeper session, whose mutex guards the connection's
-// maps, flags and counts. The backend's catalog is its copy of the znodes, and its sweeper does the periodic cleanup. A
-// verdict is a client's acknowledgement or requeue of a delivery.
+// maps, flags and counts. The backend's catalog is its copy of the znodes, and its sweeper does the periodic cleanup.
 
 const (
 	// A connection's next publication waits while this many publications, or bytes, have no outcome.
@@ -49,7 +51,7 @@ type Connection struct {
 	awaitsRetry           bool                // see retryDeliveriesLocked
 	pending, pendingBytes int                 // publications without an outcome
 	unsavedVerdicts       int                 // acknowledgements and requeues that the brokers have not saved
-	unackedBytes          int                 // of messages in topics
+	unackedBytes          int                 // of unacknowledged deliveries from queues that are stored in topics
 	messageMemory         Holding             // of exclusive queues and open transactions
 	changed               chan struct{}       // closed when pending or unsavedVerdicts falls; nil unless somebody waits
 }

@@ -17,6 +17,39 @@ import (
 // deleteFinished, with which a topic keeps exactly the unacknowledged messages. q.b is the gateway's backend, and the
 // sweeper is its periodic cleanup.
 
+// provision creates what the brokers lack of a shared queue. The caller holds the lock of its znode.
+func (q *queue) provision(ctx context.Context) error {
+	for _, topic := range q.topics() {
+		if err := q.provisionTopic(ctx, topic); err != nil {
+			return err
+		}
+	}
+	return q.declareGroup(ctx)
+}
+
+// furtherSettings returns what the queue's topics need besides the topicSettings.
+func (q *queue) furtherSettings() []mq.ConfigChange {
+	if q.options().TTLMillis == topology.None {
+		return nil
+	}
+	// A sender's clock must not decide when its records expire.
+	return []mq.ConfigChange{{Name: "message.timestamp.type", Value: "LogAppendTime"}}
+}
+
+// declareGroup declares the queue's share group. If the queue has a dead-letter exchange, the brokers write its dead
+// letters to a common topic, from which the gateways route them.
+func (q *queue) declareGroup(ctx context.Context) error {
+	b := q.b
+	cfg := q.config()
+	if q.options().DeadLetterExchange != nil {
+		cfg.DeadLetters = b.brokerLetters.topic
+		if err := b.brokerLetters.ensureTopic(ctx); err != nil {
+			return err
+		}
+	}
+	return withQueue(b.own, cfg, func(stored *mq.Queue) error { return stored.Declare(ctx) })
+}
+
 // markBrokenLocked marks a shared queue as broken, so that the sweeper provisions it again.
 func (q *queue) markBrokenLocked() {
 	q.broken = true
@@ -24,11 +57,27 @@ func (q *queue) markBrokenLocked() {
 	q.b.sweeper.sweepSoon()
 }
 
+// repair provisions a broken queue. Unless the brokers have refused, a failure leaves the queue broken, so that the
+// sweeper tries again. The caller holds the lock of the queue's znode.
+func (q *queue) repair(ctx context.Context) error {
+	q.b.mu.Lock()
+	q.broken = false // first, so that damage during the repair is not forgotten
+	q.b.mu.Unlock()
+
+	err := q.provision(ctx)
+	if err != nil && isTransient(err) {
+		q.b.mu.Lock()
+		defer q.b.mu.Unlock()
+		q.markBrokenLocked()
+	}
+	return err
+}
+
 // topicCheckDelay is how long topics gather for one request of checkAll.
 const topicCheckDelay = 200 * time.Millisecond
 
 // topicChecker finds the queues whose topics have lost their settings. If somebody deletes a queue's topic, a receiver
-// may create it again with the brokers' default retention. A record at offset 0 is the sign of a new topic.
+// may create it again with the brokers' default retention. So a publication that lands at offset 0 asks for a check.
 type topicChecker struct {
 	*session
 	topics  *topicAdmin
@@ -69,53 +118,4 @@ func (c *topicChecker) checkAll() {
 			c.mu.Unlock()
 		}
 	}
-}
-
-// repair provisions a broken queue. Unless the brokers have refused, a failure leaves the queue broken, so that the
-// sweeper tries again. The caller holds the lock of the queue's znode.
-func (q *queue) repair(ctx context.Context) error {
-	q.b.mu.Lock()
-	q.broken = false // first, so that damage during the repair is not forgotten
-	q.b.mu.Unlock()
-
-	err := q.provision(ctx)
-	if err != nil && isTransient(err) {
-		q.b.mu.Lock()
-		defer q.b.mu.Unlock()
-		q.markBrokenLocked()
-	}
-	return err
-}
-
-// provision creates what the brokers lack of a shared queue. The caller holds the lock of its znode.
-func (q *queue) provision(ctx context.Context) error {
-	for _, topic := range q.topics() {
-		if err := q.provisionTopic(ctx, topic); err != nil {
-			return err
-		}
-	}
-	return q.declareGroup(ctx)
-}
-
-// furtherSettings returns what the queue's topics need besides the topicSettings.
-func (q *queue) furtherSettings() []mq.ConfigChange {
-	if q.options().TTLMillis == topology.None {
-		return nil
-	}
-	// A sender's clock must not decide when its records expire.
-	return []mq.ConfigChange{{Name: "message.timestamp.type", Value: "LogAppendTime"}}
-}
-
-// declareGroup declares the queue's share group. If the queue has a dead-letter exchange, the brokers write its dead
-// letters to a common topic, from which the gateways route them.
-func (q *queue) declareGroup(ctx context.Context) error {
-	b := q.b
-	cfg := q.config()
-	if q.options().DeadLetterExchange != nil {
-		cfg.DeadLetters = b.brokerLetters.topic
-		if err := b.brokerLetters.ensureTopic(ctx); err != nil {
-			return err
-		}
-	}
-	return withQueue(b.own, cfg, func(stored *mq.Queue) error { return stored.Declare(ctx) })
 }

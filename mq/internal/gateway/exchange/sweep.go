@@ -87,7 +87,7 @@ func (w *sweeper) removeSourceLocked(s *source) { delete(w.sources, s) }
 // sweepSoon tells the sweeper that it may have work. It does not block.
 func (w *sweeper) sweepSoon() { wake.Up(w.wake) }
 
-// run calls sweepOnceLocked in each sweepPeriod while there is work, and otherwise in each checkPeriod.
+// run is the sweeper's goroutine.
 func (w *sweeper) run() {
 	for w.ctx.Err() == nil {
 		w.mu.Lock()
@@ -157,7 +157,7 @@ func (w *sweeper) beginLocked(n znodeName, task func(context.Context) error) {
 		w.warnOfCluster("cannot clean up a znode, and keeps trying", err, "path", w.znodes.Path(n.dir, n.name))
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		rest := sweepPeriod
+		rest := sweepPeriod // the pause before this znode's next task; longer if this one has not succeeded
 		e := w.catalog.entries[n.dir][n.name]
 		unfinished := e != nil && e.Queue != nil && e.Queue.State != topology.Ready
 		if err != nil || unfinished {
@@ -179,7 +179,7 @@ func (w *sweeper) sweepQueuesLocked() {
 		q := w.catalog.queues[e.Queue.ID]
 		needsWatching := q != nil && (q.broken || e.Queue.Consumed || q.options().ExpiresMillis != topology.None)
 		switch {
-		case e.Queue.State != topology.Ready || e.Queue.Closing: // a change is under way, or abandoned
+		case e.Queue.State != topology.Ready || e.Queue.Closing: // unfinished; Closing begins a deletion with if-empty
 			if e.olderThan(graceTime) {
 				w.beginMaintenanceLocked(key)
 			}
@@ -243,7 +243,7 @@ func (w *sweeper) markMaybeDanglingLocked(n znodeName, before topology.Znode) {
 	if n.dir == topology.BindingsDir || n.dir == topology.ExchangesDir {
 		w.maybeDangling[n] = struct{}{}
 	}
-	var id string // of the exchange or queue that the znode held before
+	var id string // of the exchange or queue that the znode held before, if any; its bindings may dangle now
 	switch {
 	case before.Binding != nil:
 		w.maybeDangling[znodeName{topology.ExchangesDir, topology.Key(before.Binding.VirtualHost, before.Binding.Source)}] = struct{}{}

@@ -39,7 +39,7 @@ type exchange struct {
 type changePurpose uint8
 
 const (
-	savesLeave    changePurpose = iota // nothing; the response only waits for it
+	savesLeave    changePurpose = iota // nothing; the response only waits until the end of its session is saved
 	savesVerdicts                      // whether acknowledgements have succeeded
 	savesLocks                         // whether the member gets its fetched records
 	savesReclaim                       // whether a lock is reclaimed
@@ -272,7 +272,7 @@ func (x *exchange) Settled() bool {
 		case u.saves == savesReclaim && code == kerr.None:
 			x.Outcomes[u.result] = u.p.epoch // a leader epoch as the outcome means that the lock is granted
 		case u.saves == savesVerdicts:
-			x.results[u.result].AckCode = code
+			x.results[u.result].AckCode = code // also while unknown, so that End reports a timeout, not a success
 		case u.saves == savesLocks && known && code != kerr.None:
 			r := &x.results[u.result]
 			r.Code = code
@@ -315,7 +315,7 @@ func (x *exchange) End() ([]backend.ShareResult, int32) {
 func (p *partition) withdraw(h share.Holder, acquired []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord) {
 	for _, a := range acquired {
 		const direct = false
-		neverHandled := share.Remark{Untouched: true, Surplus: true}
+		neverHandled := share.Remark{Untouched: true, Surplus: true} // Surplus: fetched, but given to no handler
 		p.acknowledge(h, []share.Ack{{First: a.FirstOffset, Last: a.LastOffset, Verdicts: []int8{share.Release}, Remark: neverHandled}}, direct)
 	}
 }

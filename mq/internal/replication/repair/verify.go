@@ -30,11 +30,11 @@ const pastEnd = math.MaxInt64
 
 // advance takes the next step of a new copy, and reports whether it has more to read at once.
 func (r *Repairer) advance(rd *round, c *newCopy) (more bool) {
-	t, mp := r.assigned(rd.img, c.key)
-	p := r.cfg.Find(c.key)
+	t, mp := r.assigned(rd.img, c.key) // the topic and the partition in the cluster's metadata
+	p := r.cfg.Find(c.key)             // the open replica, or nil
 	switch {
 	case mp == nil: // the replica is no longer assigned to this broker
-		r.endRepair(c.key, nil, c)
+		r.endRepair(c.key, nil, c) // it takes a noted damage or a copy, and nil for the other
 		return false
 	case !c.hasCaughtUp(p):
 		return r.helpCatchUp(rd, t, c, p)

@@ -141,7 +141,7 @@ func (store *ageStore) read() (*ages, error) {
 		return noAges(), nil
 	}
 	a, err := readAges(store.dir.cfg.FS, store.dir.path(agesFile))
-	if errors.Is(err, ErrCorrupt) { // without the file, records and producers only stay longer
+	if errors.Is(err, ErrCorrupt) {
 		store.dir.cfg.Logger.Warn("a partition's ages file is ignored", "dir", store.dir.cfg.Dir, "err", err)
 		return noAges(), nil
 	}

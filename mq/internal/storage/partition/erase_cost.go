@@ -2,6 +2,7 @@ package partition
 
 // Deleting a few records can cause many writes. To erase their bytes, the Eraser copies the rest of their segment,
 // keeps some stubs (batches without records) for each producer, and writes checkpoints. This file estimates that work.
+// It also keeps small logs, which share one journal file, from rewriting each other (leaveJournalIfCostly).
 
 // About how many bytes a deletion and its erasure write for each item that a log keeps track of.
 const (
@@ -38,7 +39,7 @@ func (er *Eraser) Cost(offset int64) int64 {
 		deleted := float64(min(offset, end)-first) / float64(end-first)
 		copied := 1 - deleted
 		if int64(s.First) < start { // an earlier deletion may have left mostly stubs here, so expect no net gain
-			deleted = min(deleted, copied)
+			deleted = min(deleted, copied) // so copied - deleted is at least 0
 		}
 		cost += int64(float64(s.Bytes) * (copied - deleted))
 	}
