@@ -83,8 +83,9 @@ func (i *State) ApplyMoves(value []byte) {
 	}
 }
 
-// FindMoves looks for moves in log entries, which may not be committed. A move waits in PendingMoves until a later
-// entry proves that it was applied: each entry names the last zxid that its leader had applied (DigestZxid).
+// FindMoves learns of moves from log entries that this server has stored but not applied, as at its start. They may not
+// be committed. So a move waits in PendingMoves until a later entry proves that it was: each entry names the last zxid
+// that its leader had applied (DigestZxid).
 func (i *State) FindMoves(entries []zab.Entry) {
 	for k := range entries {
 		env, body, err := logentry.CutEnvelope(entries[k].Data)

@@ -168,7 +168,7 @@ func (k *Keeper) Budget() int64 {
 		if d.freeOverstated.Load() {
 			free = 0
 		}
-		mustKeep := k.target(d) - d.base/2
+		mustKeep := k.target(d) - d.base/2 // half of the base, and in the data directory the space for a snapshot
 		available := max(free, 0)/freeShare + d.Size()
 		budget = min(budget, available-mustKeep)
 	}

@@ -17,9 +17,9 @@ import (
 // A shard holds the groups of one partition of __consumer_offsets. An image is a version of the cluster's metadata, and
 // a tombstone is its record of a deleted topic.
 
-// topicIsGone implements classicgroup.Config.TopicIsGone. Usually the topic's id decides. But if a client commits by
-// name, the coordinator looks the id up, and stale metadata may give it the id of a deleted predecessor. Such an offset
-// belongs to the current topic if it was committed after that topic's creation.
+// topicIsGone reports whether an offset belongs to a deleted topic, and must be hidden. Usually the topic's id decides.
+// But if a client commits by name (ByName), stale metadata may give the offset the id of a deleted predecessor. Then
+// the dates decide: the offset is gone unless it was committed after the current topic's creation.
 func (g *Host) topicIsGone(topic string, o classicgroup.Offset) bool {
 	current := g.cfg.Image().Topics.Get(topic)
 	if current == nil {

@@ -24,7 +24,7 @@ type Groups struct {
 	// topicsCurrent means that the groups know the current topics. No update runs before updateTopicsAt.
 	topicsCurrent  bool
 	updateTopicsAt int64
-	byName         map[string]*entry
+	byName         map[string]*entry // an entry is a consumer protocol group and the state of its writes
 	// sortedGroups holds the same entries, sorted by name.
 	sortedGroups []*entry
 	loading      bool
@@ -72,7 +72,7 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 	switch {
 	case isShareKey(key):
 		return g.shares.load(key, value)
-	case Owns(key):
+	case Owns(key): // a record of a consumer protocol group
 		return g.loadConsumerRecord(offset, key, value)
 	}
 
@@ -196,7 +196,7 @@ func (g *Groups) Tick(now int64) {
 // deleteUnused deletes the groups that have no offsets, and have had no members for emptyKept.
 func (g *Groups) deleteUnused() {
 	for _, e := range slices.Clone(g.sortedGroups) {
-		hasOffsets := g.Has(e.name)
+		hasOffsets := g.Has(e.name) // Has asks the classic groups, which store the offsets of all
 		// SafeDate ignores a suspect jump of the wall clock.
 		if len(e.sortedMembers) == 0 && !hasOffsets && g.SafeDate(g.now)-e.emptySince >= emptyKept {
 			g.delete(e)
@@ -369,11 +369,11 @@ func (g *Groups) MetadataBytes() int64 {
 	return n
 }
 
-// Due implements fsm.Timed.
+// Due implements fsm.Timed: it returns when Tick next has work.
 func (g *Groups) Due() int64 {
 	due := g.Groups.Due()
 	if g.shares.firstDeadline > 0 {
-		due = min(due, max(g.shares.firstDeadline, g.shares.nextCheck))
+		due = min(due, max(g.shares.firstDeadline, g.shares.nextCheck)) // a session ends only at a periodic check
 	}
 	for _, e := range g.sortedGroups {
 		due = min(due, e.nextTickAt)

@@ -13,7 +13,8 @@ import (
 //
 //  1. Index adds new messages to the spans.
 //  2. BeginRound chooses the round's Cut, which selects the messages below an offset that are due by a time.
-//  3. NextReadOffset and Read visit the spans that have such messages, and return the messages.
+//  3. NextReadOffset and Read visit the spans that have such messages, and return the messages. Some rounds also
+//     return all others, to be moved: appended again at the log's end.
 //  4. The last call of NextReadOffset drops the empty spans, and ends the round.
 //
 // A delivered message stays in the log. Only the Cuts tell it from a waiting one: after a round with the Cut
@@ -74,7 +75,7 @@ type Schedule struct {
 	wakeAt        int64 // the earliest due of the spans, between rounds
 
 	// CheckDates (steps.go) sets mustRedate if timestamps shows that the clock was set back or corrected.
-	timestamps timestampRange // of the messages that were indexed since it last did so
+	timestamps timestampRange // of the messages that were indexed since mustRedate was last set that way
 	mustRedate bool           // the next round gives all messages new timestamps; BeginRound clears it
 
 	// The state of the current round. It is at offset cursor in spans[spanIndex], and remainder collects the messages
@@ -149,17 +150,16 @@ func (s *Schedule) WakeAt(now int64) int64 {
 	if s.mustRedate || s.mostlyDelivered() {
 		return now
 	}
-	// Each Cut must include the last one, or delivered messages would seem to wait again. So if the clock is a little
-	// behind Done.Time, the next round waits for it. If it is far behind, the round does not wait, and keeps the
-	// last Cut (case 2 of BeginRound).
+	// A Cut with a time before Done.Time would make delivered messages seem to wait again. So a round normally waits
+	// until Done.Time. If the clock was set back so far that this takes more than clockSlack, the round does not wait:
+	// it reuses the last Cut, and only moves the messages (case 2 of BeginRound).
 	if now < s.Done.Time-clockSlack {
 		return s.wakeAt
 	}
 	return max(s.wakeAt, s.Done.Time)
 }
 
-// BeginRound starts a round, unless it is too early. Besides delivering messages, a round may move them, which means
-// appending them again at the log's end.
+// BeginRound starts a round, unless it is too early. There are three cases:
 //
 //  1. The previous leader has left a round unfinished. That round continues.
 //  2. The clock was set back or corrected, so the due times mean nothing. The round delivers no message, and moves all,
@@ -254,7 +254,7 @@ func (s *Schedule) Read(out []Leaving, page *share.Page) []Leaving {
 
 	s.cursor = min(page.To, t.end)
 	s.At = max(s.At, s.cursor)
-	if s.movesAll { // the round leaves no message behind
+	if s.movesAll { // every message below the cursor has been delivered or moved
 		s.Floor = s.cursor
 	}
 	if s.cursor == t.end {

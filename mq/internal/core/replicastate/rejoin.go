@@ -6,22 +6,21 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// A broker that starts may have lost data, while a leader is about to admit its former incarnation to an ISR.
-// Invariant: when it registers, it cannot be elected for any partition whose data it distrusts (R9). Each step is a
+// A broker that starts may have lost data, while a leader is about to admit its former run to an ISR. So each run has a
+// number, its incarnation: the data version of a persistent znode, whose value lists the broker's data directories. A
+// leader checks that version in the multi that admits the broker (StateOps).
+//
+// Invariant: when the broker registers, it cannot be elected for any partition whose data it distrusts. Each step is a
 // conditional write:
 //
 //  1. FenceOps raises the incarnation. From then on no leader can admit the former one to an ISR.
 //  2. Leave takes the broker out of each ISR whose data it distrusts: the directory was not registered by the former
-//     incarnation, or the machine went down and the topic relaxes flush.
+//     incarnation, or the machine went down and the topic acknowledges records before they are synced.
 //  3. RegisterOps registers the broker with its present directories, and raises the incarnation again. The znode's new
 //     version is the incarnation.
 //
 // After a crash in between, the broker starts over, since only step 3 replaces the directories. It must keep the
 // evidence that the machine went down until step 2 is done.
-//
-// A broker's "incarnation" is the data version of a persistent znode, whose value lists the broker's data directories.
-// A leader checks that version in the multi that admits the broker to an ISR. A topic "relaxes flush" if it
-// acknowledges records before they are synced.
 
 // FenceOps returns the multi of step 1. version is the data version of the incarnation znode, -1 if it does not exist.
 func FenceOps(broker int32, former zklayout.Incarnation, version int32) []zklayout.Op {
@@ -44,7 +43,7 @@ func RegisterOps(broker int32, reg *zklayout.Broker, present zklayout.Incarnatio
 }
 
 // Leave returns the state in which a broker with untrusted data neither leads nor can be elected. The broker leaves the
-// ISR, or becomes untrusted if it is the only member. Leave returns false if the state need not change.
+// ISR, unless it is the only member: then it stays, listed as Untrusted. Leave returns false if nothing changes.
 func Leave(s zklayout.PartitionState, broker int32) (zklayout.PartitionState, bool) {
 	in := slices.Contains(s.ISR, broker)
 	if !in && s.Leader != broker {

@@ -12,6 +12,8 @@ import (
 //     its HeaderQueue names (queueHeaders.onlyForGroup) admits it.
 //   - Any other record must match the group's KeyPattern and the filter of some receiver (a consumer of the queue).
 //     It must not be hidden from the group (Skips), nor repeat a message id that the group has seen lately.
+//
+// admit decides, and remembers the id. rebuildIDs repeats that for records read earlier. Takes only asks.
 
 // admit decides whether a record is for this group, and adds its id to recentIDs, the "duplicate window". key is the
 // hash that orders the record, or 0. knownToMatch says that a running receiver's filter has already matched the record.
@@ -20,14 +22,14 @@ func (p *Partition) admit(now int64, r *Record, headers queueHeaders, knownToMat
 		return 0, false
 	}
 
-	// The receivers that want the record also decide its guarantees: order by key, and the duplicate window's length.
-	// An addressed record need not be wanted, but gets the same order.
+	// g says whether the record is ordered by key, and for how long its id counts. It is what the running receivers ask
+	// for. If only receivers that have lately left want the record, anyReceiverWants adds what they asked for.
 	g := p.settings.guarantees()
 	wanted := knownToMatch
 	if !wanted {
 		g, wanted = p.settings.anyReceiverWants(r, headers)
 	}
-	if headers.onlyForGroup != nil {
+	if headers.onlyForGroup != nil { // an addressed record need not be wanted
 		if string(headers.onlyForGroup) != p.group {
 			return 0, false
 		}
@@ -50,7 +52,6 @@ func (p *Partition) admit(now int64, r *Record, headers queueHeaders, knownToMat
 	return g.orderingKey(r), true
 }
 
-// orderingKey returns keyOf a record, or 0 if the guarantees include no order.
 func (g Guarantees) orderingKey(r *Record) uint64 {
 	if !g.Ordered {
 		return 0
@@ -73,11 +74,11 @@ func keyOf(r *Record) uint64 {
 // firstUnread, the offset up to which the group had read already. There are two occasions:
 //
 //  1. A new leader starts with an empty window, since the ids are not saved.
-//  2. The leader has read ahead of the fetches, from provisional.From on, and a receiver has since asked for other
-//     guarantees. Some of those records may now be duplicates, or have to wait for an earlier one of their key.
+//  2. The leader has read records without a fetch, say to cancel one before any receiver ran (p.provisional). A
+//     receiver has since asked for other guarantees, so some may now be duplicates, or have to wait for their key.
 func (p *Partition) rebuildIDs(now int64, page *Page) {
 	records := page.Since(p.idsReadTo)
-	// Under and currentRules encode the guarantees at the time of the reading ahead, and now.
+	// provisional.Under encodes the guarantees under which those records were read, and currentRules the present ones.
 	hasReadAhead := p.provisional.Under != 0
 	rulesChanged := hasReadAhead && p.provisional.Under != p.currentRules // occasion 2
 	for i := 0; i < len(records) && records[i].Offset < p.firstUnread; i++ {
@@ -97,11 +98,11 @@ func (p *Partition) rebuildIDs(now int64, page *Page) {
 	if p.idsReadTo == p.firstUnread { // this was the last page
 		p.provisional.Under = p.currentRules
 		// Hold back deliveries until the result is saved: the next leader must agree on which records were deliverable.
-		p.requeueChange = p.ForceChange()
+		p.requeueChange = p.ForceChange() // the number of the save to wait for
 	}
 }
 
-// Takes reports whether a record of a topic is for the group, unless it is a duplicate.
+// Takes reports whether a record of a topic is for the group. It makes admit's checks, except the one for duplicates.
 func (s *Settings) Takes(group, topic string, r *Record) bool {
 	headers := queueHeadersOf(r, topic)
 	if headers.onlyForGroup != nil {
@@ -114,7 +115,7 @@ func (s *Settings) Takes(group, topic string, r *Record) bool {
 	return wanted && !(headers.hasSkipHeader && Skips(r, group, topic))
 }
 
-// Selection returns a text that differs for settings under which Takes may differ.
+// Selection returns a key for caching the results of Takes. It differs for settings under which they may differ.
 func (s *Settings) Selection() string {
 	filter, _ := s.Filter.Text() // it was checked when it was parsed
 	return strconv.FormatUint(s.configsHash, 36) + strconv.FormatBool(s.Committed) + filter + string(s.KeyPattern)

@@ -17,12 +17,9 @@ import (
 //     again. With a window of 10 minutes, a finished record that was sent at 12:00 must stay while a message sent
 //     before 12:10 may still be read, such as a delayed one.
 //
-// The file has two halves:
-//
-//  1. The groups' saved progress gives a coarse answer. Each Store reports the GroupNeeds of the groups that it holds,
-//     and Needs collects the reports of all brokers. Stale reports are safe, since a finished record stays finished.
-//  2. Saved progress has only the offset of the oldest id that counts. The partition's leader has the ids and their
-//     times, and picks the single records that are needed (IDNeeds). Remembered combines the two.
+// Both sets come from the groups' saved progress (GroupNeeds), which Needs collects from all brokers. Stale progress is
+// safe, since a finished record stays finished. But it names only the oldest id that counts, and so keeps all later
+// records. The partition's leader has each id in memory, and narrows that down to single records (IDNeeds).
 
 // GroupNeeds is what the stored state of a share group needs of one partition.
 type GroupNeeds struct {
@@ -31,7 +28,8 @@ type GroupNeeds struct {
 	Unfinished intervals.Set `json:"unfinished"`
 	// Recall is the first offset whose message id still counts for the detection of duplicates.
 	Recall int64 `json:"recall"`
-	// JudgedBelow is an offset below which the group never decides again whether a record is a duplicate.
+	// JudgedBelow is the first offset that is unread, or may be in a backlog (see needs). The group may yet check the
+	// records from there on for duplicates, but never again those below.
 	JudgedBelow int64 `json:"judgedBelow"`
 }
 
@@ -64,7 +62,7 @@ func (s *State) needs(group string) GroupNeeds {
 // Unfinished returns the offsets of a partition that some share group has not finished, or some consumer group has not
 // passed. A declared queue without a state has finished nothing.
 func (n *Needs) Unfinished(topic string, index int32, declared []string) intervals.Set {
-	unfinished := intervals.From(n.Floor(topic, index, Never)) // empty if n.Offsets lacks the partition
+	unfinished := intervals.From(n.Floor(topic, index, Never)) // all from the offset in n.Offsets on, if it has one
 	hasState := map[string]bool{}
 	for _, g := range n.Groups {
 		hasState[string(g.Group)] = true
@@ -119,6 +117,7 @@ func (p *Partition) IDNeeds(h Horizon) (IDNeeds, bool) {
 		}
 	}
 
+	// Keep each record that may be repeated (12:12), and the first copies and duplicates of those ids (12:00, 12:08).
 	needs := IDNeeds{Below: h.End}
 	for i := range list {
 		e := &list[i]
@@ -146,7 +145,8 @@ func (n *Needs) Remembered(ids map[string]IDNeeds) (remembered intervals.Set) {
 	return remembered
 }
 
-// ForgetIDsBefore drops the ids before the first needed one, so that the start of the log can be deleted.
+// ForgetIDsBefore takes a result of IDNeeds, and drops from memory the ids before its first needed record, so that the
+// start of the log can be deleted.
 func (p *Partition) ForgetIDsBefore(needs IDNeeds) {
 	if len(p.backlogs.byKey) > 0 { // the ids tell which records of the backlogs are duplicates
 		return

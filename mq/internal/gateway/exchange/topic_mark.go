@@ -49,7 +49,8 @@ func (q *queue) ownerOf(ctx context.Context, topic string) (topicOwner, error) {
 		return foreignTopic, nil
 	}
 
-	// A receiver of the queue creates a deleted topic again, without the gateway's settings.
+	// If the topic is deleted, the mq.Queue that receives from it creates it again. That topic is the queue's own,
+	// although it has no mark. It has ownedKey, and lacks deleteFinished, which the gateway would have set.
 	madeByReceiver := settings[ownedKey] == "true" && settings[deleteFinished] != "true"
 	if madeByReceiver || !q.def.Marked {
 		return ownTopic, nil
@@ -113,8 +114,8 @@ func (q *queue) adoptTopic(ctx context.Context, u *user, topic string) error {
 	return q.writeMarked(func(settings []mq.ConfigChange) error { return q.b.topics.ensure(ctx, u, topic, settings...) })
 }
 
-// writeMarked calls write with the queue's further settings and its mark. The brokers refuse a mark while one of them
-// is of an earlier release. A queue that is being created then stays unmarked.
+// writeMarked calls write with the queue's mark, and any settings that its TTL needs (furtherSettings). The brokers
+// refuse a mark while one of them is of an earlier release. A queue that is being created then stays unmarked.
 func (q *queue) writeMarked(write func(settings []mq.ConfigChange) error) error {
 	if !q.def.Marked {
 		return write(q.furtherSettings())

@@ -24,7 +24,8 @@ import (
 //  1. send puts the messages into the outbox, which groups them into pending batches, each with a batch id.
 //  2. savePlan appends the plan to this log: the ids of the pending batches, and the offsets of their messages.
 //  3. flush sends the batches, with one send queue and one goroutine for each target partition. A new leader resends
-//     the batches of the plan under the same ids, by which a target drops those that it has already.
+//     the batches of the plan under the same ids. An id travels as a producer id and epoch, so a target drops a batch
+//     that it has already, and fences one if it has seen a later id.
 //  4. outbox.Report ends the batches that have arrived, and keeps those of unknown outcome for a later attempt.
 //     Messages that certainly did not arrive get a new batch for this log, which is why flush loops.
 
@@ -67,7 +68,7 @@ func (m *mover) flush(inMemory map[int64]*share.Record) error {
 					err := m.appendBatch(pending, inMemory)
 					outcome := outcomeOf(err)
 					switch {
-					case outcome == delay.Arrived || outcome == delay.Fenced: // fenced: the target has seen a later batch
+					case outcome == delay.Arrived || outcome == delay.Fenced: // either way, the target works
 						m.failing.succeeded(pending.Target)
 					case pending.Topic == thisLog:
 						ownLogErr = err
@@ -109,7 +110,7 @@ func (m *mover) savePlan() error {
 	return nil
 }
 
-// appendOwn appends to this log while the mover's epoch lasts.
+// appendOwn appends to this log while the mover's epoch lasts, and waits for replication. 0 means no transaction.
 func (m *mover) appendOwn(records []byte) error {
 	result := make(chan kerr.Code, 1)
 	m.appender.Append(m.epoch, records, 0, func(_ int64, code kerr.Code) { result <- code })
@@ -147,8 +148,8 @@ func (m *mover) appendBatch(pending *delay.PendingBatch, inMemory map[int64]*sha
 		}
 	}
 
-	// The batch id travels as a producer id and epoch. Those depend on the partition that was requested, not on the
-	// actual one, because two send queues share a partition if the topic has shrunk.
+	// If the topic now has fewer partitions, the modulo below sends two send queues to one partition. Spec mixes the
+	// requested partition's number into the producer id, so that their batches do not fence each other.
 	records := b.Build(pending.BatchID.Spec(pending.Partition))
 	switch {
 	case b.Count() == 0:
@@ -192,8 +193,8 @@ func (m *mover) withRemainingWait(r *share.Record, waitMin int64, now clock.Read
 	next.remove(delay.HeaderStaged)        // it marks a message that waits for its transaction
 	next.remove(delay.HeaderDue)
 
-	// now.Level is the sum of the clock's steps, by which Remaining allows for those since the message was appended.
-	// due is the message's original deadline, or Never if the wait alone is enough to meet it.
+	// The clock may have been set since the message was appended. Remaining allows for that by now.Level, the sum of
+	// all such steps. In case the new time is the wrong one, it also returns the original due time, or else Never.
 	wait, due := m.clockLevels.Remaining(&r.Record, dateOf(now), now.Level)
 	next.add(delay.HeaderWait, strconv.FormatInt(max(wait, waitMin), 10))
 	if due != share.Never {

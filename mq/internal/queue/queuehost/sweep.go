@@ -32,7 +32,7 @@ const (
 	sweepPeriod = time.Second
 	// retryMillis is how long the sweeper waits before it retries work that was held back, such as a deletion.
 	retryMillis = 5000
-	// sweepsAtOnce bounds the partitions that a sweep works on at a time.
+	// sweepsAtOnce bounds the watches that a sweep checks at a time.
 	sweepsAtOnce = 8
 )
 
@@ -48,17 +48,14 @@ func (s *Service) KeepsUnfinished(topic string) bool {
 // ImageChanged tells the service of a new image. It does not block.
 func (s *Service) ImageChanged() {
 	s.sweepWork.Wake()
-	s.reviewWork.Wake()
+	s.reviewWork.Wake() // review.go: the waiting fetches may be affected too
 }
 
 // Lost returns how many unfinished offsets queues have found removed from their logs.
 func (s *Service) Lost() int64 { return s.lost.Load() }
 
-// sweeper maintains the partitions that the broker leads: it gives up expired messages, reports those that retention
-// has removed, lets groups forget ids, and deletes what all queues have finished.
-//
-// Appends, changes of metadata and partitions at work wake it. Otherwise it sleeps until something is due, so that an
-// idle queue costs next to nothing.
+// sweeper is the state of the goroutine that sweeps. Appends, changes of metadata and queues at work wake it. Otherwise
+// it sleeps until something is due, so that an idle queue costs next to nothing.
 type sweeper struct {
 	s    *Service
 	logs map[share.Part]*sweptLog
@@ -112,13 +109,14 @@ func (s *Service) sweep() {
 	}
 }
 
-// waitWhileIdle delays the next sweep while a test's cluster is idle, but not beyond the expiry of a message.
+// waitWhileIdle is for tests; elsewhere Pace is nil. It delays the next sweep while a test's cluster is
+// idle, but not beyond the expiry of a message. It returns a sweepPeriod early, since the caller then sleeps that long.
 func (k *sweeper) waitWhileIdle() {
 	if !k.s.cfg.Pace.Idle() {
 		return
 	}
 	now := k.s.now()
-	end := now + backoffMillisMax
+	end := now + backoffMillisMax // the longest pause between two checks of any queue
 	for _, l := range k.logs {
 		for _, w := range l.watches {
 			if w.hasState { // it has read its queue's progress
@@ -134,7 +132,7 @@ func (k *sweeper) waitWhileIdle() {
 // sweepOnce does what is due, and returns when the next sweep is.
 func (k *sweeper) sweepOnce(img *metadata.Image) (wakeAt int64) {
 	reading := k.s.cfg.Clock.Read()
-	k.followClockStep(reading)
+	k.followClockStep(reading) // makes all work due if the clock has been set
 	now := reading.Now
 	allTopics := now >= k.findLogsAt // otherwise only those that have changed or were unready
 	if img != k.img || allTopics || len(k.unready) > 0 {
@@ -236,7 +234,7 @@ func (k *sweeper) endSweep(logs []*sweptLog, now int64) (wakeAt int64) {
 	for _, l := range logs {
 		l.workAt = l.nextDeletion(now)
 		for _, w := range l.watches {
-			w.endVisit() // a watch that changes a queue's progress has joined the partition like a member
+			w.endVisit() // if check made the watch join its queue as a guest member, it now leaves
 			l.workAt = min(l.workAt, w.workAt())
 		}
 		wakeAt = min(wakeAt, l.workAt)

@@ -52,7 +52,7 @@ func (k *sweeper) forgetOldIDs(img *metadata.Image, due []*sweptLog) (wakeAt int
 	}
 
 	// Step 2. For each topic, needs.SendTimes has the send times as intervals, and needs.Sent has the earliest. A
-	// broker of an earlier release would not respond, and its delayed messages have no send time.
+	// broker too old for the feature ReceiverConfigs would not respond, and its delayed messages have no send time.
 	needs := share.NewNeeds()
 	if allBrokersCanRespond := img.ReceiverConfigs(); allBrokersCanRespond {
 		needs = k.s.queryCluster(k.s.ctx, img, &share.NeedsQuery{Delays: slices.Compact(slices.Sorted(maps.Values(topics)))})
@@ -91,7 +91,7 @@ func (k *sweeper) noteVisited(logs []*sweptLog) {
 }
 
 // nextForgetAt returns when the sweeper should next try to make the queue forget ids whose window has ended, or
-// share.Never if the queue remembers none.
+// share.Never if the queue remembers none or is still rereading them. collectDirty notes it again after more work.
 func (p *partition) nextForgetAt() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()

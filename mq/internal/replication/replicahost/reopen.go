@@ -17,12 +17,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
-// A log whose write or sync has failed takes no more appends (K15). Its files are intact up to the failure, so it needs
+// A log whose write or sync has failed takes no more appends. Its files are intact up to the failure, so it needs
 // no new copy. Invariant: it is opened again only after the partition's state has stopped relying on it.
 //
 //  1. After a pause, the reopener checks that the directory takes writes again.
-//  2. If the partition's state in ZooKeeper still names the replica as the leader, the reopener ends its epoch. Such a
-//     write to the state is called an amendment.
+//  2. It waits until the partition's state in ZooKeeper has moved on (partitionHasMovedOn). If the state still names
+//     the replica as the leader, the reopener ends that epoch itself. A broker's write to the state is an amendment.
 //  3. Host.run closes the replica, and opens it as a restart would.
 //
 // round drives these steps. A replica that could not be opened in the first place needs none of them, so a separate
@@ -79,7 +79,6 @@ func (r *reopener) retryOpens(applyAll func()) {
 	}
 }
 
-// add queues a replica that has failed.
 func (r *reopener) add(p *Replica) {
 	r.failed.Add(p)
 	r.repairs.Wake()
@@ -155,7 +154,7 @@ func (r *reopener) handOverReady(session *zksession.Session, failed map[*Replica
 			continue
 		}
 		if r.offline.neededAmendment(img, t, p.key.Index) != nil {
-			continue // the partition's state must record the failure first
+			continue // offlineReporter must first update the state, for example to mark the replica as untrusted
 		}
 		if !p.partitionHasMovedOn(mp) {
 			writing.Go(func() { _, _ = session.AmendState(ctx, t, p.key.Index, p.endEpoch) }) // the next round tries again
@@ -185,8 +184,8 @@ func (p *Replica) partitionHasMovedOn(mp *metadata.Partition) bool {
 	return epochEnded && !sharesISR
 }
 
-// endEpoch is the amendment that ends the epoch of a failed leader which is alone in sync. The controller elects it
-// again.
+// endEpoch is the amendment that ends the epoch of a failed leader. The leader also leaves the ISR, unless it is the
+// only member. In that case the controller elects it again.
 func (p *Replica) endEpoch(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
 	if s.Leader != p.shared.self || s.LeaderEpoch != p.Role().Epoch {
 		return s, false

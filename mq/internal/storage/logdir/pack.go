@@ -45,8 +45,8 @@ func (d *Dir) openPack(cfg *Config) {
 	}
 }
 
-// syncAll may sync the whole file system in place of that many single syncs, and reports whether it has. The detector
-// of stalled disks times the call, like the syncs that it replaces.
+// syncAll is for a caller that needs a number of syncs below dir. If enough others wait too, it syncs the whole file
+// system instead, and returns true. nonVital times the call, as one whose slowness alone proves no stalled disk.
 func (d *Dir) syncAll(dir string, syncs int) bool {
 	defer d.condition.nonVital.Begin().End()
 	return d.bulkFS != nil && d.bulkFS.SyncAll(dir, syncs)
@@ -70,7 +70,7 @@ func (d *Dir) markPacked() bool {
 	return d.markedPacked.Load()
 }
 
-// logs returns the file system that partitions use.
+// logs returns the file system that partitions use. Once topicsDir is durable, they need not sync its ancestors.
 func (d *Dir) logs() vfs.FS {
 	if !d.topicsDurable {
 		return d.fs

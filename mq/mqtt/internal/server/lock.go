@@ -17,7 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Only one holder at a time may change a session, and a gateway that was paused may not know that it has been
+// Only one holder at a time may change an MQTT session, and a gateway that was paused may not know that it has been
 // replaced. So a session's lock is two ephemeral znodes: the client's znode, which excludes others, and a fence, whose
 // name is never used again.
 //
@@ -25,7 +25,7 @@ import (
 //  1. try creates both znodes, which fails if the client's znode exists.
 //  2. evictHolder then writes to the holder's fence. That asks the holder to save the session and release the lock.
 //  3. If the holder has not left after handoverWait, evictHolder replaces both znodes in one multi.
-//  4. release deletes both znodes. So does ZooKeeper when the gateway's session expires.
+//  4. release deletes both znodes. So does ZooKeeper when the gateway's ZooKeeper session expires.
 //
 // A holder is the client's connection, or a sweeper: a gateway's background task that cleans up sessions without a
 // connection.
@@ -62,9 +62,9 @@ type lock struct {
 
 	stored bool // whether the session's znode exists, as far as the holder knows
 
-	// A session with large subscriptions is stored split, so that most saves need not write them again. The session's
-	// znode keeps the subscriptions and the will, and names a progress znode with the rest, which has the name of the
-	// fence.
+	// A session with large subscriptions is split over two znodes, so that most saves need not write them again:
+	//   - The session's znode (save) has the subscriptions, the will, and the name of the progress znode.
+	//   - The progress znode (saveProgress) has the rest. It is named after the fence, so each holder has its own.
 	namesProgress  bool  // the session's znode, as save last wrote it, names the progress znode
 	progressStored bool  // like stored, for the progress znode
 	serial         int64 // numbers the saves; of the two znodes, the one with the higher number has the current progress
@@ -236,7 +236,7 @@ func (l *lock) save(ctx context.Context, state *session.State) error {
 		return err
 	}
 	l.namesProgress = state.Progress != ""
-	l.store.seen(l.name, state, len(data))
+	l.store.seen(l.name, state, len(data)) // the store's callback for every session that is read or written
 	return nil
 }
 
