@@ -10,31 +10,29 @@ import (
 // A suspect is a message that may have been running when a process crashed. After a second crash it runs alone, so
 // that a further one counts against the right message. A receiver does that in an isolation:
 //
-//  1. A broker reports a suspect. The receiver releases what it has fetched, and waits for its running handlers.
+//  1. A broker reports a suspect (hasSuspects). The receiver releases what it has fetched, and waits for its handlers.
 //  2. Its session with that broker fetches a single suspect, and a handler runs it.
 //  3. When the broker has saved the handler's result, the verdict, step 2 repeats, until no broker has a suspect.
 //
-// A handler that takes hours must not stop the receiver, so the wait of step 1 ends after handlersWaitMax:
-//
-//   - If some handler is idle, it runs the suspect beside the busy ones (mayFetchSuspectLocked).
-//   - If none is, the receiver is stuck, and ends the isolation (advanceIsolationLocked).
-//
 // Only one receiver of a Client isolates at a time. queue_isolation_gate.go keeps the others from running meanwhile.
 
-// isolation is a receiver's state while it runs suspects.
+// isolation is a receiver's state while it runs suspects. A handler that takes hours must not stop the receiver, so
+// there are two timeouts, each handlersWaitMax long:
+//
+//   - The first counts from since. After it, an idle handler runs suspects beside the busy ones.
+//   - The second counts from progressAt, so it passes only if every handler stays busy. It ends the isolation.
 type isolation struct {
-	// beginIsolationLocked sets these.
 	active bool
-	since  time.Time
+	since  time.Time      // when it became active
 	gate   *isolationGate // holds the Client's other receivers back
 
-	// Each suspect sets first fetcher, and then suspect and run instead.
+	// Step 2 sets fetcher when it sends the fetch. The response clears fetcher, and sets suspect if it has a message.
 	fetcher *shareSession // its fetch of a suspect is in flight
 	suspect *lease        // the fetched message, until its verdict is saved
-	run     suspectRun    // whether a handler may start it
+	run     suspectRun    // whether a handler may start the suspect yet
 
 	progressAt time.Time // when the receiver last had a suspect or an idle handler
-	stuck      bool      // set handlersWaitMax after progressAt; cleared when a handler asks for a message
+	stuck      bool      // the second timeout has passed: no isolation begins until a handler asks for a message
 }
 
 // occupied reports whether a suspect is being fetched, or has no saved verdict yet.
@@ -63,7 +61,7 @@ func (r *receiver) advanceIsolationLocked() {
 		return
 	}
 
-	if iso.active && now.Sub(iso.progressAt) >= handlersWaitMax {
+	if iso.active && now.Sub(iso.progressAt) >= handlersWaitMax { // the second timeout
 		iso.stuck = true
 	}
 	next := r.nextSuspectSessionLocked()
@@ -118,7 +116,7 @@ func (r *receiver) refetchLocked() {
 	for _, m := range r.members {
 		m.releaseFetchedLocked()
 		for _, s := range m.sessions {
-			s.backlogExpectedAt = time.Now() // lower priorities must not overtake the released messages
+			s.backlogExpectedAt = time.Now() // makes lower priorities wait, or they would overtake the released messages
 			wake.Up(s.wake)
 		}
 	}
@@ -160,7 +158,7 @@ func (s *shareSession) mayFetchSuspectLocked() bool {
 	waited := time.Since(iso.since)
 	awaitsOtherReceivers := r.q.c.handedOut.Load() > 0 && waited < othersPause/2
 	ownHandlersIdle := r.idleHandlers == r.pace.Handlers && r.handedOut == 0
-	waitedEnough := r.idleHandlers > 0 && waited >= handlersWaitMax
+	waitedEnough := r.idleHandlers > 0 && waited >= handlersWaitMax // the first timeout
 	mayRun := (ownHandlersIdle && !awaitsOtherReceivers) || waitedEnough
 	return mayRun && !r.stopped() && r.nextSuspectSessionLocked() == s
 }
@@ -183,7 +181,7 @@ func (s *shareSession) isolateAfterFetchLocked(result *fetchResult) {
 	iso := &s.r.isolation
 	if iso.fetcher == s {
 		iso.fetcher = nil
-		// Only an empty fetch shows that none is left. skipped has fetched offsets without a message for this queue.
+		// Ask again until a fetch brings nothing: no message, and no offset that this queue skips.
 		s.hasSuspects = len(result.leases)+len(result.skipped) > 0
 		if len(result.leases) > 0 {
 			s.r.beginSuspectRunLocked(&result.leases[0])
@@ -197,8 +195,9 @@ func (s *shareSession) isolateAfterFetchLocked(result *fetchResult) {
 	}
 }
 
-// lastChance reports whether a message that runs alone is given up after another crash. That is so if its deliveries
-// are used up, or if the queue has a dead-letter topic and the crash would reach the limit on crashes while alone.
+// lastChance reports whether a crash during this run alone would make the broker give the suspect up. Any queue does so
+// after the last delivery. A job queue with a dead-letter topic (hasLetters) also does so at the third (crashesMax)
+// crash during which the message ran alone. l.crashes.Alone counts the earlier ones.
 func (l *lease) lastChance() bool {
 	r := l.member.r
 	lastCrash := r.hasLetters && l.crashes.Alone()+1 == r.q.cfg.crashesMax()

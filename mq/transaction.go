@@ -223,7 +223,7 @@ func (tx *Transaction) handle(c *Consumer, r *Record, fn func() error) error {
 		defer tx.mu.Unlock()
 		tx.mu.handling = r
 	}
-	return c.withinHandleHook(tx.ctx, r, 0, func(context.Context) error {
+	return c.withinHandleHook(tx.ctx, r, 0, func(context.Context) error { // 0: deliveries are not counted
 		set(r)
 		defer set(nil)
 		return fn()
@@ -387,7 +387,7 @@ func transientTxnError(err error) bool {
 func (tx *Transaction) commit(ctx context.Context) error {
 	if tx.failure() == nil {
 		var wg sync.WaitGroup
-		for _, c := range tx.mu.consumers {
+		for _, c := range tx.mu.consumers { // needs no lock after stopIntake
 			wg.Go(func() { tx.fail(c.commitIn(ctx, tx)) })
 		}
 		tx.fail(tx.transactor.p.awaitWritten(ctx))
@@ -409,7 +409,7 @@ func (tx *Transaction) commit(ctx context.Context) error {
 		return nil
 	}
 
-	// The commit may have taken effect, unless the coordinator said ErrInvalidTxnState. The response to an abort tells.
+	// With maybeEnded the commit may have taken effect, which ErrInvalidTxnState rules out. An abort finds out.
 	tx.transactor.maybeCommitted = maybeEnded && !errors.Is(err, ErrInvalidTxnState)
 	switch tx.abort(ctx) {
 	case txnCommitted:

@@ -56,12 +56,12 @@ func (r Reading) Correct(date int64) int64 { return r.History.Correct(date, r.No
 // observation describes the verdict to the tracker.
 func (v *verdict) observation(steady int64) slowclock.Observation {
 	o := slowclock.Observation{Now: steady + v.level, Tied: v.tied}
-	// Lead is how far this clock is ahead of the slower half in a tie. Clocks within tolerance count as agreeing.
+	// Lead is how far this clock is ahead of the slower half (lowerMedianLevel) in a tie, if beyond the tolerance.
 	if lead := v.level - v.lowerMedianLevel; v.tied && lead > tolerance {
 		o.Lead = lead
 	}
-	// Trusted is the date that the clock counts as having reached: the latest that retention may take for the present.
-	// Retention stays behind by safeLag after a step forward, or while absent peers could still outvote this clock.
+	// The highest Trusted so far is the date that the clock "has reached before". It leaves out what may yet prove
+	// wrong: the Lead, or the safeLag by which retention stays behind Now, as after a recent step forward.
 	o.Trusted = o.Now - max(v.safeLag, o.Lead)
 	return o
 }
@@ -81,7 +81,7 @@ func (v *votes) updateHistory(steady int64, before *verdict) {
 	v.history = v.tracker.History()
 	v.behindUntil = v.tracker.BehindUntil()
 	// The clock is suspect until it shows the date behindUntil. Only a new verdict ends the suspicion, so the next
-	// count of the votes (reviewAt) must come by then.
+	// count of the votes (reviewAt) must come by then. It is never more than voteLifeMillis away in any case.
 	if o.Now < v.behindUntil {
 		untilCaughtUp := v.behindUntil - o.Now
 		v.reviewAt = min(v.reviewAt, steady+min(untilCaughtUp, voteLifeMillis))

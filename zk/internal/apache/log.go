@@ -10,8 +10,8 @@ import (
 )
 
 // A transaction log has no marker for its end. The records are followed by preallocated zeros, and perhaps by a torn
-// tail: part of a record that the server was writing when it died. Damage can look like either. So a bad record counts
-// as the end only if no intact transaction follows it.
+// tail: part of a record that the server was writing when it died. Damage can look like either. So an empty or
+// unfinished record counts as the end only if no intact transaction follows it. A wrong checksum is always damage.
 
 const (
 	headerBytes       = 4 + 4 + 8                  // magic, version and dbid

@@ -13,14 +13,14 @@ import (
 
 // A server that synchronized with the leader of another ensemble would lose its own data. So each history has an
 // ensemble id, and servers whose committed ids differ refuse each other. This file keeps that id, in loop.identity, in
-// step with the log and the tree, and announces it to the peers.
+// step with the log and the tree. Servers tell each other their ids in a peer.Info (announceInfo, onPeerInfo).
 //
 // The id comes from a property, a named value that the tree holds beside its znodes. That is EnsembleProperty if it is
 // set, and otherwise the secret for session passwords, which the first leader proposes. A server gets the id in steps:
 //
-//  1. The entry that sets the property is written (updateIdentityAfterWrite). identity.SetAt is its zxid. A truncation
+//  1. The entry that sets the property is written, and FindID notes its zxid in identity.SetAt. A truncation
 //     may still remove the entry, and the id with it.
-//  2. The entry is applied (noteProperty), or a later entry proves it committed. identity.Committed is then set.
+//  2. The entry is applied (noteProperty), or FindID meets a later one that proves its commit. That sets Committed.
 //
 // Before step 1 a server has no id, unless an old release imported its tree without either property. Then
 // identity.Imported is set, and a hash of the tree serves as the id.
@@ -28,8 +28,8 @@ import (
 // Only a "move" replaces a committed id: an ensemble that starts at new addresses may be a copy, and so takes a new id
 // by an entry that sets MovesProperty (relocate.go).
 
-// recoverIdentity determines which ensemble the stored history belongs to. It also loads the voters: the servers whose
-// votes have ever counted for that history.
+// recoverIdentity determines which ensemble the stored history belongs to. It also loads what voting.go needs:
+// bootstrapVote, and the voters, which are the servers whose votes have ever counted for that history.
 func (s *loop) recoverIdentity(rec *zab.Recovered) (err error) {
 	s.peerInfos = make(map[zab.ServerID]*peer.Info)
 
@@ -56,8 +56,7 @@ func (s *loop) recoverIdentity(rec *zab.Recovered) (err error) {
 	return err
 }
 
-// updateIdentityAfterWrite updates the identity after a durable write, while the ensemble id is uncertain or may still
-// move.
+// updateIdentityAfterWrite takes step 1 after a durable write, or undoes it. It follows the entry of a move likewise.
 func (s *loop) updateIdentityAfterWrite(w *zab.Write) {
 	if s.identity.Committed && !s.mayStillMove() {
 		return
@@ -84,7 +83,7 @@ func (s *loop) mayStillMove() bool { return s.members.Relocation.Load() != membe
 func (s *loop) noteProperty(name string, value []byte) {
 	if id, ok := identity.PropertyID(name, value); ok && !s.identity.Committed {
 		s.identity.ID = id
-		s.identity.SetAt = 0
+		s.identity.SetAt = 0 // the id now comes from the tree, and not from an entry of the log
 		s.identity.Committed = true
 		s.identity.Imported = false
 		s.announceInfo()
@@ -110,6 +109,7 @@ func (s *loop) ensureIdentity() {
 // (voting.go).
 func (s *loop) announceInfo() {
 	st := s.zab.Status()
+	// Accepted includes an epoch that is still on its way to the disk (acceptingEpoch).
 	info := &peer.Info{
 		Ensemble: s.identity.ID, VotersHash: membership.VotersHash(&membership.Membership{Servers: s.cfg.Servers}), Voters: s.voters,
 		Accepted: max(st.AcceptedEpoch, s.acceptingEpoch), Current: st.CurrentEpoch, Last: st.LastZxid, Directory: s.cfg.DataDir,
@@ -169,7 +169,7 @@ func (s *loop) onPeerInfo(from zab.ServerID, info *peer.Info) {
 	old := s.peerInfos[from]
 	sameProcess := info != nil && old != nil && old.Incarnation == info.Incarnation
 	if sameProcess && old.Serial > info.Serial {
-		return // a newer one has arrived on the other connection
+		return // two servers have two connections, and a newer one has arrived on the other
 	}
 	s.peerInfos[from] = info
 

@@ -14,7 +14,7 @@ import (
 //
 // Sometimes the loss is evident: the saved high watermark is 100, but the log ends at 80. The replica then goes on
 // saving 100, so that another restart does not hide the loss. It stops when the log is complete again, or when an
-// unclean election accepts the loss (R17).
+// unclean election accepts the loss.
 
 // trust is what a replica knows about the completeness of its own log.
 type trust struct {
@@ -60,7 +60,7 @@ func (t *trust) beginLeading(r *Replica, provenBest bool) {
 	t.verified = true
 	t.lostHighWatermark = 0
 	t.inherited = zklayout.Tail{}
-	// No tail is needed if all records are committed, if the log has just won a comparison, or without other replicas.
+	// No tail is needed if all records are committed, after a won comparison (provenBest), or without other replicas.
 	if r.hw == r.end || provenBest || len(r.members) == 0 {
 		return
 	}
@@ -109,7 +109,7 @@ func (r *Replica) Lost() int64 {
 // lost records. So before a deliberate Truncate or Reset the result drops to the new end, and the caller saves it
 // first. After a real loss the result stays at lostHighWatermark until the log is verified.
 func (r *Replica) Checkpoint() int64 {
-	hw := min(r.hw, r.countedEnd())
+	hw := min(r.hw, r.countedEnd()) // the log's end; with Config.Durable, that of its synced part
 	if r.logChange == truncating || r.logChange == resetting {
 		hw = min(hw, r.truncationOffset)
 	}

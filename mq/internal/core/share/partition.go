@@ -37,7 +37,7 @@ const (
 // Holder identifies a member's session with this broker.
 type Holder uint64
 
-// phase is an entry's state in the diagram of the package documentation.
+// phase says what an entry waits for.
 type phase uint8
 
 const (
@@ -67,12 +67,13 @@ const (
 //	otherwise Open  when to retry; 0: at once           Partition.clockLevel when due was set
 //	given up        the dead letter's batch id, or 0    not used
 //
-// If the wall clock is set back, clockLevel falls below since, and dueOf makes the retry earlier by the difference.
+// If the wall clock is set back, clockLevel falls below since, and dueOf makes the retry earlier by the difference. A
+// new leader's clockLevel starts at 0, so loadEntries sets since to how far the clock has gone back from asOf.
 type entry struct {
 	offset    int64
 	due       int64
 	since     int64
-	asOf      int64  // if the clock that chose due may be wrong, its date at the start of the wait; else 0
+	asOf      int64  // under a doubtful clock, a date saved with due: at most due-asOf is left to wait; else 0
 	key       uint64 // the hash by which the record is ordered, or 0
 	nextOfKey int64  // the next entry of the same key, 0 if there is none
 	holder    Holder
@@ -84,7 +85,7 @@ type entry struct {
 	deliveries       int16 // deliveries that have ended
 	phase            phase
 	fate             Fate
-	deferredFate     Fate // the fate that it gets instead of becoming free; not saved
+	deferredFate     Fate // Done or Expired, if decided while it was held or blocked; else Open; not saved
 	mode             Mode // locked: that of its fetch
 	crashes          Crashes
 	alone            bool // locked: nothing else runs in its member's process
@@ -92,7 +93,7 @@ type entry struct {
 	retry            bool // locked: it was retryable
 	requeued         bool // a handler has released it without a wait; not saved
 	expiresQuietly   bool // the record is meant to expire (HeaderQuiet), so that is no loss; not saved
-	// fateToReport is the fate that is being saved, if it gives the record up without a member's verdict.
+	// fateToReport says why the broker, and not a member, has given the record up. That is reported after the save.
 	fateToReport Fate
 }
 
@@ -120,7 +121,6 @@ type Partition struct {
 	cancelledLocks       map[int64]int64  // by offset, the change that saves a cancellation, until its holder confirms
 	lastOfKey            map[uint64]int64 // by key, the offset of its last entry
 
-	// These parts have their own files.
 	backlogs  backlogs      // for each busy key, the records that have no entries and wait only in the log
 	retries   retries       // the retryable entries
 	window    suspectWindow // tells the next leader which records may have been handed out since the last save
@@ -135,20 +135,20 @@ type Partition struct {
 	currentRules int64 // the Settings.readingRules that apply to provisional records
 
 	wakeAt     int64 // no lock or backoff ends earlier
-	nextScanAt int64 // backoffs wake Tick no earlier; without clockLevel
+	nextScanAt int64 // backoffs wake Tick no earlier than this plus clockLevel; see entriesPerMilli
 	clockLevel int64 // the sum of all jumps of the wall clock
 
 	// Changes are numbered, and at most one is in flight: sentChange is savedChange or savedChange+1.
 	sentChange, savedChange int64
 	sentFirstUnread         int64   // firstUnread, as of the last change that was sent
-	requeueChange           int64   // the last change that frees a record at once
+	requeueChange           int64   // the last change that frees a record at once; deliveries wait for it
 	needsSave               bool    // another change is to be sent
 	needsConfirmation       bool    // likewise, but only to confirm that the broker still leads
 	decided, beingSaved     []int64 // entries being saved: by the next change, and by the change in flight
 	alsoToSave              []int64 // other entries that the next change saves
 }
 
-// NewPartition continues from a state that the Store has returned.
+// NewPartition continues from the Store's state. The records from s.Recall to s.Next are reread for their message ids.
 func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 	p := &Partition{
 		group: group, settings: set, firstUnread: s.Next, sentFirstUnread: s.Next, idsReadTo: s.Recall, wakeAt: Never,
@@ -234,8 +234,8 @@ func (p *Partition) findEntry(offset int64) *entry {
 
 // enterPhase moves an entry to the phase that its fate calls for. The caller sorts freeOffsets afterwards.
 func (p *Partition) enterPhase(now int64, e *entry) {
-	// A backlog is saved as a flag on its key's last entry. That entry must not finish until the key's next records
-	// have entries.
+	// A key's later records may wait in the log without entries, as its backlog. That is saved as a flag on the key's
+	// last entry, which therefore must not finish until the next records have entries.
 	if b := p.backlogAfter(e); b != nil {
 		e.phase = starved
 		p.backlogs.setStarving(b, true)
@@ -367,7 +367,8 @@ func (p *Partition) Tick(now int64) {
 	}
 	p.wakeAt = Never
 	p.nextScanAt = now - p.clockLevel + int64((len(p.entries)-p.goneCount)/entriesPerMilli)
-	p.reserveWindow(now, p.window.reservedUntil) // ends the reservation of the last leader's window, or sets wakeAt for it
+	// The records that the last leader may have handed out are reserved. End that if it is due, or set wakeAt for it.
+	p.reserveWindow(now, p.window.reservedUntil)
 
 	for i := range p.entries {
 		switch e := &p.entries[i]; {

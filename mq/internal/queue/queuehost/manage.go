@@ -65,7 +65,7 @@ func (s *Service) newManagedQueue(img *metadata.Image, q *queueadmin.Queue, resu
 		set.Filter = *q.Assumed
 	}
 	hasPlaceholder := share.HasPlaceholder(config)
-	if q.Assumed != nil && hasPlaceholder {
+	if q.Assumed != nil && hasPlaceholder { // the Registry of receivers has a stand-in, which gets the caller's filter
 		set.Registry = set.Registry.Assuming(*q.Assumed)
 	}
 	*result = queueadmin.Result{Name: q.Name, Sizes: map[string]int32{}}
@@ -106,7 +106,7 @@ func (s *Service) Manage(ctx context.Context, r *queueadmin.Request, rights back
 		s.eachPart(img, r.Op, queues, changeDeadline, func(t *task) { t.cancel(ctx, rights) })
 	case queueadmin.RetryNow:
 		s.eachPart(img, r.Op, queues, changeDeadline, func(t *task) { t.retryNow(ctx, rights) })
-	case queueadmin.Users:
+	case queueadmin.Users: // this and the remaining operations name just one queue
 		s.findUsers(img, queues[0])
 	default:
 		s.manageDelayed(ctx, img, r.Op, queues[0], changeDeadline)
@@ -286,7 +286,7 @@ func (t *task) ageOf(offset int64) int64 {
 
 // countDead counts the queue's dead letters in the partition that were neither resent nor dropped.
 func (t *task) countDead() {
-	at := t.q.Redriven[t.Index]
+	at := t.q.Redriven[t.Index] // the set of resent or dropped letters, encoded as a committed offset
 	done, err := share.ParseRedriven(at.Offset, at.Metadata)
 	if err != nil {
 		t.refusal = queueadmin.Refusal(kerr.InvalidRequest, "the progress of redrives: %v", err)
@@ -296,7 +296,7 @@ func (t *task) countDead() {
 	t.withIndex("letters", from, func(r *share.Record) bool { return isLetterOf(r, t.q.name) }, func(x *recordIndex) {
 		t.part.Unfinished = false
 		t.part.Counts.Estimated = x.next < t.end
-		for from, to := range done.Gaps(from, t.end) {
+		for from, to := range done.Gaps(from, t.end) { // the ranges outside that set
 			n, _ := x.count(from, to)
 			t.part.Counts.Dead += n
 		}

@@ -138,8 +138,8 @@ func (w *Watchdog) Check(now int) {
 
 	disksChanged := w.disks.check(now)
 	stallUndiagnosed := w.disks.stalled() && img.Diagnosis.Disk(w.self) == ""
-	reportIsComing := stallUndiagnosed && img.Resignations() // a feature: all live brokers write and read reports
-	w.unreported.Store(reportIsComing)
+	reportIsComing := stallUndiagnosed && img.Resignations() // that is, all live brokers support reports
+	w.unreported.Store(reportIsComing)                       // the cores then count this broker as sick already
 	w.checkSharedStall(img, session)
 
 	w.fetchers = w.cfg.Fetchers(w.fetchers[:0])
@@ -303,8 +303,7 @@ func (w *Watchdog) ConfigureCore(key logdir.Key, cfg replicastate.Config) replic
 }
 
 // BeginApply records the tick at which the broker begins to apply an image to its replicas. A disk that blocks that
-// work blocks it for all directories.
-// The tick is stored plus one, so that 0 means none.
+// work blocks it for all directories. The tick is stored plus one, so that 0 means none.
 func (w *Watchdog) BeginApply(now int64) { w.disks.applyingAt.Store(now + 1) }
 
 // EndApply records that the image has been applied.

@@ -24,7 +24,7 @@ import (
 //  2. The tail and the replays add each matching record to the index.
 //  3. offerIndexedLocked queues the cached messages from the client's floor on. If that brings the floor up to the
 //     tail, the client joins the tail.
-//  4. reportOfferedLocked tells the session how far it has got, since its retained messages wait for the older ones.
+//  4. reportOfferedLocked tells the session how far it has got: a subscription's retained messages wait for that.
 
 // indexSession makes the index keep the messages of a stored session. state is nil if the session has ended.
 func (f *feed) indexSession(name string, state *session.State) {
@@ -164,13 +164,13 @@ func (f *feed) backlogEndLocked(ends session.Offsets) session.Offsets {
 // reportOfferedLocked tells a session how much of its backlog has been offered, because its retained messages may be
 // waiting for that backlog.
 func (f *feed) reportOfferedLocked(c *conn) {
-	if c.position.backlogEnd == nil {
+	if c.position.backlogEnd == nil { // no retained messages have had to wait
 		return
 	}
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.session.AwaitsRetained() || c.mu.session.Paused { // a SUBSCRIBE in progress may ask for retained messages
+	if c.mu.session.AwaitsRetained() || c.mu.session.Paused { // a SUBSCRIBE pauses it, and may ask for retained messages
 		c.mu.session.Offered = f.offeredLocked(c)
 		c.flushLocked()
 	}
