@@ -21,9 +21,8 @@ import (
 //   - ShareAcknowledge carries the other verdicts, and renewals of locks. The session also sends an empty one to end a
 //     long poll, or to learn of cancelled messages.
 //
-// nextRequestLocked chooses the request, buildAckLocked or buildFetchLocked builds it, and fetchWaitLocked decides how
-// long a fetch may wait. The receiver (s.r) has a group member for each priority, and each member has a session with
-// each of its brokers.
+// The receiver (s.r) has a group member for each priority, and each member has a session with each of its brokers.
+// A session "expects a backlog" if its broker probably has more messages, as after a full fetch.
 
 const (
 	// longPollWait is how long a broker normally holds a fetch.
@@ -79,7 +78,7 @@ func (s *shareSession) sendLocked() {
 	for s.conn != nil {
 		call := s.nextRequestLocked()
 		if call == nil {
-			s.resumeTickerLocked()
+			s.resumeTickerLocked() // the ticker stops while the session is idle
 			return
 		}
 		if err := s.startCallLocked(call); err != nil {
@@ -141,14 +140,14 @@ func (s *shareSession) fetchMayCarryVerdictsLocked() bool {
 		return false
 	}
 	if settleWaitsFor(s.verdicts) {
-		// A caller of Settle waits for the response, so the fetch must not be a long poll. fetchWaitLocked
-		// sees to that only for a vivarium broker that probably has more messages (a backlog).
+		// A caller of Settle waits for the response, and only in this case does fetchWaitLocked avoid a long poll.
 		return s.r.onVivarium && s.expectsBacklog()
 	}
 	return true
 }
 
-// mustInterruptFetchLocked reports whether a fetch may be waiting at the broker although it is outdated.
+// mustInterruptFetchLocked reports whether a fetch may be waiting at the broker although it is outdated: its
+// partitions have changed, or the receiver no longer wants it to wait, as when it stops or its handlers are all busy.
 func (s *shareSession) mustInterruptFetchLocked() bool {
 	mayBeWaiting := s.pendingFetch != nil && s.pendingFetch.reclaims == nil
 	return mayBeWaiting && (s.partitionsChangedLocked() || s.unwantedFetchLocked())
@@ -230,6 +229,7 @@ func (s *shareSession) buildAckLocked(epoch int32) *shareCall {
 }
 
 // takeVerdictsLocked removes and returns the verdicts for one request, in the order that the protocol requires.
+// It drops the renewals of leases that have since been settled or lost.
 func (s *shareSession) takeVerdictsLocked() []verdict {
 	n := min(len(s.verdicts), verdictsMax)
 	obsoleteRenewal := func(v verdict) bool { return v.renewedLease != nil && v.renewedLease.state >= leaseSettled }
@@ -283,7 +283,7 @@ func (s *shareSession) buildFetchLocked(records int, piggyback bool) *shareCall 
 	}
 
 	s.r.fetchCount++
-	s.lastFetch = s.r.fetchCount
+	s.lastFetch = s.r.fetchCount // tells which session has waited longest for its turn
 	s.pendingFetch = &shareCall{req: req, recordsMax: records, prefers: prefers, wait: wait, opensSession: req.ShareSessionEpoch == openingEpoch}
 	if piggyback {
 		s.piggybackVerdictsLocked(req)
@@ -308,7 +308,7 @@ func (s *shareSession) newFetchRequestLocked() *kmsg.ShareFetchRequest {
 	s.r.addReceiverConfig(&req.UnknownTags)
 	req.UnknownTags.Set(wire.NoticeTag, []byte{0}) // asks for a share.Notice in the response
 	if s.r.wantsReclaimableLocks() {
-		req.UnknownTags.Set(wire.ReclaimTag, share.EncodeReclaims(nil))
+		req.UnknownTags.Set(wire.ReclaimTag, share.EncodeReclaims(nil)) // asks for locks that it can reclaim later
 	}
 	return req
 }
@@ -318,7 +318,7 @@ func (s *shareSession) newFetchRequestLocked() *kmsg.ShareFetchRequest {
 func (s *shareSession) addModeLocked(req *kmsg.ShareFetchRequest) {
 	mode := s.modeLocked()
 	if mode == share.Alone {
-		s.r.isolation.fetcher = s
+		s.r.isolation.fetcher = s // only one session at a time may fetch a suspect
 	}
 	if mode != s.mode && s.r.onVivarium {
 		s.mode = mode
@@ -390,7 +390,7 @@ func (s *shareSession) fetchWaitLocked(piggyback bool) time.Duration {
 		return s.apacheFetchWaitLocked(otherSessionsWait)
 	}
 
-	// These three wait only for a broker that probably has more messages. If it has none, they must learn that at once.
+	// While a backlog is expected, these three wait for this fetch. If there is none, a long poll would stall them.
 	lowerPrioritiesWait := s.member.priority > 0
 	settleWaits := piggyback && settleWaitsFor(s.verdicts)
 	responseAwaited := lowerPrioritiesWait || settleWaits || otherSessionsWait
@@ -416,7 +416,7 @@ func (s *shareSession) apacheFetchWaitLocked(otherSessionsWait bool) time.Durati
 
 // longPollWaitLocked returns how long the broker may hold a fetch whose response holds nothing up.
 func (s *shareSession) longPollWaitLocked() time.Duration {
-	// With several priorities, the handlers go by the expected backlogs, which the response corrects.
+	// An expected backlog holds up lower priorities until a response disproves it, so that must not take minutes.
 	backlogMatters := s.expectsBacklog() && len(s.r.members) != 1
 	mayIdle := len(s.leases) == 0 && !backlogMatters
 	isFailure := func(v verdict) bool { return v.failedLease != nil } // a failure is logged only after the response

@@ -10,8 +10,6 @@ import (
 // The kernel can send a long payload from its segment file to a socket, without a copy in this process. The socket then
 // refers to the file's pages, so the log must never overwrite them. This file also tracks which records were appended
 // recently, because Reader.AppendHead skips the checksums of such payloads.
-//
-// To recycle a segment is to reuse its file for a new one, which would overwrite those pages.
 
 // Extent is the tail of a payload that [Reader.AppendHead] has left in its segment file. It holds no open file and
 // needs no closing. The zero value is empty.
@@ -53,7 +51,8 @@ func (e Extent) WriteTo(w io.Writer) (int64, error) {
 	return sent + n, err
 }
 
-// markSent protects the extent from being overwritten, or fails if the log no longer has it.
+// markSent keeps the extent's file from being recycled (reused for a new segment) or shortened. It fails if the log no
+// longer has the extent, and WriteTo repeats the call only for that check.
 func (e Extent) markSent() error {
 	e.l.mu.Lock()
 	defer e.l.mu.Unlock()

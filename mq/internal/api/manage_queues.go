@@ -18,8 +18,7 @@ import (
 // client sends it in the tagged field wire.QueueAdminTag, whose value is text.
 func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image, text []byte) *queueadmin.Response {
 	r, err := queueadmin.ParseRequest(text)
-	// Management and LongJobs are features that all brokers must have: the first for any operation, and the second for
-	// the operations that were released with it.
+	// Every operation needs all brokers to have the feature Management. Newer ones also need the feature LongJobs.
 	lacksLongJobs := err == nil && r.Op.NeedsLongJobs() && !img.LongJobs(topicname.ShareState)
 	switch {
 	case !img.Management() || lacksLongJobs:
@@ -49,7 +48,7 @@ func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image
 		s.backend.Admin.Announce(ctx) // the group's configuration has changed
 	}
 
-	first := &allowed[0]
+	first := &allowed[0] // a request that lists all queues, or deletes one, has only this entry
 	listsAllQueues := first.Name == ""
 	// The results may have queues and topics that the request did not name, so the rights to those are checked now.
 	results = slices.DeleteFunc(results, func(result queueadmin.Result) bool {
@@ -60,7 +59,7 @@ func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image
 		return listsHiddenTopic || !cl.access.Can(acl.Describe, acl.Group, string(result.Name))
 	})
 	for i := range results {
-		cl.access.ScreenQueue(img, first, &results[i])
+		cl.access.ScreenQueue(img, first, &results[i]) // hides or refuses topics to which the client lacks rights
 	}
 	if r.Op == queueadmin.Describe && len(results) == 1 && first.WithCounts {
 		s.addCounts(ctx, cl, *first, &results[0])

@@ -71,7 +71,7 @@ func (s *loop) becomeLeader() {
 		inheritedZxid: s.zab.Status().LastZxid,
 	}
 	s.disk.spaceLedger.BeginLeadership()
-	s.spaceGuard.inheritedBytes = 0
+	s.spaceGuard.inheritedBytes = 0 // the tree's size is measured anew at this leader's first write
 	now := s.sessionMillis()
 	for _, e := range s.tree.Load().Sessions(nil) {
 		s.lead.sessions.Add(e.ID, e.Timeout, now)
@@ -80,7 +80,7 @@ func (s *loop) becomeLeader() {
 		}
 	}
 
-	s.proposeEpochGap() // if the election has skipped epochs
+	s.proposeEpochGap() // records in the history if the election has skipped many epochs
 	s.ensureMembership()
 	s.ensureIdentity()
 	s.ensureSecret()
@@ -88,7 +88,7 @@ func (s *loop) becomeLeader() {
 	s.leases.legacyLeader = false // unlike a leader of an earlier release, this one confirms touches
 	s.leases.touchAgain()
 	s.checkServing()
-	s.digests.OfferSnapshots()
+	s.digests.OfferSnapshots() // waiting learners get them once a quorum has confirmed this tree
 }
 
 // ensureSecret proposes the key from which session passwords are derived, if the history has none.
@@ -106,7 +106,7 @@ func (s *loop) proposeInternal(txn *tree.Txn) {
 
 // onWork accepts work from another server if it is next in that server's sequence.
 func (l *leadership) onWork(s *loop, from zab.ServerID, w *peer.Work) {
-	if w.Kind == peer.WorkFence { // the server has just joined, and begins a new sequence; see fence
+	if w.Kind == peer.WorkFence { // the server has just joined, and announces the nonce of its new sequence
 		l.sequences[from] = &workSequence{nonce: w.Nonce, next: 1}
 		// The response borrows the field Session to say that this leader confirms touches. Earlier releases ignore it.
 		s.peers.SendWork(from, &peer.Work{Kind: peer.WorkFenced, Nonce: w.Nonce, Session: confirmsTouches, Zxid: s.zab.Status().LastZxid})

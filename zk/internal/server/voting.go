@@ -52,9 +52,9 @@ func (s *loop) recordBeforeActing(rd *zab.Ready) {
 		return
 	}
 
-	// A follower that writes before it is established is copying its leader's history. With a record of one voter or
-	// none, newcomers could take it for the holder of the whole history. So it records the leader's id instead, which
-	// refers them to the leader. A record of several voters exempts nobody, and can stay.
+	// A follower that writes before it is established is still copying its leader's history. If s.voters named only
+	// itself or nobody, an empty peer could take that partial copy for the whole history (ExemptAsNewcomer). So it
+	// names the leader as the only voter. A list of several voters exempts nobody, and can stay.
 	if !role.Established && len(s.voters) <= 1 {
 		if st := s.zab.Status(); st.State == zab.Following {
 			s.setVoters([]zab.ServerID{st.Leader})

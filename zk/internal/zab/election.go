@@ -86,7 +86,7 @@ func (p *Peer) notifyAll(flags Flags) {
 }
 
 // notify sends this server's state and vote to one server. In a notification, Commit is the version of the active
-// configuration, and Prev packs the sender's current and accepted epochs.
+// configuration (electorates[0]), and Prev packs the sender's current and accepted epochs.
 func (p *Peer) notify(to ServerID, flags Flags) {
 	if p.mayVote() {
 		flags |= FlagVoter
@@ -116,7 +116,7 @@ func (p *Peer) tickLooking() {
 
 // stepNotification handles the state and vote of another server. c is that server, and i its index in p.others.
 func (p *Peer) stepNotification(c *contact, i int, m Message) {
-	c.noteReport(&m) // for maySupport
+	c.noteReport(&m) // keeps the sender's history and epoch, which a freshly started server checks in tally
 	quorumChanged := p.noteConfigCommitted(m.Commit)
 	if quorumChanged && p.state == Looking && p.afterWrite == afterWriteNothing {
 		p.startElection()
@@ -217,8 +217,8 @@ func (p *Peer) mayJoin(m *Message) bool {
 		return p.mayVote() && !p.election.minVote.ahead(m.Vote)
 	}
 	promisedLaterEpoch := p.epochs.Accepted > m.Epoch
-	// A promise to a later epoch forbids following. But the ensemble may have abandoned that epoch. So a server with
-	// its history joins as a probe, which writes nothing, to check whether this leader still has a quorum.
+	// Having accepted a later epoch forbids following. But if this server's history is of a later epoch too, either
+	// that leader is deposed or the ensemble has abandoned this history. A probe, a join without writes, tells which.
 	probes := p.epochs.Current > m.Epoch
 	return !promisedLaterEpoch || probes
 }

@@ -24,7 +24,6 @@ import (
 // A suspended leader still serves followers. So it resumes if the silent member fetches again, or if the broker has a
 // session again and calls Renew.
 
-// suspension is what decides whether a replica serves clients.
 type suspension struct {
 	lapsed           bool  // the broker's session must have expired
 	ownDiskStalled   bool  // the replica's disk has stalled too
@@ -63,13 +62,13 @@ func (r *Replica) Foresee(s zklayout.PartitionState, version int32) {
 // Suspended reports whether the replica leads, but refuses clients.
 func (r *Replica) Suspended() bool { return r.suspension.suspended }
 
-// stateIsCurrent reports whether the state in effect is the newest, as far as the replica can tell.
+// stateIsCurrent reports whether the state in effect is the newest, as far as the replica can tell. It is the
+// counterpart of suspension for a follower, which otherwise cannot trust that it is still in the ISR.
 func (r *Replica) stateIsCurrent() bool {
 	return !r.suspension.lapsed && r.suspension.newestEpoch <= r.role.Epoch && r.suspension.droppedVersion <= r.version
 }
 
-// updateSuspension suspends or resumes a leader. Only a member of the ISR can have replaced it, and that member would
-// have stopped fetching.
+// updateSuspension suspends or resumes a leader, by the two causes above.
 func (r *Replica) updateSuspension() {
 	s := &r.suspension
 	suspended := false
@@ -96,12 +95,13 @@ func (r *Replica) Confirmed(fetchesBefore int64) bool {
 	return r.role.Kind == Leader && !slices.ContainsFunc(r.members, func(m member) bool { return r.electable(m) && m.fetchNumber <= fetchesBefore })
 }
 
-// electable reports whether a member is in the ISR, or may be by now.
+// electable reports whether a member is in the ISR, or in one that this leader has proposed.
 func (r *Replica) electable(m member) bool {
 	return slices.Contains(r.state.ISR, m.broker) || slices.Contains(r.stateWrites.proposedISR, m.broker)
 }
 
-// mayTakeOver reports whether a member may have replaced this leader, or is about to.
+// mayTakeOver reports whether a member may have replaced this leader, or is about to. The member's silence counts
+// only from the time at which this broker lost contact with ZooKeeper.
 func (r *Replica) mayTakeOver(m member) bool {
 	if !r.electable(m) {
 		return false

@@ -162,7 +162,7 @@ func (p *Partition) applyVerdict(now int64, e *entry, a *Ack) {
 	}
 	p.stats.note(e.offset, v, &a.Remark)
 	unhandled := v == Release && a.Untouched && a.Wait == 0
-	if !unhandled { // its handler has returned, so the record is no longer suspected of crashing receivers
+	if !unhandled { // a handler has returned, if only to postpone it (Untouched with a Wait), so it is no suspect
 		e.crashes = 0
 	}
 	switch v {
@@ -174,7 +174,7 @@ func (p *Partition) applyVerdict(now int64, e *entry, a *Ack) {
 		p.unlock(e, Done, noDue)
 	}
 
-	e.fateToReport = nothingToReport // the broker reports only the records that it gives up without a member's verdict
+	e.fateToReport = nothingToReport // setFate may have noted a loss, but the member knows of this one
 	if e.fate.givesUp() && a.Reason != "" {
 		p.reasons[e.offset] = a.Reason
 	}
@@ -185,7 +185,7 @@ func (p *Partition) applyVerdict(now int64, e *entry, a *Ack) {
 //
 //   - With a Wait, the record becomes a retry.
 //   - A retry that no handler has seen (Surplus) has not had its turn, and stays in the current round.
-//   - Any other record can be delivered at once. If a handler has released it, it is requeued: retries do not pass it.
+//   - Any other record can be delivered at once. Unless it is Surplus, it is "requeued": it goes before the retries.
 func (p *Partition) release(now int64, e *entry, a *Ack) {
 	due := int64(noDue)
 	if a.Wait > 0 {

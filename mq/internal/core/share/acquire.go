@@ -24,8 +24,6 @@ import "slices"
 
 // Fetch is one pass of a member over a partition, by ascending offsets.
 type Fetch struct {
-	// What the member asks for:
-
 	Holder   Holder   // the member's session with this broker
 	Claimant Claimant // identifies the member to later leaders, so that it can reclaim its locks; may be 0
 	// Filter is the member's own. If it is nil, that of the Settings applies.
@@ -60,14 +58,14 @@ type Fetch struct {
 	Suspects bool
 	// Reclaimable reports that the member can ask a later leader for the locks that it has got.
 	Reclaimable bool
-	// Reserved reports that the last leader has crashed, and that records may still be kept for their holders.
+	// Reserved reports that the last leader has crashed, and that records are held back for members to reclaim.
 	Reserved bool
 	// RetriesLeft reports that the partition may have retries which the pass has not taken.
 	RetriesLeft bool
 	// Expiring reports that the member has got a record with a time to live. It is also set for a Relaying member,
 	// which may apply a time to live of its own.
 	Expiring bool
-	// ClockLag is the most by which a slow clock has made one of those records seem older, in milliseconds.
+	// ClockLag is the most milliseconds by which a broker's slow clock has dated such a record's append too early.
 	ClockLag int64
 	// AcceptDelay is how long the member may hold back its accepts, in milliseconds. The caller sets it.
 	AcceptDelay uint8
@@ -98,10 +96,10 @@ func (p *Partition) NextReadOffset(f *Fetch) (int64, bool) {
 		return 0, false
 	}
 	if p.rereadsIDs() {
-		return p.idsReadTo, true // a new leader first rereads the ids by which it detects duplicates
+		return p.idsReadTo, true // how far the rereading has come
 	}
 	if p.backlogs.starvingCount > 0 {
-		return p.backlogs.starvedAt(), true // a busy key's next records are only in the log, and need entries
+		return p.backlogs.starvedAt(), true // a backlog starves when its key is running out of entries
 	}
 
 	if offset, ok := p.nextRetry(f); ok {
@@ -133,11 +131,10 @@ func (p *Partition) hasCapacity(f *Fetch) bool {
 	return hasBudget && p.lockCount < p.settings.LocksMax && !p.window.retired
 }
 
-// Acquire locks records of the page that NextReadOffset has just asked for: retries, or else free entries and then
-// unread records.
+// Acquire uses the page that NextReadOffset has just asked for. Its cases are the rows of the table above.
 func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 	f.Got = f.Got[:0]
-	if page.Only != nil && !p.readsRetries(f) { // only retries were decoded, but the partition now needs other records
+	if page.Only != nil && !p.readsRetries(f) { // page.Only: just the retries were decoded, but the need has changed
 		return
 	}
 	if p.rereadsIDs() {
@@ -263,7 +260,8 @@ func (p *Partition) acquireNew(now int64, f *Fetch, page *Page) {
 		if !firstOfKey {
 			continue
 		}
-		// onlyForGroup is set in a record that is addressed to one group, such as a resent dead letter.
+		// A record that is addressed to this group (onlyForGroup), such as a resent dead letter, need not match the
+		// group's filter. memberWants lets it pass, unless the members have filters of their own.
 		if matchesMember || (headers.onlyForGroup != nil && p.memberWants(f, r, headers)) {
 			const leftFree = 0 // deliver needs the number only for a record that was read earlier
 			p.deliver(now, f, e, r, headers, leftFree)
@@ -284,7 +282,7 @@ func (p *Partition) acquireNew(now int64, f *Fetch, page *Page) {
 		p.needsSave = true
 	}
 	p.firstUnread = next
-	p.idsReadTo = next
+	p.idsReadTo = next // admit has noted the message ids
 }
 
 // fits says whether the fetch takes one more record.
@@ -327,8 +325,9 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers qu
 		return
 	}
 
-	// If this leader crashes, the next one must suspect the record. prepareForCrash tells from leftFree and
-	// entriesTaken whether the saved state ensures that, and otherwise asks for a write.
+	// Not every delivery is saved. The saved state has a window instead: "up to N more records may be out", and after
+	// a crash the next leader suspects those N. Free entries use the window up whether they were taken (entriesTaken)
+	// or passed over (leftFree). prepareForCrash asks for a write if the window does not cover this record.
 	f.Change = max(f.Change, p.prepareForCrash(f, e, leftFree))
 	if e.phase == free {
 		p.window.entriesTaken++
@@ -342,9 +341,9 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers qu
 	f.Reclaimable = e.claimant != 0
 	e.since = now
 	e.mode = f.Mode
-	neverReportsAlone := f.CrashesMax == 0 // a member of an earlier release; for others, their report sets e.alone
+	neverReportsAlone := f.CrashesMax == 0 // a newer member says itself when no other handler runs beside e
 	e.alone = f.Mode == Alone && neverReportsAlone
-	p.provisional = Provisional{} // the note of what was read without a fetch starts anew at each delivery
+	p.provisional = Provisional{} // from now on, new settings do not apply to records that were read ahead
 	f.Change = max(f.Change, p.extendLock(now, e))
 	p.lockCount++
 	if headers.ttl > 0 || f.Mode == Relaying {

@@ -52,10 +52,10 @@ func appendPart(b []byte, p Part) []byte {
 	return appendNumbers(append(b, p.Topic[:]...), int64(p.Index))
 }
 
-// appendState appends a state without its trailer:
+// appendState appends a state without its trailer. Recall is the oldest offset whose message id is still needed.
 //
 //	state   Next, Next minus Recall, the number of runs, the runs
-//	run     distance from the previous run, length minus 1, Fate, Count, Due, Key
+//	run     distance from the previous run, length minus 1, Fate, Count of deliveries, Due time, hash of the Key
 func appendState(b []byte, s *State) []byte {
 	b = appendNumbers(b, s.Next, s.Next-s.Recall, int64(len(s.Runs)))
 	from := int64(0)
@@ -69,10 +69,10 @@ func appendState(b []byte, s *State) []byte {
 // The trailer has a byte of flags for each run.
 const (
 	flagSuspect  = 1 << 0 // the records may have crashed their receiver
-	flagBacklog  = 1 << 1 // Run.HasBacklog
+	flagBacklog  = 1 << 1 // later records of the run's key are unfinished too
 	crashesShift = 2      // bits 2 to 5 hold Crashes.InCompany: the crashes during which other records ran too
-	flagClaimant = 1 << 6 // Run.Claimant follows in the trailer
-	flagAsOf     = 1 << 7 // Run.AsOf follows in the trailer
+	flagClaimant = 1 << 6 // Run.Claimant, who may reclaim the lock, follows in the trailer
+	flagAsOf     = 1 << 7 // Run.AsOf, a reading of the clock that chose Due, follows in the trailer
 )
 
 // crashesOf returns the crash count in a run's flags. Earlier releases write no count and run every suspect alone, so
@@ -344,7 +344,7 @@ func ParseRemark(b []byte) (Remark, error) {
 }
 
 // WantsLargeStates is the byte in a request's wire.ShareStateTag by which a client says that it reads states of more
-// than EarlierPendingMax records.
+// unfinished records than earlier releases can (EarlierPendingMax).
 const WantsLargeStates = 2
 
 // Encode returns what ParseState reads. That format has no trailer, so it must do without two fields of a run:

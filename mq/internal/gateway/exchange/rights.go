@@ -67,7 +67,7 @@ func (c *Connection) needToConsume(ctx context.Context, q *queue) error {
 	}
 	const cacheRefusal = false                                                      // a new right works at once
 	shareGroup := rightsKey{principal: c.principal, topic: q.resource, group: true} // it has the topic's name
-	for _, op := range groupNeeds {
+	for _, op := range groupNeeds {                                                 // Read and DescribeConfigs
 		ok, err := c.b.rights.permitsKey(ctx, c.user, shareGroup, op, cacheRefusal)
 		if err != nil {
 			return err

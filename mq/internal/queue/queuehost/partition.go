@@ -61,7 +61,7 @@ type partition struct {
 	noLetterTopic    atomic.Bool // their topic is missing, so responses ask the members to declare it
 	nextBatchID      share.BatchID
 	letterFailures   int        // in a row
-	confirmedSources sourceList // caches the check of protectLetters
+	confirmedSources sourceList // the source topics that their topic's replicas are known to list
 
 	mu struct {
 		sync.Mutex
@@ -199,7 +199,7 @@ func (p *partition) acknowledge(h share.Holder, acks []share.Ack, direct bool) (
 		p.waitQueue.Wake()
 	}
 	change, code, why = p.mu.core.Acknowledge(now, h, acks)
-	// Without a local store, or with nothing to store now, any further work is left to run.
+	// The goroutine run does the rest if the store is remote, or no change is due that has anything to store.
 	if shard == nil || !p.mu.core.Unsaved() || p.mu.core.OnlyConfirms() {
 		p.unlock()
 		return change, code, why
@@ -214,7 +214,8 @@ func (p *partition) acknowledge(h share.Holder, acks []share.Ack, direct bool) (
 	return change, code, why
 }
 
-// saveOutcome returns the result of a change. If that is not known yet, it arranges for w to be woken later.
+// saveOutcome returns the result of a change. If that is not known yet, it arranges for w to be woken later, and
+// code is the one to report if the caller stops waiting.
 func (p *partition) saveOutcome(change int64, w *backend.Waiter) (code kerr.Code, known bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -235,8 +236,7 @@ func (p *partition) saveOutcome(change int64, w *backend.Waiter) (code kerr.Code
 // The log is never read under the mutex. So each turn of the loop asks the core which offset it needs, and either
 // acquires records from a page in memory, or reads that page for the next turn.
 func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure bool, code kerr.Code) {
-	// A group that sleeps, and has no earlier record to deliver, may stay asleep.
-	if p.sleepsThrough(f) {
+	if p.sleepsThrough(f) { // the group sleeps, and has no earlier record to deliver
 		return true, kerr.None
 	}
 
@@ -259,7 +259,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 
 		// If the core wants only scattered records that are due for a retry, only those need to be decoded.
 		retries := p.mu.core.RetriesToRead(f, offset)
-		pg := p.pageLocked(offset, set.Committed, justRead)
+		pg := p.pageLocked(offset, set.Committed, justRead) // Committed: the group is read_committed
 		justRead = nil
 		if pg != nil {
 			p.mu.core.Acquire(p.nowLocked(), f, &pg.Page)
@@ -269,7 +269,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 			p.waitQueue.setSelective(p.mu.core.Selective())
 			p.unlock()
 
-			p.notifySweeper()
+			p.notifySweeper() // the sweeper deletes finished records, and the group may have advanced
 			out.add(pg, f.Got)
 			if pg.endsMidBatch && len(f.Got) > 0 { // the next page would add the same batch to the response again
 				return true, kerr.None

@@ -44,7 +44,7 @@ func (s *Service) Unneeded(topic zklayout.ID, index int32) (intervals.Set, error
 func (s *Service) queryProgress(part share.Part) (finished intervals.Set, _ *share.Needs, _ error) {
 	img := s.cfg.Cluster.Image()
 	t := img.TopicByID(part.Topic)
-	if !deletesFinished(t) || !img.ReceiverConfigs() { // a broker of an earlier release may lack that feature
+	if !deletesFinished(t) || !img.ReceiverConfigs() { // the latter: some broker is of an earlier release
 		return nil, nil, nil
 	}
 	needs := s.queryCluster(s.ctx, img, &share.NeedsQuery{Positions: []string{t.Name}, Progress: &part})
@@ -61,7 +61,7 @@ func (s *Service) queryProgress(part share.Part) (finished intervals.Set, _ *sha
 }
 
 // LeaderGaps returns the offsets that are missing from the middle of a leader's log, or none if the leader does not
-// respond.
+// respond. A follower thins only what is both in these gaps and Finished.
 func (s *Service) LeaderGaps(leader int32, topic zklayout.ID, index int32) intervals.Set {
 	ctx, cancel := context.WithTimeout(s.ctx, requestTimeout)
 	defer cancel()

@@ -74,7 +74,7 @@ func (r *Restoring) RemoveLogs() error {
 			return err
 		}
 	}
-	return sweep.Dir(d.fs, d.name(topicsDir), func(string) bool { return false })
+	return sweep.Dir(d.fs, d.name(topicsDir), func(string) bool { return false }) // removes only the empty directory
 }
 
 func (r *Restoring) removeTopic(topic zklayout.ID) error {
@@ -97,7 +97,7 @@ func (r *Restoring) Finish(broker int32, id zklayout.ID, cluster string, ends []
 	d.id = identity{Version: 1, Broker: broker, Directory: id, Cluster: cluster}
 	d.SaveTopicNames(names)
 	return errors.Join(
-		d.SaveWatermarks(func() []partition.Offset { return ends }, func() {}),
+		d.SaveWatermarks(func() []partition.Offset { return ends }, func() {}), // nothing to do once they are saved
 		vfs.WriteFile(d.fs, d.name(cleanFile), nil),
 		d.writeIdentity(),
 	)

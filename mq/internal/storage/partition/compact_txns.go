@@ -10,8 +10,8 @@ import (
 // A compaction reads the log twice. The first pass collects the keys, and shows each batch to see. The second pass
 // copies the batches that stay, and shows each batch to noteCopied.
 
-// txnCleaner decides which batches of transactions a compaction removes. All those transactions have ended, since
-// compaction stays below the last stable offset.
+// txnCleaner has the facts by which a compaction removes aborted batches (isAborted) and markers (dropMarkerIfExpired,
+// in compaction_copy.go). All those transactions have ended, since compaction stays below the last stable offset.
 //
 // Aborted records are removed, and supersede nothing. A marker is removed when no batch of its transaction is left and
 // the producer has a later marker. Even then it stays for as long as a tombstone would. Otherwise a follower that has

@@ -69,10 +69,10 @@ func (g *Gateway) openBudgets() {
 	loginBytes := max(parts.connections/16, packetCopies*connectBytesMax)
 	g.loginBudget = gateway.NewBudget(loginBytes, 0, g.limits).AsPart("large CONNECT packets", parts.total)
 
-	// A budget of 256 MiB would keep only 32 free for packets. To keep 64 free, this budget also spans the part of the
-	// queues, which is charged at once and never released:
+	// Packets should have 64 MiB to themselves, but an eighth of parts.accounts is only 32. So the budget is padded
+	// with parts.queues, and the padding is charged for good. The queues themselves never use this budget.
 	//
-	//	512 MiB = 256 charged for the queues + 192 for long-lived things + 64, the last eighth, for packets
+	//	512 MiB = 256 of padding + 192 for long-lived things + 64, the last eighth, for packets
 	g.budget = gateway.NewBudget(parts.accounts+parts.queues, perUser, g.limits).AsPart("subscriptions and packets", parts.total)
 	g.budget.CommonAccount().Charge(parts.queues)
 }

@@ -6,10 +6,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 )
 
-// A connection may end between any two packets, and the next connection must continue each exchange where it was.
-//
-// Invariant: an unfinished delivery of QoS 1 or 2 is in the queue or in flights, the list of unacknowledged deliveries.
-// A snapshot covers both.
+// This file sends messages to the client. An unfinished delivery of QoS 1 or 2 is in the queue or in flights, the list
+// of unacknowledged deliveries. A snapshot covers both, so that the next connection continues where this one has ended.
 //  1. Offer appends a delivery to the queue, which is s.queue[s.head:].
 //  2. Next picks what to send: retransmissions first, then retained messages, then the head of the queue.
 //  3. Send gives the delivery a packet id, and moves it to flights. PUBACK, or PUBREC and PUBCOMP, remove it.
@@ -18,8 +16,7 @@ import (
 // A shared subscription gives each message to one of several clients. Its deliveries are in no snapshot. Only they have
 // a Settle function, which reports that the message is finished, or that another client should get it.
 
-// Offer queues a delivery. It refuses the delivery and returns false if the queue is not empty and would exceed
-// bytesMax.
+// Offer queues a delivery, or returns false if the queue is not empty and would exceed bytesMax.
 func (s *Session) Offer(d Delivery, bytesMax int) bool {
 	if s.queuedBytes > 0 && s.queuedBytes+d.Size() > bytesMax {
 		return false
@@ -98,7 +95,7 @@ func (s *Session) ReturnShared() {
 func (s *Session) Next() *Delivery {
 	windowFull := len(s.flights)-s.resends >= s.limits.Window // flights that await retransmission do not count
 	if f := s.firstToResend(); f != nil {
-		if windowFull || f.Released { // a released flight needs its PUBREL again, which Drain sends
+		if windowFull || f.Released { // Released: past its PUBREC, so Drain repeats the PUBREL instead
 			return nil
 		}
 		s.builtByNext = Delivery{Message: f.message, QoS: f.QoS, Retain: f.Retain, SubscriptionIDs: f.SubscriptionIDs}
@@ -115,14 +112,17 @@ func (s *Session) Next() *Delivery {
 	return d
 }
 
-// nextUnsent returns the next retained message (retained.go), or else the head of the queue, or nil.
+// nextUnsent returns the next retained message, or else the head of the queue, or nil.
+//
+// New subscriptions wait in s.awaiting for their retained messages. When it is the turn of s.awaiting[0], RetainedDue
+// returns it until the caller has looked its messages up and put them into s.retained (Supply, in retained.go).
 func (s *Session) nextUnsent() *Delivery {
 	switch {
-	case s.Paused || s.RetainedDue() != nil: // due retained messages go first, once the caller supplies them
+	case s.Paused || s.RetainedDue() != nil: // the queue must not pass the messages that Supply will bring
 		return nil
 	case len(s.retained) > 0:
 		s.builtByNext = Delivery{Message: s.retained[0], Retain: true}
-		s.builtByNext.Add(s.awaiting[0]) // sets the QoS and identifier from that subscription
+		s.builtByNext.Add(s.awaiting[0]) // sets the QoS and the subscription identifier
 		return &s.builtByNext
 	case s.head < len(s.queue):
 		return &s.queue[s.head]
@@ -138,7 +138,7 @@ func (s *Session) popUnsent() Delivery {
 
 	d := s.queue[s.head]
 	s.queue[s.head] = Delivery{}
-	s.noteIfOvertaking(d.Message)
+	s.noteIfOvertaking(d.Message) // if d replaces a retained message, Supply must not bring the older one after it
 	s.queuedBytes -= d.Size()
 	s.head++
 	if s.head == len(s.queue) {
