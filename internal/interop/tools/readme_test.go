@@ -23,8 +23,9 @@ func TestREADME(t *testing.T) {
 	readme, err := os.ReadFile(harness.Root + "/README.md")
 	require.NoError(t, err)
 	blocks := regexp.MustCompile("(?ms)^```\\w+\n(.*?)^```$").FindAllStringSubmatch(string(readme), -1)
-	require.Len(t, blocks, 4) // the first is for a clone
-	get, program, commands := blocks[1][1], blocks[2][1], strings.Split(strings.TrimSpace(blocks[3][1]), "\n")
+	require.Len(t, blocks, 5) // the first is for a clone
+	get, program, election := blocks[1][1], blocks[2][1], blocks[3][1]
+	commands := strings.Split(strings.TrimSpace(blocks[4][1]), "\n")
 	require.Len(t, commands, 2)
 
 	dir, home := t.TempDir(), t.TempDir()
@@ -50,6 +51,8 @@ func TestREADME(t *testing.T) {
 			t.Skip("compiles the module anew")
 		}
 		require.Equal(t, "order 0: one tea", sh(t, "go run ."))
+		require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), []byte(election), 0o600))
+		sh(t, "go build .")
 		sh(t, commands[0])
 		line, _, _ := strings.Cut(commands[1], "#")
 		words := append(strings.Fields(line), "-zk-port", "0", "-kafka-port", "0")
