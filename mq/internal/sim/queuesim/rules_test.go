@@ -93,6 +93,18 @@ func TestRuleTheNextLeaderWaitsOutUnsavedRenewals(t *testing.T) {
 	}
 }
 
+func TestRuleASweepKeepsWhatHasNotExpired(t *testing.T) {
+	b := newBench(share.Settings{}, share.State{})
+	b.add(1, "", share.HeaderTTL, "5000")
+	b.add(1, "", share.HeaderTTL, "10")
+	b.now = 1000
+	for from, ok := b.p.ReadAheadOffset(2); ok; from, ok = b.p.ReadAheadOffset(2) {
+		b.p.ReadAhead(b.now, b.log.page(b.r, from), 2)
+	}
+	got, _ := b.fetch(share.Plain, 2)
+	require.Equal(t, []int64{0}, got)
+}
+
 func TestRuleHealthyFetchesWaitForNoChange(t *testing.T) {
 	b := newBench(share.Settings{}, share.State{})
 	b.add(400, "")
