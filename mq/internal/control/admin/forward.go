@@ -82,11 +82,19 @@ func (a *Admin) forwardOnce(ctx context.Context, req kmsg.Request) (kmsg.Respons
 			return nil, err
 		}
 	}
-	if create, ok := req.(*kmsg.CreateTopicsRequest); ok && create.ValidateOnly {
-		return resp, nil // no change will come
+	if !onlyValidatesTopics(req) {
+		a.awaitChange(ctx, resp)
 	}
-	a.awaitChange(ctx, resp)
 	return resp, nil
+}
+
+// onlyValidatesTopics reports whether a request is a CreateTopics that creates nothing.
+func onlyValidatesTopics(req kmsg.Request) bool {
+	if ofClient, ok := req.(backend.OnBehalf); ok {
+		req = ofClient.Request
+	}
+	create, ok := req.(*kmsg.CreateTopicsRequest)
+	return ok && create.ValidateOnly
 }
 
 // awaitChange waits until the image shows the topics that a forwarded request created or deleted.
