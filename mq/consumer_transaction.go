@@ -66,20 +66,21 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 	generation, member := c.group.membership() // before the offsets, which must not be committed in a later generation
 	c.mu.Lock()
 	c.txn.holdsCommitLock = true
-	if c.txn.lostPartitions || !c.mayCommitAs(generation) { // the member has lost partitions, or has no generation
-		c.mu.Unlock()
-		return &OpError{Op: "commit", Subject: "group " + c.cfg.Group, Err: ErrIllegalGeneration}
-	}
-
 	for _, pp := range c.mu.partitions {
 		if pp.yieldedSinceCommit() {
 			o := CommittedOffset{Offset: pp.position.Load(), LeaderEpoch: pp.yieldedEpoch.Load()}
 			c.txn.items = append(c.txn.items, pp.commitItemLocked(o))
 		}
 	}
-
 	items := c.txn.items
+	lostPartitions := c.txn.lostPartitions
 	c.mu.Unlock()
+
+	lacksGeneration := len(items) > 0 && !c.mayCommitAs(generation) // a transaction without offsets needs none
+	if lostPartitions || lacksGeneration {
+		return &OpError{Op: "commit", Subject: "group " + c.cfg.Group, Err: ErrIllegalGeneration}
+	}
+
 	slices.SortFunc(items, func(a, b commitItem) int { return compareTopicPartitions(a.tp, b.tp) })
 	if len(items) > 0 {
 		if err := tx.addOffsets(c.cfg.Group); err != nil {

@@ -421,6 +421,30 @@ func TestPartitionsLostDuringTheCommit(t *testing.T) {
 	})
 }
 
+// A deploy can stop a worker before it has joined its group. Its transaction has no offsets, and needs no generation.
+func TestTransactionOfAMemberThatHasNotJoined(t *testing.T) {
+	bothProtocols(t, func(t *testing.T, f *fakeCluster) {
+		f.topic("in", 1)
+		f.with(func() {
+			f.hook = func(_ int32, req kmsg.Request) (act fakeAction) {
+				if _, joins := req.(*kmsg.JoinGroupRequest); joins {
+					act.code = ErrCoordinatorLoadInProgress
+				}
+				return act
+			}
+		})
+		c := f.connect()
+		k, err := c.NewConsumer(ConsumerConfig{Group: "g", Topics: []string{"in"}})
+		require.NoError(t, err)
+
+		require.NoError(t, txnProducer(t, c).Transact(t.Context(), func(tx *Transaction) error {
+			require.NoError(t, tx.enlist(k))
+			return tx.Send(&Record{Topic: "t", Value: []byte("tea")})
+		}))
+		require.Equal(t, []string{"tea"}, f.readCommitted("t"))
+	})
+}
+
 // expiringCluster starts a broker that keeps offsets for a minute, with one record in the topic t.
 func expiringCluster(ctx context.Context, t *testing.T, cfg Config) (*Cluster, *Client) {
 	cfg.OffsetsRetention = time.Minute
