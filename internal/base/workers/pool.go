@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/internal/base/goid"
+	"github.com/vivarium-go/vivarium/internal/base/spawn"
 )
 
 const (
@@ -120,6 +121,7 @@ func (w *Worker) MayBlock() {
 
 // work is a goroutine of the pool. It holds no lock around fn, which may panic or end the goroutine.
 func (p *Pool) work() {
+	spawn.GrowStack()
 	w := &Worker{Goroutine: goid.Current(), Buffer: make([]byte, bufferBytes), pool: p}
 	for fn := p.next(w); fn != nil; fn = p.next(w) {
 		fn(w)

@@ -92,7 +92,7 @@ func (w *Watch) Join(ctx context.Context, client *zk.Client, lastStart int64) er
 		w.saveOrWarn(ctx, client)
 	}
 	w.client.Store(client)
-	w.rereadSoon()
+	wake.Up(w.recordsChanged) // for a save that is due, and for an event that has come meanwhile
 	return nil
 }
 

@@ -128,6 +128,12 @@ const brokerDefault = -1
 
 // CreateTopic implements backend.Topics.
 func (a *Admin) CreateTopic(ctx context.Context, t backend.NewTopic) backend.Outcome {
+	a.awaitBrokers(ctx)
+	return a.createOnKnownBrokers(ctx, t)
+}
+
+// createOnKnownBrokers is CreateTopic for a caller that has called awaitBrokers.
+func (a *Admin) createOnKnownBrokers(ctx context.Context, t backend.NewTopic) backend.Outcome {
 	spec := controller.TopicSpec{
 		Name: t.Name, Partitions: int(t.Partitions), Replicas: int(t.Replicas), Assignment: t.Assignment,
 		Config: a.initialConfig(t), ValidateOnly: t.ValidateOnly, Internal: topicname.Internal(t.Name),
@@ -135,7 +141,6 @@ func (a *Admin) CreateTopic(ctx context.Context, t backend.NewTopic) backend.Out
 	if t.Partitions == brokerDefault {
 		spec.Partitions = int(a.cfg.NumPartitions)
 	}
-	a.awaitBrokers(ctx)
 	if t.Replicas == brokerDefault {
 		spec.Replicas = a.defaultReplicas()
 	}

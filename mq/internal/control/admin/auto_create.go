@@ -89,12 +89,15 @@ func orByLiveBrokers(configured int16) int16 { return max(configured, byLiveBrok
 // brokerDefault (-1) for the default of ordinary topics.
 func (a *Admin) EnsureTopic(ctx context.Context, name string, partitions int32, replicas int16, config map[string]string) kerr.Code {
 	for a.Image().Topics.Get(name) == nil {
-		if replicas == byLiveBrokers {
+		isController := a.Controls()
+		if isController || replicas == byLiveBrokers {
 			a.awaitBrokers(ctx)
+		}
+		if replicas == byLiveBrokers {
 			replicas = a.replicationFactor(byLiveBrokers)
 		}
-		if a.Controls() { // this broker is the controller
-			out := a.CreateTopic(ctx, backend.NewTopic{Name: name, Partitions: partitions, Replicas: replicas, Config: config})
+		if isController {
+			out := a.createOnKnownBrokers(ctx, backend.NewTopic{Name: name, Partitions: partitions, Replicas: replicas, Config: config})
 			if out.Code != kerr.None && out.Code != kerr.TopicAlreadyExists {
 				return out.Code
 			}

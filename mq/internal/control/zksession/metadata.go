@@ -114,7 +114,8 @@ func (r *metadataReader) event(ev zk.Event) {
 		r.requestRescan()
 		r.wakeUp()
 	case zk.EventCreated, zk.EventDeleted, zk.EventDataChanged:
-		if zklayout.ParsePath(ev.Path).Kind != zklayout.KindOther {
+		kind := zklayout.ParsePath(ev.Path).Kind
+		if kind != zklayout.KindOther && kind != zklayout.KindProducerID { // the image has neither
 			r.invalidate(ev.Path)
 		}
 	}

@@ -69,6 +69,9 @@ func (s *Session) CheckCluster(ctx context.Context, r *Registration, owns func([
 		return errors.New("the ensemble holds a cluster of Apache Kafka, which these brokers cannot join: " +
 			"give them a chroot of their own in zookeeper.connect, and move the topics with vivarium copy")
 	}
+	if len(incarnations) == 0 { // no broker has had any id
+		return nil
+	}
 	return s.awaitDuplicateID(ctx, r, owns)
 }
 

@@ -79,30 +79,45 @@ func prepareEnsemble(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, n
 		return "", err
 	}
 
-	results := make(chan error, len(zklayout.RootPaths()))
-	for _, p := range zklayout.RootPaths() {
-		c.Go(ctx, CreateOp(cfg, p, nil, zk.Persistent), func(r zk.OpResult) { results <- r.Err })
+	if err := ensureRoots(ctx, c, cfg); err != nil {
+		return "", err
 	}
-	overQuota := false
-	for range zklayout.RootPaths() {
-		if err := <-results; errors.Is(err, zk.ErrQuotaExceeded) {
-			overQuota = true
-		} else if err != nil && !errors.Is(err, zk.ErrNodeExists) {
-			return "", err
-		}
-	}
-	if overQuota { // such an ensemble may refuse a create even if the znode exists
-		if err := EnsurePaths(ctx, cfg, c, zklayout.RootPaths()...); err != nil {
-			return "", err
-		}
-	}
-
 	if cfg.Authorizer != nil {
 		if err := EnsurePaths(ctx, cfg, c, acl.Parents()...); err != nil {
 			return "", err
 		}
 	}
 	return ensureClusterID(ctx, c, cfg, newID)
+}
+
+// ensureRoots creates those of zklayout.RootPaths that are missing.
+func ensureRoots(ctx context.Context, c *zk.Client, cfg *brokercfg.Config) error {
+	var creates []zk.Op
+	for _, p := range zklayout.RootPaths() {
+		creates = append(creates, CreateOp(cfg, p, nil, zk.Persistent))
+	}
+	// A new cluster, as in every unit test, needs only this one write.
+	_, err := c.Multi(ctx, creates...)
+	if !errors.Is(err, zk.ErrNodeExists) && !errors.Is(err, zk.ErrQuotaExceeded) {
+		return err
+	}
+
+	results := make(chan error, len(creates))
+	for _, create := range creates {
+		c.Go(ctx, create, func(r zk.OpResult) { results <- r.Err })
+	}
+	overQuota := false
+	for range creates {
+		if err := <-results; errors.Is(err, zk.ErrQuotaExceeded) {
+			overQuota = true
+		} else if err != nil && !errors.Is(err, zk.ErrNodeExists) {
+			return err
+		}
+	}
+	if overQuota { // such an ensemble may refuse a create even if the znode exists
+		return EnsurePaths(ctx, cfg, c, zklayout.RootPaths()...)
+	}
+	return nil
 }
 
 // ensureClusterID returns the value of /cluster/id, which it creates if no other broker has.
@@ -115,8 +130,12 @@ func ensureClusterID(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, n
 		if !errors.Is(err, zk.ErrNoNode) {
 			return "", err
 		}
-		_, err = c.Create(ctx, zklayout.ClusterIDPath, zklayout.EncodeClusterID(newID().String()), zk.Persistent, cfg.Znodes.ACL(zklayout.ClusterIDPath)...)
-		if err != nil && !errors.Is(err, zk.ErrNodeExists) && !errors.Is(err, zk.ErrConnectionLoss) {
+		id := newID().String()
+		_, err = c.Create(ctx, zklayout.ClusterIDPath, zklayout.EncodeClusterID(id), zk.Persistent, cfg.Znodes.ACL(zklayout.ClusterIDPath)...)
+		if err == nil {
+			return id, nil
+		}
+		if !errors.Is(err, zk.ErrNodeExists) && !errors.Is(err, zk.ErrConnectionLoss) {
 			return "", err
 		}
 		if ctx.Err() != nil {
