@@ -21,7 +21,9 @@ var (
 	goFile     = regexp.MustCompile(`^[a-z][\w/-]*\.go$`)
 	goName     = regexp.MustCompile(`^\*?(\w+(?:\.\w+)*)(?:\(.*\))?$`)
 	mixedCase  = regexp.MustCompile(`[a-z][A-Z]|[A-Z][a-z]`)
+	lowerCase  = regexp.MustCompile(`^[a-z][a-z.]+$`)
 	plainWord  = regexp.MustCompile(`\w+`)
+	dottedWord = regexp.MustCompile(`[a-z]+(?:\.[a-z]+)+`)
 )
 
 // comparisons are the pages that list other projects' names throughout. Only their files and tests are checked.
@@ -38,9 +40,14 @@ var foreignNames = []string{
 	"Transport.CloseIdleConnections", "Transport.Dial",
 	// Kubernetes, X.509 and zoo.cfg
 	"Recreate", "emptyDir", "serverAuth", "admin.serverAddress", "admin.serverPort",
+	// system calls
+	"fallocate", "syncfs", "writev",
 	// the manual's samples
 	"Invoice", "Mail", "billing_test.go",
 }
+
+// assembledNames are headers and files whose names the source puts together from parts.
+var assembledNames = []string{"vivarium.delay.tx", "vivarium.queue.skip", "xxxxxxxx.idx", "xxxxxxxx.seg"}
 
 // sampleVariables are variables in the manual's samples. Packages or types of the same names say nothing about them.
 var sampleVariables = []string{"client", "e", "ensemble", "orders"}
@@ -77,7 +84,7 @@ func (x *nameIndex) addNode(pkg string, n ast.Node) {
 	case *ast.Ident:
 		x.words[n.Name] = true
 	case *ast.BasicLit:
-		for _, word := range plainWord.FindAllString(n.Value, -1) {
+		for _, word := range slices.Concat(plainWord.FindAllString(n.Value, -1), dottedWord.FindAllString(n.Value, -1)) {
 			x.words[word] = true
 		}
 	case *ast.ValueSpec:
@@ -149,14 +156,17 @@ func (x *nameIndex) hasMember(owner, name string) bool {
 	return slices.ContainsFunc(x.inherits[owner], func(base string) bool { return x.members[base][name] })
 }
 
-// hasSpan reports whether the file or Go name in a code span exists. It accepts any other text. That includes names
-// in lower case, which look like settings and commands.
-func (x *nameIndex) hasSpan(span string) bool {
+// hasSpan reports whether the file or Go name in a code span exists. It accepts any other text. A name in lower case
+// counts only on a page about the code; in the manual it is usually a setting or a command.
+func (x *nameIndex) hasSpan(span string, aboutCode bool) bool {
 	if goFile.MatchString(span) {
 		return slices.ContainsFunc(x.files, func(file string) bool { return strings.HasSuffix(file, "/"+span) })
 	}
 	m := goName.FindStringSubmatch(span)
-	if m == nil || !mixedCase.MatchString(m[1]) {
+	if m == nil || x.words[m[1]] {
+		return true
+	}
+	if !mixedCase.MatchString(m[1]) && !(aboutCode && lowerCase.MatchString(m[1])) {
 		return true
 	}
 
@@ -174,9 +184,9 @@ func (x *nameIndex) hasSpan(span string) bool {
 }
 
 // missing returns the files, tests and Go names in a page's prose that the source lacks.
-func (x *nameIndex) missing(text string) (names []string) {
+func (x *nameIndex) missing(text string, aboutCode bool) (names []string) {
 	for _, m := range codeSpan.FindAllStringSubmatch(text, -1) {
-		if !x.hasSpan(m[1]) {
+		if !x.hasSpan(m[1], aboutCode) {
 			names = append(names, m[1])
 		}
 	}
@@ -210,10 +220,11 @@ func TestLinksToCode(t *testing.T) {
 		if d.IsDir() || path.Ext(page) != ".md" {
 			return
 		}
-		for _, name := range index.missing(prose(t, page)) {
+		isDesignPage := strings.Contains(strings.ToLower(page), "design")
+		for _, name := range index.missing(prose(t, page), isDesignPage) {
 			isFileOrTest := goFile.MatchString(name) || testName.MatchString(name)
 			compared := slices.Contains(comparisons, page) && !isFileOrTest
-			if !compared && !slices.Contains(foreignNames, name) {
+			if !compared && !slices.Contains(foreignNames, name) && !slices.Contains(assembledNames, name) {
 				t.Errorf("%s: the source has no %s; if it is another project's, add it to foreignNames", page, name)
 			}
 		}
@@ -226,10 +237,14 @@ func TestStaleNamesAreFound(t *testing.T) {
 		type Cart struct{ *base }
 		// addItem was once called putItem.
 		func (c *Cart) addItem() {}
+		func (c *Cart) run() { _ = "cart.size.max" }
 		func TestCart() {}`)})
 
-	require.Empty(t, index.missing("`shop/cart.go`, `shop.Cart.addItem()`, `Cart.itemCount`, `log.dirs`, TestCart"))
+	require.Empty(t, index.missing("`shop/cart.go`, `shop.Cart.addItem()`, `Cart.itemCount`, `log.dirs`, TestCart", false))
 	for _, stale := range []string{"`art.go`", "`till/cart.go`", "`putItem`", "`base.addItem`", "TestCar", "`TestCar`"} {
-		require.Len(t, index.missing(stale), 1, stale)
+		require.Len(t, index.missing(stale, false), 1, stale)
 	}
+
+	require.Empty(t, index.missing("`run`, `shop.base`, `cart.size.max`", true))
+	require.Equal(t, []string{"drain", "base.run"}, index.missing("`drain`, `base.run`", true))
 }
