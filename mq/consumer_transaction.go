@@ -73,11 +73,10 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 		}
 	}
 	items := c.txn.items
-	lostPartitions := c.txn.lostPartitions
+	consumed := len(items) > 0 || c.txn.hasRecords // after a Seek, the yielded records may leave no offset
+	mustAbort := c.txn.lostPartitions || (consumed && !c.mayCommitAs(generation))
 	c.mu.Unlock()
-
-	lacksGeneration := len(items) > 0 && !c.mayCommitAs(generation) // a transaction without offsets needs none
-	if lostPartitions || lacksGeneration {
+	if mustAbort {
 		return &OpError{Op: "commit", Subject: "group " + c.cfg.Group, Err: ErrIllegalGeneration}
 	}
 
