@@ -65,7 +65,7 @@ type Watch struct {
 	client         atomic.Pointer[zk.Client]   // of the newest session; nil before Join
 	saved          atomic.Pointer[savedRecord] // nil before the first save
 	mustReread     atomic.Bool                 // the znode or the registered brokers have changed since the last read
-	recordsChanged chan struct{}               // wakes Run for that read
+	recordsChanged chan struct{}               // wakes Run for that read, or for a save
 }
 
 // New returns a watch, which compares nothing until Run is called. ctx ends with the broker.

@@ -96,10 +96,9 @@ func ensureRoots(ctx context.Context, c *zk.Client, cfg *brokercfg.Config) error
 	for _, p := range zklayout.RootPaths() {
 		creates = append(creates, CreateOp(cfg, p, nil, zk.Persistent))
 	}
-	// A new cluster, as in every unit test, needs only this one write.
-	_, err := c.Multi(ctx, creates...)
-	if !errors.Is(err, zk.ErrNodeExists) && !errors.Is(err, zk.ErrQuotaExceeded) {
-		return err
+	// A new cluster, as in every unit test, needs only this one write. An error that matters recurs below.
+	if _, err := c.Multi(ctx, creates...); err == nil {
+		return nil
 	}
 
 	results := make(chan error, len(creates))
