@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"slices"
 	"testing"
@@ -66,8 +67,9 @@ func FuzzResponses(f *testing.F) {
 		}
 	}
 	f.Fuzz(func(t *testing.T, which uint16, b []byte) {
+		c := &Conn{pool: &Pool{cfg: Config{Logger: slog.New(slog.DiscardHandler)}}} // a long throttle is logged
 		for _, alias := range []bool{false, true} {
-			if _, err := new(Conn).decode(all[int(which)%len(all)], b, alias); err != nil {
+			if _, err := c.decode(all[int(which)%len(all)], b, alias); err != nil {
 				require.ErrorIs(t, err, ErrProtocol)
 			}
 		}
