@@ -203,6 +203,7 @@ func TestCrashEverywhere(t *testing.T) {
 			calls++
 			if calls == 1 && names == vfs.NamesByDir {
 				syncTree(t, disk, "root/t")
+				require.NoError(t, disk.SyncDir("root")) // a sync of the file system covers the topic's name too
 				return true
 			}
 			return false
