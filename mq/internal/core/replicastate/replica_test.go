@@ -267,6 +267,25 @@ func TestOutOfRange(t *testing.T) {
 	require.Equal(t, Action{Kind: Stale}, ask(Log{End: 7, Synced: 7}, FetchResponse{LogEnd: 9}))
 }
 
+// The leader has deleted the offsets below 5. A deposed leader returns, whose record 4 may be one that no other replica
+// has had. It must not keep that record, nor the producer's state that came with it.
+func TestFollowerEndsAtTheLeadersStart(t *testing.T) {
+	firstAction := func(isr ...int32) Action {
+		leaderEpochs, followerEpochs := &epochtest.Log{End: 9}, &epochtest.Log{End: 5}
+		leaderEpochs.Assign(3, 5)
+		followerEpochs.Assign(2, 0)
+		leader := New(config(1), Log{Start: 5, End: 9, Synced: 9}, leaderEpochs)
+		follower := New(config(2), Log{End: 5, Synced: 5}, followerEpochs)
+		leader.SetState(state(1, 4, isr...), 0)
+		follower.SetState(state(1, 4, isr...), 0)
+
+		req, _ := follower.NextFetch()
+		return follower.HandleFetch(leader.Fetch(req), true)
+	}
+	require.Equal(t, Action{Kind: Reset, Offset: 5}, firstAction(1))
+	require.Equal(t, Action{Kind: Append, Offset: 5}, firstAction(1, 2), "a member of the ISR has the same records")
+}
+
 func TestLogStart(t *testing.T) {
 	var e epochtest.Log
 	e.End = 9
