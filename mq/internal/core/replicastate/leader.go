@@ -211,14 +211,16 @@ func (r *Replica) diverges(req FetchRequest) (epoch int32, end int64, differs bo
 	if req.LastEpoch < 0 {
 		return -1, -1, false
 	}
-	// A log that ends where this one starts has no record left to compare. Only a member of the ISR is known to have
-	// the records that this log has deleted.
-	if req.Offset == r.start && !slices.Contains(r.state.ISR, req.Replica) {
-		return req.LastEpoch, r.start, true
-	}
 	epoch, end = r.epochs.EndOffsetFor(req.LastEpoch)
 	if epoch < 0 {
 		return req.LastEpoch, r.start, true
+	}
+
+	// An epoch whose records are all deleted seems to end at this log's start, but may have ended earlier. A follower
+	// that ends there is known to have the right records only if it is in the ISR.
+	epochDeleted := end == r.start && req.LastEpoch < r.epochs.LatestEpoch()
+	if epochDeleted && req.Offset == r.start && !slices.Contains(r.state.ISR, req.Replica) {
+		return epoch, end, true
 	}
 	return epoch, end, epoch < req.LastEpoch || end < req.Offset
 }
