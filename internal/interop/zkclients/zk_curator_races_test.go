@@ -22,6 +22,8 @@ var curatorRaces = []string{
 	"recipes.cache.TestTreeCache#testKilledSession",
 	// The client takes its new session for lost too, and the cache gets no more events.
 	"recipes.cache.TestPathChildrenCache#testKilledSession",
+	// The test expects its items in the order of their due times, but one can be consumed before an earlier one is put.
+	"recipes.queue.TestDistributedDelayQueue#testSimple",
 }
 
 const curatorPackage = "org.apache.curator.framework."
