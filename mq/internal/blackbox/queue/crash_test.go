@@ -51,7 +51,8 @@ func TestOnlyAnUncleanEndLeavesSuspects(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			harness.WithQueues(t, 1+harness.Btoi(name == "election"), func(t *harness.QueueTest) {
 				require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: "orders", Assignment: [][]int32{{1}}}))
-				q := t.Queue(mq.QueueConfig{Concurrency: 4})
+				// The first fetch sizes the window. Without InFlightMax it asks only for the workers that have started.
+				q := t.Queue(mq.QueueConfig{Concurrency: 4, InFlightMax: 4})
 				require.NoError(t, q.Send(t.Ctx, harness.Numbered(20)...))
 				var jobs endlessJobs
 				if c.end == nil {
