@@ -53,10 +53,12 @@ func withDisk(t *testing.T, brokers int, properties map[string]string, fn func(t
 	})
 }
 
+// requireCheapJobs runs so many jobs before it counts their writes, and so many while it counts.
+const warmUpJobs, measuredJobs = 4, 25
+
 // requireCheapJobs finishes a job of 1 KB every half minute, which leaves time to erase each one alone. If send is not
-// nil, it is called for each job.
-func (t *diskTest) requireCheapJobs(q *mq.Queue, send func(*mq.Message)) {
-	const warmUp, measured = 4, 25
+// nil, it is called for each job. The result finishes one more job.
+func (t *diskTest) requireCheapJobs(q *mq.Queue, send func(*mq.Message)) (finishNext func()) {
 	turn := make(chan struct{})
 	go func() {
 		_ = q.Receive(t.Ctx, func(ctx context.Context, _ *mq.Message) error {
@@ -67,20 +69,24 @@ func (t *diskTest) requireCheapJobs(q *mq.Queue, send func(*mq.Message)) {
 			return ctx.Err()
 		})
 	}()
+	finishNext = func() {
+		<-turn
+		testwait.Sleep(30 * time.Second)
+	}
 
-	for i, job := range harness.JobsOfSize(warmUp+measured, 1000) {
-		if i == warmUp {
+	for i, job := range harness.JobsOfSize(warmUpJobs+measuredJobs, 1000) {
+		if i == warmUpJobs {
 			t.written.Store(0)
 		}
 		if send != nil {
 			send(job)
 		}
-		<-turn
-		testwait.Sleep(30 * time.Second)
+		finishNext()
 	}
-	each := t.written.Load() / measured
+	each := t.written.Load() / measuredJobs
 	t.Logf("%d bytes for each job", each)
 	require.Less(t, each, int64(30_000))
+	return finishNext
 }
 
 func TestSlowQueueWritesLittle(t *testing.T) {
@@ -101,15 +107,22 @@ func TestSlowQueueWritesLittle(t *testing.T) {
 	})
 	run("a backlog in large batches", nil, func(t *diskTest, q *mq.Queue, _ func(*mq.Message)) {
 		require.NoError(t, q.Send(t.Ctx, harness.JobsOfSize(300, 1000)...))
-		t.requireCheapJobs(q, nil)
-		left := len(t.Records("mail"))
-		require.Less(t, left, 300)
+		finishNext := t.requireCheapJobs(q, nil)
+		require.Less(t, len(t.Records("mail")), 300)
+
+		// Which deletions wait depends on how Send has split the jobs into batches, so go on until one waits.
+		unfinished := 300 - warmUpJobs - measuredJobs
+		for len(t.Records("mail")) == unfinished {
+			require.Positive(t, unfinished, "no deletion has waited")
+			finishNext()
+			unfinished--
+		}
 		require.NoError(t, q.Close())
 
 		require.NoError(t, t.Cluster.Stop(t.Ctx, 1))
 		require.NoError(t, t.Cluster.Restart(t.Ctx, 1))
 		testwait.Sleep(10 * time.Second)
-		require.Less(t, len(t.Records("mail")), left, "a restart ends the wait")
+		require.Len(t, t.Records("mail"), unfinished, "a restart ends the wait")
 	})
 	run("a backlog of delayed jobs", nil, func(t *diskTest, q *mq.Queue, _ func(*mq.Message)) {
 		jobs := harness.JobsOfSize(300, 1000)
