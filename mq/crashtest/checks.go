@@ -1,10 +1,13 @@
 package crashtest
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/testtools/inject"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -51,21 +54,20 @@ func (r *Round) awaitOutputs(flow Flow) *comparison {
 		r.t.Fatalf("crashtest: a Flow needs two topics, not From %q and To %q", flow.From, flow.To)
 	}
 
-	deadline := time.Now().Add(r.patience())
-	for {
+	// The last check can come a period before ctx ends, and must not come before Patience is over.
+	ctx, cancel := context.WithDeadline(context.Background(), time.Now().Add(r.patience()).Add(r.timing.check))
+	defer cancel()
+	c := &comparison{Flow: flow, timeOf: r.story.timeOf}
+	err := inject.Await(ctx, memnet.Pace(r.Network), r.timing.check, func() error {
 		// Another service may still be writing inputs. Reading them last ensures that each output's input is seen.
-		outputs := indexByID(r.Records(flow.To), flow.ID)
-		inputs := indexByID(r.Records(flow.From), flow.ID)
-		c := &comparison{Flow: flow, inputs: inputs, outputs: outputs, timeOf: r.story.timeOf}
-		err := c.checkMissing()
-		if err == nil {
-			return c
-		}
-		if !time.Now().Before(deadline) {
-			r.t.Fatalf("crashtest: %v", err)
-		}
-		time.Sleep(r.timing.check)
+		c.outputs = indexByID(r.Records(flow.To), flow.ID)
+		c.inputs = indexByID(r.Records(flow.From), flow.ID)
+		return c.checkMissing()
+	})
+	if err != nil {
+		r.t.Fatalf("crashtest: %v", err)
 	}
+	return c
 }
 
 // index has the records of a topic by their ids.

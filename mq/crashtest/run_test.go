@@ -99,6 +99,26 @@ func TestChecks(t *testing.T) {
 	}
 }
 
+// A check that waits a day for an output reads the topics a few times, and still sees an output at the last moment.
+func TestChecksRestWhileNothingIsWritten(t *testing.T) {
+	const day = 24 * time.Hour
+	crashtest.Run(t, crashtest.Config{Seeds: 1, Faults: 1, Cluster: brief.Cluster, Timeout: 2 * day}, func(t *testing.T, r *crashtest.Round) {
+		r.Patience = day
+		fill(r, "in", "a1")
+		fill(r, "out", "")
+		time.AfterFunc(day-time.Second, func() { r.Produce("out", "a1") })
+
+		reads := 0
+		r.CheckExactlyOnce(crashtest.Flow{From: "in", To: "out", ID: func(record *mq.Record) string {
+			reads++
+			return string(record.Value)
+		}})
+		require.Less(t, reads, 100)
+
+		disturb(r, billing) // a round fails without it
+	})
+}
+
 func fill(r *crashtest.Round, topic, values string) {
 	r.CreateTopic(topic, 3)
 	for value := range strings.FieldsSeq(values) {

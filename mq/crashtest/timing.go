@@ -22,7 +22,7 @@ type timing struct {
 	hold time.Duration
 	// pause scales the random gaps: 1 to 4 times pause between faults, and up to 3 times between bursts of the load.
 	pause time.Duration
-	// check is how often a check looks for outputs that are still missing.
+	// check is how often a check looks for outputs that are still missing, while the cluster is being written to.
 	check time.Duration
 	// patience is the cluster's initial Patience: how long each of its methods may wait.
 	patience time.Duration
