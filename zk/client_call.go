@@ -94,7 +94,9 @@ func (c *Client) multi(ctx context.Context, typ jute.OpCode, ops []Op) ([]OpResu
 		return nil, err
 	}
 	err = c.do(ctx, r)
-	return r.results, err
+	results := r.results
+	c.recycle(r)
+	return results, err
 }
 
 // do executes a request.

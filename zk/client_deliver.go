@@ -182,6 +182,9 @@ func (d *delivery) begin() (drain, ended bool) {
 	empty := d.waitingLocked() == 0
 	d.mu.draining = !empty
 	d.mu.exited = empty && d.mu.closed
+	if d.mu.exited {
+		d.stopSlowCheckLocked()
+	}
 	return d.mu.draining, d.mu.exited
 }
 
@@ -319,6 +322,13 @@ func (d *delivery) startSlowCheckLocked() {
 		d.mu.slow.timer = time.AfterFunc(replyDelayMax, d.checkSlow)
 	} else {
 		d.mu.slow.timer.Reset(replyDelayMax)
+	}
+}
+
+// stopSlowCheckLocked stops the timer, which would keep a closed client in memory, with all that its callbacks use.
+func (d *delivery) stopSlowCheckLocked() {
+	if d.mu.slow.timerSet && d.mu.slow.timer.Stop() {
+		d.mu.slow.timerSet = false
 	}
 }
 

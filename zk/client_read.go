@@ -70,8 +70,8 @@ func (cn *clientConn) readBuffer(worker *workers.Worker) []byte {
 	if cn.buf != nil {
 		return cn.buf
 	}
-	if worker.Buffer == nil {
-		worker.Buffer = make([]byte, readBytesMin)
+	if len(worker.Buffer) < cn.bufBytes {
+		worker.Buffer = make([]byte, cn.bufBytes)
 	}
 	return worker.Buffer
 }

@@ -249,19 +249,15 @@ func (r *request) decode(chroot string) {
 
 // decodeMulti reads the results of a multi and, if one failed, which.
 func (r *request) decodeMulti(d *jute.Reader, chroot string) {
-	p := jute.MultiResponse{Results: make([]jute.OpResult, 0, len(r.ops))}
-	p.Decode(d)
-	if d.Err() == nil && len(p.Results) != len(r.ops) {
-		d.Fail(fmt.Sprintf("%d results for %d operations", len(p.Results), len(r.ops)))
-	}
-	if d.Err() != nil {
-		return
-	}
-
-	r.results = make([]OpResult, len(p.Results))
+	results := make([]OpResult, len(r.ops))
 	failed := false
-	for i := range p.Results {
-		from, to := &p.Results[i], &r.results[i]
+	var from jute.OpResult
+	for i := range results {
+		if !from.DecodeNext(d) {
+			d.Fail(fmt.Sprintf("%d results for %d operations", i, len(r.ops)))
+			return
+		}
+		to := &results[i]
 		*to = OpResult{Path: r.ops[i].path, Stat: Stat(from.Stat), Data: bytes.Clone(from.Data), Children: from.Children}
 		slices.Sort(to.Children)
 		if from.Path != "" {
@@ -284,6 +280,14 @@ func (r *request) decodeMulti(d *jute.Reader, chroot string) {
 			r.err = &OpError{Op: "multi " + r.ops[i].name(), Path: to.Path, Err: to.Err}
 		}
 	}
+	if from.DecodeNext(d) {
+		d.Fail(fmt.Sprintf("too many results for %d operations", len(r.ops)))
+	}
+	if d.Err() != nil {
+		return
+	}
+
+	r.results = results
 	if failed && r.err == nil {
 		r.err = ErrRuntimeInconsistency
 	}

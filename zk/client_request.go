@@ -192,25 +192,34 @@ func badOp(name, path, reason string) error {
 }
 
 func (c *Client) checkPath(name, path string) error {
-	if fault := pathFault(path); fault != "" {
-		return badOp(name, path, fmt.Sprintf("path %q %s", path, fault))
+	if fault := describePathFault(path); fault != "" {
+		return badOp(name, path, fault)
 	}
 	return nil
 }
 
-// checkOp validates what the server would refuse less clearly.
-func (c *Client) checkOp(o Op, name string) error {
+// describePathFault is pathFault as a whole sentence.
+func describePathFault(path string) string {
+	if fault := pathFault(path); fault != "" {
+		return fmt.Sprintf("path %q %s", path, fault)
+	}
+	return ""
+}
+
+// fault says why the server would refuse the operation, more clearly than the server. It is empty for a valid one.
+func (o Op) fault() (checkedPath, fault string) {
 	unknownMode := o.mode < 0 || o.mode.flags() > flagTTLSequential
 	strayTTL := o.mode.ttl() != 0 && !o.mode.hasTTL()
+	checkedPath = o.path
 	switch {
 	case o.kind == opInvalid:
-		return badOp(name, o.path, "an Op that no function made")
+		return checkedPath, "an Op that no function made"
 	case o.kind == opCreate && (unknownMode || strayTTL):
-		return badOp(name, o.path, fmt.Sprintf("create mode %d", int64(o.mode)))
+		return checkedPath, fmt.Sprintf("create mode %d", int64(o.mode))
 	case o.kind == opCreate && o.mode.Sequential():
-		return c.checkPath(name, o.path+"1") // the server appends digits, so the path may end with a slash
+		checkedPath += "1" // the server appends digits, so the path may end with a slash
 	}
-	return c.checkPath(name, o.path)
+	return checkedPath, describePathFault(checkedPath)
 }
 
 // newRequest returns a request whose buf holds the header for the type.
@@ -234,8 +243,8 @@ func (c *Client) finishFrame(r *request) (*request, error) {
 }
 
 func (c *Client) newOpRequest(o Op) (*request, error) {
-	if err := c.checkOp(o, o.name()); err != nil {
-		return nil, err
+	if path, fault := o.fault(); fault != "" {
+		return nil, badOp(o.name(), path, fault)
 	}
 	if o.kind == opCheck {
 		return nil, badOp(o.name(), o.path, "a check works in Multi only")
@@ -322,8 +331,8 @@ func (c *Client) newMultiRequest(typ jute.OpCode, ops []Op) (*request, error) {
 		name = "multi read"
 	}
 	for _, o := range ops {
-		if err := c.checkOp(o, name+" "+o.name()); err != nil {
-			return nil, err
+		if path, fault := o.fault(); fault != "" {
+			return nil, badOp(name+" "+o.name(), path, fault)
 		}
 		allowed := o.kind == opCreate || o.kind == opSet || o.kind == opDelete || o.kind == opCheck
 		if read {

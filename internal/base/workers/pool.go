@@ -10,10 +10,9 @@ import (
 )
 
 const (
-	idleMax     = 4        // idle goroutines that are kept
-	backlog     = 4        // queued functions for each active goroutine, above which another is woken
-	queueMax    = 4096     // capacity that an empty queue keeps
-	bufferBytes = 32 << 10 // the size of Worker.Buffer
+	idleMax  = 4    // idle goroutines that are kept
+	backlog  = 4    // queued functions for each active goroutine, above which another is woken
+	queueMax = 4096 // capacity that an empty queue keeps
 )
 
 // Pool is a queue of functions and the goroutines that run them. Its members are the connections that use it.
@@ -42,8 +41,8 @@ type Pool struct {
 type Worker struct {
 	// Goroutine is the id of the worker's goroutine.
 	Goroutine uint64
-	// Buffer is scratch space for reads on this goroutine, and is free again while callbacks run. For a worker without
-	// a pool it is nil until a user allocates it.
+	// Buffer is scratch space for reads on this goroutine, and is free again while callbacks run. Its users allocate
+	// and enlarge it.
 	Buffer []byte
 
 	pool     *Pool // may be nil
@@ -122,7 +121,7 @@ func (w *Worker) MayBlock() {
 // work is a goroutine of the pool. It holds no lock around fn, which may panic or end the goroutine.
 func (p *Pool) work() {
 	spawn.GrowStack()
-	w := &Worker{Goroutine: goid.Current(), Buffer: make([]byte, bufferBytes), pool: p}
+	w := &Worker{Goroutine: goid.Current(), pool: p}
 	for fn := p.next(w); fn != nil; fn = p.next(w) {
 		fn(w)
 	}

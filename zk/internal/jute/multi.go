@@ -226,32 +226,37 @@ func (o *OpResult) Append(dst []byte) []byte {
 // multi failed. Decode reuses the array of Results.
 func (m *MultiResponse) Decode(r *Reader) {
 	m.Results = m.Results[:0]
-	for {
-		typ, done, _ := multiHeader(r)
-		if done || r.err != nil {
-			return
-		}
-		res := OpResult{Type: typ}
-		switch typ {
-		case OpCreate:
-			res.Path = r.String()
-		case OpCreate2, OpCreateContainer, OpCreateTTL:
-			res.Path = r.String()
-			res.Stat.Decode(r)
-		case OpSetData:
-			res.Stat.Decode(r)
-		case OpGetData:
-			res.Data = r.Buffer()
-			res.Stat.Decode(r)
-		case OpGetChildren:
-			res.Children = r.Strings()
-		case OpError:
-			res.Err = Code(r.Int32())
-		case OpDelete, OpCheck: // these results have no body
-		default:
-			r.Fail("result of " + typ.String() + " in a multi")
-			return
-		}
+	var res OpResult
+	for res.DecodeNext(r) {
 		m.Results = append(m.Results, res)
 	}
+}
+
+// DecodeNext reads the next result of a multi. It returns false at the end marker, and if r has failed.
+func (o *OpResult) DecodeNext(r *Reader) bool {
+	typ, done, _ := multiHeader(r)
+	if done || r.err != nil {
+		return false
+	}
+	*o = OpResult{Type: typ}
+	switch typ {
+	case OpCreate:
+		o.Path = r.String()
+	case OpCreate2, OpCreateContainer, OpCreateTTL:
+		o.Path = r.String()
+		o.Stat.Decode(r)
+	case OpSetData:
+		o.Stat.Decode(r)
+	case OpGetData:
+		o.Data = r.Buffer()
+		o.Stat.Decode(r)
+	case OpGetChildren:
+		o.Children = r.Strings()
+	case OpError:
+		o.Err = Code(r.Int32())
+	case OpDelete, OpCheck: // these results have no body
+	default:
+		r.Fail("result of " + typ.String() + " in a multi")
+	}
+	return r.err == nil
 }
