@@ -8,9 +8,9 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"regexp"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -95,13 +95,13 @@ func (h *Handler) remoteSessions(ctx context.Context, address string) ([]session
 
 // connectionLine matches a line of cons, such as /10.0.0.1:5000[1](…sid=0x1f,…to=30000…). Its groups are the client's
 // address, the session id and the timeout.
-var connectionLine = regexp.MustCompile(`/(\S+)\[\d+\]\(.*sid=(0x[0-9a-f]+),.*\bto=(\d+)`)
+var connectionLine = lazy.Regexp{Expr: `/(\S+)\[\d+\]\(.*sid=(0x[0-9a-f]+),.*\bto=(\d+)`}
 
 // parseSessions parses the responses to cons, wchc and dump.
 func parseSessions(connections, watches, dump string) (all []session) {
 	watched := pathsBySession(watches)
 	owned := pathsBySession(dump)
-	for _, m := range connectionLine.FindAllStringSubmatch(connections, -1) {
+	for _, m := range connectionLine.Get().FindAllStringSubmatch(connections, -1) {
 		all = append(all, session{Client: m[1], ID: m[2], Timeout: m[3], Watches: newPaths(watched[m[2]]), Ephemerals: newPaths(owned[m[2]])})
 	}
 	return all

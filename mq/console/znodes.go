@@ -7,10 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
-	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -101,14 +101,14 @@ func statFields(s zk.Stat) [][2]string {
 
 // secretPattern matches Kafka's path for credentials under any chroot, the usual words for secrets, and a URL or a DSN
 // with a password.
-var secretPattern = regexp.MustCompile(`/config/users/|passw|passphrase|\bpass\b|pwd|secret|token|credential|jaas|scram-|stored_key|` +
-	`(private|api|access|keystore).?key|://[^\s/@]*:[^\s@]+@|:\S+@tcp\(`)
+var secretPattern = lazy.Regexp{Expr: `/config/users/|passw|passphrase|\bpass\b|pwd|secret|token|credential|jaas|scram-|stored_key|` +
+	`(private|api|access|keystore).?key|://[^\s/@]*:[^\s@]+@|:\S+@tcp\(`}
 
 // isSecret guesses whether a znode holds a secret, and errs on the side of hiding. It searches twice as many bytes as
 // the page shows, and ignores zero bytes so that the pattern also matches text in UTF-16.
 func isSecret(path string, data []byte) bool {
 	text := bytes.ReplaceAll(firstN(data, 2*znodeBytesMax), []byte{0}, nil)
-	return len(data) > 0 && (secretPattern.MatchString(strings.ToLower(path)) || secretPattern.Match(bytes.ToLower(text)))
+	return len(data) > 0 && (secretPattern.Get().MatchString(strings.ToLower(path)) || secretPattern.Get().Match(bytes.ToLower(text)))
 }
 
 // publicID returns an ACL's id in a form that is safe to show. It hides the hash of a digest, and the whole id of a

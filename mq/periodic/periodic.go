@@ -70,7 +70,7 @@ func Run(ctx context.Context, client *mq.Client, queue *mq.Queue, cfg Config) er
 		return err
 	case client == nil || queue == nil:
 		return errors.New("periodic: Run needs a client and a queue")
-	case !validName.MatchString(cfg.Name):
+	case !validName.Get().MatchString(cfg.Name):
 		return fmt.Errorf("periodic: Config.Name is %.60q, want 1 to 240 letters, digits, dots, dashes and underscores", cfg.Name)
 	case cfg.Missed < SendLatest || cfg.Missed > Skip:
 		return fmt.Errorf("periodic: Config.Missed is %d, which is none of SendLatest, SendAll, Skip", cfg.Missed)

@@ -5,9 +5,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"regexp"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 )
@@ -18,7 +18,7 @@ import (
 // topicPrefix, before a schedule's name, names its topic and its transactional id.
 const topicPrefix = "periodic."
 
-var validName = regexp.MustCompile(`^[a-zA-Z0-9._-]{1,240}$`)
+var validName = lazy.Regexp{Expr: `^[a-zA-Z0-9._-]{1,240}$`}
 
 // endPoll is the longest pause between lastCommitted's checks whether its consumer has reached the end of the log.
 const endPoll = 100 * time.Millisecond

@@ -8,8 +8,8 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"regexp"
 
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
@@ -103,11 +103,11 @@ func FillLimits(pkg string, limits []Limit) error {
 	return errors.Join(errs...)
 }
 
-var validName = regexp.MustCompile(`^[a-zA-Z0-9_-]{1,100}$`)
+var validName = lazy.Regexp{Expr: `^[a-zA-Z0-9_-]{1,100}$`}
 
 // CheckName checks the prefix of a gateway's topics, which is also the root of its znodes.
 func CheckName(pkg, name string) error {
-	if !validName.MatchString(name) {
+	if !validName.Get().MatchString(name) {
 		return fmt.Errorf("%s: Config.Name is %q, want up to 100 letters, digits, - and _", pkg, name)
 	}
 	return nil

@@ -85,7 +85,8 @@ func walk(m Message, b []byte) (walker, error) {
 		return walker{}, fmt.Errorf("wire: version %d", version)
 	}
 	w := walker{b: b, version: version, flexible: version >= l.flexibleFrom, budgetLeft: budget(len(b))}
-	if !w.skipFields(l.fields) || !w.skipTags(l.fields) {
+	fields := l.fields.Get()
+	if !w.skipFields(fields) || !w.skipTags(fields) {
 		return w, w.err()
 	}
 	return w, nil

@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 )
 
 // A layout describes a Kafka message closely enough to check its lengths before it is decoded. This file parses layouts
@@ -16,7 +18,8 @@ import (
 type layout struct {
 	// flexibleFrom is the first version with compact lengths and tagged fields (KIP-482).
 	flexibleFrom int16
-	fields       []field
+	// fields are parsed at their first use. A program needs few layouts, and parsing all would slow down its start.
+	fields lazy.Value[[]field]
 }
 
 // field is one field of a message or of an array's element.
@@ -58,16 +61,22 @@ var sizes = map[string]int{"bool": 1, "int8": 1, "int16": 2, "int32": 4, "int64"
 
 // parse returns the layout that s describes; see the tables.
 func parse(flexibleFrom int16, s string) *layout {
-	p := parser{strings.Join(strings.Fields(s), " ")}
-	l := &layout{flexibleFrom, p.fields()}
-	if p.s != "" {
-		panic("wire: layout is cut at " + p.s)
-	}
-	return l
+	p := &parser{s}
+	return &layout{flexibleFrom: flexibleFrom, fields: lazy.Value[[]field]{New: p.message}}
 }
 
 // parser consumes the text of a layout.
 type parser struct{ s string }
+
+// message consumes the whole text.
+func (p *parser) message() []field {
+	p.s = strings.Join(strings.Fields(p.s), " ")
+	fields := p.fields()
+	if p.s != "" {
+		panic("wire: layout is cut at " + p.s)
+	}
+	return fields
+}
 
 func (p *parser) consume(prefix string) bool {
 	rest, ok := strings.CutPrefix(p.s, prefix)

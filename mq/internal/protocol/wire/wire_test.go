@@ -161,7 +161,7 @@ func TestLayoutsAreOfKmsg(t *testing.T) {
 	}
 	for _, s := range samples() {
 		typ := reflect.TypeOf(s.make()).Elem()
-		compare(typ.Name(), s.layout.fields, typ)
+		compare(typ.Name(), s.layout.fields.Get(), typ)
 	}
 }
 
@@ -266,18 +266,18 @@ func TestBombs(t *testing.T) {
 	for i, s := range all {
 		m := s.make()
 		head := []byte(nil)
-		if s.layout.fields[0].name == "Version" {
+		if s.layout.fields.Get()[0].name == "Version" {
 			head = m.AppendTo(nil)[:2]
 		}
 		_, version := layoutOf(m, head)
 		last := version+1 == s.layout.flexibleFrom || i+2 >= len(all) || all[i+2].layout != s.layout
-		for _, name := range append(arrays(s.layout.fields), "") {
+		for _, name := range append(arrays(s.layout.fields.Get()), "") {
 			for _, x := range []bomb{{n: 50}, {n: 9000}, {n: 5000, chars: 1}, {n: 3000, chars: 9}, {n: 500, tags: 1}, {n: 1, tags: 500}} {
 				if x.n != 50 && !last {
 					continue // versions between differ too little
 				}
 				x.version, x.flexible, x.array = version, version >= s.layout.flexibleFrom, name
-				b := x.fields(nil, s.layout.fields, true)
+				b := x.fields(nil, s.layout.fields.Get(), true)
 				copy(b, head)
 				limit := func(err error) int64 {
 					if err != nil {

@@ -8,11 +8,11 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
-	"regexp"
 	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
@@ -77,7 +77,7 @@ const (
 	Subscribe
 )
 
-var validTopic = regexp.MustCompile(`^[a-zA-Z0-9._-]{1,249}$`)
+var validTopic = lazy.Regexp{Expr: `^[a-zA-Z0-9._-]{1,249}$`}
 
 // Validate reports every violation that shows without listening or connecting. It does not require a cluster.
 func (c Config) Validate() error {
@@ -153,7 +153,7 @@ func (c *Config) checkRoute(route Route) error {
 	switch group, _ := filter.SplitShared(route.Filter); {
 	case group != "":
 		return fmt.Errorf("filter %q is a shared subscription", route.Filter)
-	case !validTopic.MatchString(route.Topic) || route.Topic == "." || route.Topic == "..":
+	case !validTopic.Get().MatchString(route.Topic) || route.Topic == "." || route.Topic == "..":
 		return fmt.Errorf("%q is not the name of a Kafka topic", route.Topic)
 	case route.Topic == c.retainedTopic():
 		return fmt.Errorf("topic %s holds the retained messages", route.Topic)
