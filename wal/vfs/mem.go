@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"maps"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -102,21 +103,23 @@ func (d *dirNode) makeDurable(seq uint64) {
 	d.unsyncedOps = slices.DeleteFunc(d.unsyncedOps, func(op dirOp) bool { return op.seq <= seq })
 }
 
-// split returns the elements of a path, from the root on.
-func split(name string) []string {
+// fromRoot returns the elements of a path, joined by slashes. The root is "".
+func fromRoot(name string) string {
 	name = filepath.ToSlash(filepath.Clean(name))
 	name = strings.TrimPrefix(name, filepath.ToSlash(filepath.VolumeName(name)))
 	name = strings.Trim(name, "/")
-	if name == "" || name == "." {
-		return nil
+	if name == "." {
+		return ""
 	}
-	return strings.Split(name, "/")
+	return name
 }
 
-// dirLocked finds a directory.
-func (m *Mem) dirLocked(parts []string) (*dirNode, error) {
+// dirLocked finds a directory, by a path in the form of fromRoot.
+func (m *Mem) dirLocked(rest string) (*dirNode, error) {
 	d := m.root
-	for _, p := range parts {
+	for rest != "" {
+		var p string
+		p, rest, _ = strings.Cut(rest, "/")
 		switch n := d.entries[p].(type) {
 		case *dirNode:
 			d = n
@@ -131,13 +134,12 @@ func (m *Mem) dirLocked(parts []string) (*dirNode, error) {
 
 // parentLocked finds the directory that holds a name, and the name's last part.
 func (m *Mem) parentLocked(name string) (*dirNode, string, error) {
-	parts := split(name)
-	if len(parts) == 0 {
+	dir, base := path.Split(fromRoot(name))
+	if base == "" {
 		return nil, "", fs.ErrInvalid
 	}
-	last := len(parts) - 1
-	d, err := m.dirLocked(parts[:last])
-	return d, parts[last], err
+	d, err := m.dirLocked(dir)
+	return d, base, err
 }
 
 // OpenFile implements FS. Permissions are not kept.
@@ -255,7 +257,7 @@ func (m *Mem) Remove(name string) error {
 func (m *Mem) ReadDir(name string) ([]string, error) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	d, err := m.dirLocked(split(name))
+	d, err := m.dirLocked(fromRoot(name))
 	if err != nil {
 		return nil, &fs.PathError{Op: "readdir", Path: name, Err: err}
 	}
@@ -268,7 +270,9 @@ func (m *Mem) MkdirAll(name string, _ fs.FileMode) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	d := m.root
-	for _, p := range split(name) {
+	for rest := fromRoot(name); rest != ""; {
+		var p string
+		p, rest, _ = strings.Cut(rest, "/")
 		switch n := d.entries[p].(type) {
 		case *dirNode:
 			d = n
@@ -288,7 +292,7 @@ func (m *Mem) SyncDir(name string) error {
 	m.waitWhileHung()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	d, err := m.dirLocked(split(name))
+	d, err := m.dirLocked(fromRoot(name))
 	if err != nil {
 		return &fs.PathError{Op: "sync", Path: name, Err: err}
 	}
@@ -319,7 +323,7 @@ func (m *Mem) lock(name string, shared bool) (io.Closer, error) {
 	}
 
 	_ = f.Close() // never fails here
-	key := strings.Join(split(name), "/")
+	key := fromRoot(name)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch n := m.locks[key]; {
