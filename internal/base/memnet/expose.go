@@ -7,6 +7,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/spawn"
 )
 
 // Expose lets other processes reach the listeners of an in-memory network, through a TCP proxy on the loopback address.
@@ -139,6 +141,7 @@ func (e *exposure) hold(c net.Conn) {
 
 // proxy copies between a TCP connection and a new one to addr, until the listener's end closes it or ctx ends.
 func (n *Network) proxy(ctx context.Context, outer net.Conn, addr Addr) {
+	spawn.GrowStack()
 	defer outer.Close()
 	inner, err := n.DialContext(ctx, "tcp", addr.String())
 	if err != nil {

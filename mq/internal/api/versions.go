@@ -118,17 +118,29 @@ func (a *api) serves(version int16) bool {
 	return version >= a.min && version <= a.max
 }
 
+// listedAPI is an API that ApiVersions may advertise.
+type listedAPI struct {
+	key kmsg.Key
+	api
+}
+
+// listedAPIs are the APIs of Kafka that are served and not hidden, sorted by key. Every new connection asks for them.
+var listedAPIs = lazy.Value[[]listedAPI]{New: func() (listed []listedAPI) {
+	for key := range kmsg.Key(kmsg.MaxKey + 1) {
+		if a := apis.Get()[key]; a != nil && !a.hidden {
+			listed = append(listed, listedAPI{key, *a})
+		}
+	}
+	return listed
+}}
+
 // apiVersionsKeys lists what ApiVersions advertises in a cluster, sorted by key.
 func apiVersionsKeys(img *metadata.Image) []kmsg.ApiVersionsResponseApiKey {
-	all := apis.Get()
-	keys := make([]kmsg.ApiVersionsResponseApiKey, 0, len(all))
-	for key := range kmsg.Key(kmsg.MaxKey + 1) {
-		a := all[key]
-		unlisted := a == nil || a.hidden
-		if unlisted || (a.needs != nil && !a.needs(img)) {
-			continue
+	keys := make([]kmsg.ApiVersionsResponseApiKey, 0, len(apis.Get()))
+	for _, a := range listedAPIs.Get() {
+		if a.needs == nil || a.needs(img) {
+			keys = append(keys, kmsg.ApiVersionsResponseApiKey{ApiKey: a.key.Int16(), MinVersion: a.min, MaxVersion: a.max})
 		}
-		keys = append(keys, kmsg.ApiVersionsResponseApiKey{ApiKey: key.Int16(), MinVersion: a.min, MaxVersion: a.max})
 	}
 	return keys
 }

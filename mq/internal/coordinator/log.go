@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/spawn"
 	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -40,6 +41,7 @@ const keptBytes = 4 << 10
 
 // run loads the machine and then appends what is queued, until the shard is closed.
 func (s *Shard[M]) run() {
+	spawn.GrowStack()
 	// A new leader may have records that the next one lacks. A machine with irreversible effects must not act on those.
 	if s.cfg.Replicated && !s.awaitReplicated() {
 		return

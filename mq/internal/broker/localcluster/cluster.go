@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/internal/base/pause"
+	"github.com/vivarium-go/vivarium/internal/base/spawn"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
@@ -89,6 +90,7 @@ func (c *Cluster) start(ctx context.Context) error {
 	missing.Add(c.cfg.Brokers)
 	for _, id := range c.IDs() {
 		go func() {
+			spawn.GrowStack()
 			arrived := sync.OnceFunc(missing.Done)
 			err := c.restart(ctx, id, func() { // runs once the broker has registered
 				arrived()

@@ -92,9 +92,10 @@ func prepareEnsemble(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, n
 
 // ensureRoots creates those of zklayout.RootPaths that are missing.
 func ensureRoots(ctx context.Context, c *zk.Client, cfg *brokercfg.Config) error {
-	var creates []zk.Op
-	for _, p := range zklayout.RootPaths() {
-		creates = append(creates, CreateOp(cfg, p, nil, zk.Persistent))
+	roots := zklayout.RootPaths()
+	creates := make([]zk.Op, len(roots))
+	for i, p := range roots {
+		creates[i] = CreateOp(cfg, p, nil, zk.Persistent)
 	}
 	// A new cluster, as in every unit test, needs only this one write. An error that matters recurs below.
 	if _, err := c.Multi(ctx, creates...); err == nil {
@@ -114,7 +115,7 @@ func ensureRoots(ctx context.Context, c *zk.Client, cfg *brokercfg.Config) error
 		}
 	}
 	if overQuota { // such an ensemble may refuse a create even if the znode exists
-		return EnsurePaths(ctx, cfg, c, zklayout.RootPaths()...)
+		return EnsurePaths(ctx, cfg, c, roots...)
 	}
 	return nil
 }
