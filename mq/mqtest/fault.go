@@ -157,8 +157,8 @@ func (c *Cluster) Inject(key kmsg.Key, f Fault) *Injected {
 	coversFetches := key == AnyRequest || key == kmsg.Fetch || key == kmsg.ShareFetch
 	if !rule.Observes && coversFetches {
 		// Fetches that already wait at a broker are past the fault. End them, so that their clients fetch again.
-		for _, end := range c.fetchEnders.Range {
-			end.(func(context.Context))(ctx)
+		for _, b := range c.brokers.Range {
+			b.(intercept.Broker).EndFetches(ctx)
 		}
 	}
 	return injected

@@ -12,6 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/testtools/inject"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/api/intercept"
 )
 
 // This file has the methods that fill a test's cluster (fixtures) and that wait for a state of it (checks). They share
@@ -24,12 +25,16 @@ const (
 	shownMax, shownBytesMax = 20, 80
 )
 
-// ownClient returns the client of the fixtures and checks.
+// ownClient returns the client of the fixtures and checks. The first call waits for a broker if all are down.
 func (c *Cluster) ownClient(ctx context.Context) (*mq.Client, error) {
 	if client := c.client.Load(); client != nil {
 		return client, nil
 	}
-	client, err := c.ConnectWith(ctx, mq.ClientConfig{ClientID: ownClientID, Network: c.Network.Host(ownClientID)})
+	var client *mq.Client
+	err := inject.Await(ctx, memnet.Pace(c.Network), inject.RequestPeriod, func() (err error) {
+		client, err = c.ConnectWith(ctx, mq.ClientConfig{ClientID: ownClientID, Network: c.Network.Host(ownClientID)})
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -67,9 +72,33 @@ func (c *Cluster) await(what string, check func(ctx context.Context, client *mq.
 // CreateTopic creates a topic with the cluster's default number of replicas. For more, see mq.Client.CreateTopic.
 func (c *Cluster) CreateTopic(name string, partitions int) {
 	c.t.Helper()
+	if c.createWithoutClient(name, partitions) {
+		for p := range int32(partitions) {
+			c.WaitLeader(name, p)
+		}
+		return
+	}
 	c.mustDo("create topic", func(ctx context.Context, client *mq.Client) error {
 		return client.CreateTopic(ctx, mq.TopicSpec{Name: name, Partitions: partitions})
 	})
+}
+
+// createWithoutClient lets a lone broker create a topic, and reports whether it has. Many tests bring their own clients
+// and need no other fixture, and this spares them the start of ownClient. Retries and errors are left to that client.
+func (c *Cluster) createWithoutClient(name string, partitions int) bool {
+	c.t.Helper()
+	b, started := c.brokers.Load(c.Controller())
+	if !started || len(c.IDs()) > 1 || partitions < 1 {
+		return false
+	}
+
+	ctx, cancel := c.context()
+	defer cancel()
+	created := b.(intercept.Broker).CreateTopicAlone(ctx, name, int32(partitions))
+	if !created && ctx.Err() != nil {
+		c.t.Fatalf("mqtest: create topic: waited %v for %s: %v", c.patience(), name, ctx.Err())
+	}
+	return created
 }
 
 // Produce writes one record for each value to partition 0 of a topic, like ProduceRecords.

@@ -18,10 +18,8 @@ type hook struct {
 	versions *versionLimits // nil: none
 }
 
-// Started implements intercept.Hook. It keeps the function that makes a broker's waiting fetches respond at once.
-func (h hook) Started(broker int32, endFetches func(context.Context)) {
-	h.c.fetchEnders.Store(broker, endFetches)
-}
+// Started implements intercept.Hook.
+func (h hook) Started(id int32, b intercept.Broker) { h.c.brokers.Store(id, b) }
 
 // Watching implements intercept.Hook.
 func (h hook) Watching() bool { return h.versions != nil || h.c.faults.Armed() }

@@ -40,10 +40,10 @@ type common struct {
 	log    *slog.Logger
 	client atomic.Pointer[mq.Client] // of the fixtures and checks; connected at first use
 	faults inject.Set[*Request, Fault]
-	// fetchEnders maps a broker's id to the function that ends its waiting fetches.
-	fetchEnders sync.Map
-	gateways    gatewayCounts
-	missing     missingTopics
+	// brokers maps a broker's id to the intercept.Broker of its latest start.
+	brokers  sync.Map
+	gateways gatewayCounts
+	missing  missingTopics
 }
 
 // context returns the context for one step.

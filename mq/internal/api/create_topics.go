@@ -82,6 +82,18 @@ func (s *Server) createEach(ctx context.Context, req *kmsg.CreateTopicsRequest) 
 	return results
 }
 
+// createTopicAlone implements intercept.Broker.CreateTopicAlone.
+func (s *Server) createTopicAlone(ctx context.Context, name string, partitions int32) bool {
+	alone := len(s.backend.Metadata.Image().Brokers) == 1
+	if !alone || s.ctx.Err() != nil {
+		return false
+	}
+
+	const defaultReplicas, validateOnly = -1, false
+	t := kmsg.CreateTopicsRequestTopic{Topic: name, NumPartitions: partitions, ReplicationFactor: defaultReplicas}
+	return s.createTopic(ctx, &t, validateOnly).Code == kerr.None
+}
+
 func (s *Server) createTopic(ctx context.Context, t *kmsg.CreateTopicsRequestTopic, validateOnly bool) backend.Outcome {
 	if why := topicname.Check(t.Topic); why != "" {
 		return backend.Outcome{Code: kerr.InvalidTopicException, Text: why}
@@ -140,13 +152,16 @@ func (s *Server) createdTopic(t *kmsg.CreateTopicsRequestTopic, out backend.Outc
 		own[t.Configs[i].Name] = apimsg.Text(t.Configs[i].Value)
 	}
 	backend.GuardConfig(t.Topic, own) // adds cleanup.policy=compact for an internal topic, as at its creation
-	for _, d := range s.backend.Metadata.TopicDefaults(int(r.ReplicationFactor)) {
+	defaults := s.backend.Metadata.TopicDefaults(int(r.ReplicationFactor))
+	r.Configs = make([]kmsg.CreateTopicsResponseTopicConfig, 0, len(defaults))
+	for i := range defaults {
+		d := &defaults[i]
 		c := kmsg.NewCreateTopicsResponseTopicConfig()
 		c.Name = d.Name
 		c.Value = &d.Value
 		c.Source = int8(sourceOf(d.Given))
 		if v, ok := own[d.Name]; ok {
-			c.Value = &v
+			c.Value = new(v)
 			c.Source = int8(kmsg.ConfigSourceDynamicTopicConfig)
 		} else if d.Internal {
 			continue

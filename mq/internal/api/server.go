@@ -160,7 +160,7 @@ func New(cfg Config, b backend.Backend) *Server {
 	s.wg.Go(s.janitor)
 
 	if cfg.Hook != nil {
-		cfg.Hook.Started(b.Metadata.Self(), s.cutFetches)
+		cfg.Hook.Started(b.Metadata.Self(), intercept.Broker{EndFetches: s.cutFetches, CreateTopicAlone: s.createTopicAlone})
 	}
 	return s
 }

@@ -9,9 +9,8 @@ import (
 
 // Hook sees the requests of all clients, and none of those between brokers. The goroutines of all connections call it.
 type Hook interface {
-	// Started is called when a broker begins to serve. endFetches makes that broker's waiting fetches respond, so that
-	// their clients send new ones. It returns when they have responded, or when ctx ends.
-	Started(broker int32, endFetches func(ctx context.Context))
+	// Started is called when a broker begins to serve.
+	Started(id int32, b Broker)
 	// NotCreated is called for a topic that a client wanted to have created, while auto.create.topics.enable is off.
 	NotCreated(topic string)
 	// Watching reports whether Intercept wants to see requests at the moment.
@@ -20,6 +19,16 @@ type Hook interface {
 	// the connection have their responses. respond may block until ctx ends. If it returns nil, the connection is
 	// closed.
 	Intercept(r *Request) (respond func(ctx context.Context, serve Serve) kmsg.Response)
+}
+
+// Broker has what a test may ask of a broker without a connection. The functions may be called after the broker's end.
+type Broker struct {
+	// EndFetches makes the waiting fetches respond, so that their clients send new ones. It returns when they have
+	// responded, or when ctx ends.
+	EndFetches func(ctx context.Context)
+	// CreateTopicAlone creates a topic with the default settings if this is the cluster's only live broker, and reports
+	// whether it has. With several brokers it takes a client to find the controller that the others follow.
+	CreateTopicAlone func(ctx context.Context, name string, partitions int32) bool
 }
 
 // Serve has the broker execute a request, and returns its response, or nil if the connection has ended. Only the
