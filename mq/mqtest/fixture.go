@@ -20,7 +20,7 @@ import (
 
 const (
 	// ownClientID is the client id, and the host, of the fixtures and checks.
-	ownClientID = "mqtest"
+	ownClientID = intercept.FixtureHost
 	// A failure shows at most shownMax records, and shownBytesMax bytes of each key and value.
 	shownMax, shownBytesMax = 20, 80
 )
@@ -31,9 +31,14 @@ func (c *Cluster) ownClient(ctx context.Context) (*mq.Client, error) {
 		return client, nil
 	}
 	var client *mq.Client
-	err := inject.Await(ctx, memnet.Pace(c.Network), inject.RequestPeriod, func() (err error) {
+	var err error
+	_ = inject.Await(ctx, memnet.Pace(c.Network), inject.RequestPeriod, func() error { // err has the last result
+		allDown := len(c.Addrs()) == 0
 		client, err = c.ConnectWith(ctx, mq.ClientConfig{ClientID: ownClientID, Network: c.Network.Host(ownClientID)})
-		return err
+		if allDown && !errors.Is(err, mq.ErrClosed) {
+			return err
+		}
+		return nil
 	})
 	if err != nil {
 		return nil, err
@@ -87,14 +92,13 @@ func (c *Cluster) CreateTopic(name string, partitions int) {
 // and need no other fixture, and this spares them the start of ownClient. Retries and errors are left to that client.
 func (c *Cluster) createWithoutClient(name string, partitions int) bool {
 	c.t.Helper()
-	b, started := c.brokers.Load(c.Controller())
-	if !started || len(c.IDs()) > 1 || partitions < 1 {
+	if c.lone == nil || partitions < 1 {
 		return false
 	}
 
 	ctx, cancel := c.context()
 	defer cancel()
-	created := b.(intercept.Broker).CreateTopicAlone(ctx, name, int32(partitions))
+	created := c.lone.CreateTopicAlone(ctx, name, int32(partitions))
 	if !created && ctx.Err() != nil {
 		c.t.Fatalf("mqtest: create topic: waited %v for %s: %v", c.patience(), name, ctx.Err())
 	}

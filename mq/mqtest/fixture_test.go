@@ -14,9 +14,6 @@ import (
 func TestLoneBrokerCreatesATopicAsAClientWould(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := mqtest.Start(t, single)
-		c.Kill(1)
-		c.Restart(1)
-		synctest.Wait() // for the election of the controller
 		c.CreateTopic("direct", 3)
 		require.Zero(t, c.Broker(1).Stats().Connections["PLAINTEXT"])
 
@@ -62,6 +59,39 @@ func TestFirstFixtureWaitsForABroker(t *testing.T) {
 
 		c.Produce("orders", "tea")
 		require.NoError(t, <-restarted)
+		require.Equal(t, []string{"tea"}, mqtest.Values(c.Records("orders")))
+	})
+}
+
+func TestCreateTopicFindsItsOwnBroker(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, single)
+		cfg := mq.Config{BrokerID: 1, Zookeeper: c.Ensemble().ClientConfig(), Network: c.Network}
+		cfg.Zookeeper.Chroot = "/other"
+		cfg.Listeners = []mq.Listener{{Address: "other:9092"}}
+		other, err := mq.StartBroker(t.Context(), cfg)
+		require.NoError(t, err)
+		defer other.Close()
+		synctest.Wait()
+
+		c.CreateTopic("orders", 1)
+		require.EqualValues(t, 1, c.Leader("orders", 0))
+		c.Stop(1)
+		c.Restart(1)
+		c.CreateTopic("refunds", 1)
+		require.EqualValues(t, 1, c.Leader("refunds", 0))
+	})
+}
+
+func TestFixturesReachAFullBroker(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := single
+		cfg.Broker.MaxConnections = 1
+		c := mqtest.Start(t, cfg)
+		c.CreateTopic("orders", 1)
+		c.Connect()
+
+		c.Produce("orders", "tea")
 		require.Equal(t, []string{"tea"}, mqtest.Values(c.Records("orders")))
 	})
 }

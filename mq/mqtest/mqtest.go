@@ -15,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/pause"
 	"github.com/vivarium-go/vivarium/internal/testtools/inject"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/api/intercept"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -41,7 +42,9 @@ type common struct {
 	client atomic.Pointer[mq.Client] // of the fixtures and checks; connected at first use
 	faults inject.Set[*Request, Fault]
 	// brokers maps a broker's id to the intercept.Broker of its latest start.
-	brokers  sync.Map
+	brokers sync.Map
+	// lone is the only broker, as Start has started it. It is nil unless hasPlainLoneBroker holds.
+	lone     *intercept.Broker
 	gateways gatewayCounts
 	missing  missingTopics
 }

@@ -68,6 +68,7 @@ func start(owner *inject.Owner, configs []mq.ClusterConfig) (*Cluster, error) {
 	if inRealTime && needsGrace(&cfg) {
 		memnet.Attach(memnet.Of(network), new(memnet.Grace))
 	}
+	plainLoneBroker := hasPlainLoneBroker(&cfg)
 	cfg.Network = network
 	cfg.Logger = cmp.Or(cfg.Logger, owner.Log)
 
@@ -80,7 +81,16 @@ func start(owner *inject.Owner, configs []mq.ClusterConfig) (*Cluster, error) {
 	if err != nil {
 		return nil, errors.Join(err, owner.Close())
 	}
+	if b, started := c.brokers.Load(c.Controller()); started && plainLoneBroker {
+		c.lone = new(b.(intercept.Broker))
+	}
 	return c, nil
+}
+
+// hasPlainLoneBroker reports whether the cluster starts as one broker, without logins, on a network of its own.
+func hasPlainLoneBroker(cfg *mq.ClusterConfig) bool {
+	defaultListener := cfg.Listen == nil && len(cfg.Broker.Listeners) == 0
+	return cfg.Brokers == 1 && cfg.Network == nil && defaultListener
 }
 
 func networkFor(cfg *mq.ClusterConfig) (*zk.MemoryNetwork, error) {

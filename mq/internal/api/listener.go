@@ -12,6 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
+	"github.com/vivarium-go/vivarium/mq/internal/api/intercept"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
 )
@@ -98,6 +99,9 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 	totalMax, hostMax := s.cfg.ConnectionsMax()
 	if override, ok := s.cfg.HostConnectionsMax[c.host]; ok {
 		hostMax = override
+	}
+	if s.cfg.Hook != nil && c.host == intercept.FixtureHost {
+		totalMax, hostMax = math.MaxInt, math.MaxInt
 	}
 
 	s.mu.Lock()

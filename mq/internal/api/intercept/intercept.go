@@ -7,6 +7,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
+// FixtureHost is the host, on a network in memory, of a test's fixtures. A broker with a Hook admits it beyond the
+// limits on connections, which the test may have exhausted.
+const FixtureHost = "mqtest"
+
 // Hook sees the requests of all clients, and none of those between brokers. The goroutines of all connections call it.
 type Hook interface {
 	// Started is called when a broker begins to serve.
