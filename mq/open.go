@@ -30,6 +30,7 @@ import (
 //	id=N              this node's place in hosts, from 1; default: the entry with this machine's host name
 //	listen=IP         default: all interfaces, unless the entry is an IP address or localhost
 //	port=PORT         without hosts, the port for Kafka's clients in place of 9092
+//	network=custom    listen and dial on the ClientConfig.Network of [OpenWith] instead of TCP
 //
 // A secured cluster's address is like kafka://user:password@a:9093?tls=true. In the login, write ? as %3F and % as %25.
 // No error or log line shows the password. The options are:
@@ -50,6 +51,9 @@ func Open(ctx context.Context, address string) (*Client, error) {
 //
 // Seeds must be empty. Network, TLS and SASL apply to kafka://, and other addresses log that they do not use them. A
 // login or certificate files may come from the address or from cfg, but not from both.
+//
+// Network also applies to a node: address with network=custom. The node then listens at its entry of hosts on that
+// Network, still with the secret, and opens no TCP port. On a *zk.MemoryNetwork it is the host that the entry names.
 func OpenWith(ctx context.Context, addr string, cfg ClientConfig) (*Client, error) {
 	parsed, err := address.MQ.Parse(addr)
 	if err != nil {
@@ -170,7 +174,11 @@ func connectAsOwner(ctx context.Context, cluster *Cluster, cfg ClientConfig) (*C
 	}
 	client.embedded = owned
 	if hasRemoteSettings {
-		client.alerts.Warn("ClientConfig.Network, TLS and SASL are not used, since the bus is in this process")
+		unused := "ClientConfig.Network, TLS and SASL"
+		if cluster.node != nil { // openNode has dealt with the Network
+			unused = "ClientConfig.TLS and SASL"
+		}
+		client.alerts.Warn(unused + " are not used, since the bus is in this process")
 	}
 	return client, nil
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/internal/address"
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/metrics"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/node"
@@ -22,6 +23,9 @@ import (
 
 // openNode starts this machine's node of a node: address, and returns a client that owns it.
 func openNode(ctx context.Context, addr address.Address, cfg ClientConfig) (*Client, error) {
+	if err := addr.Node.CheckNetwork(cfg.Network != nil, loglimit.OrDefault(cfg.Logger)); err != nil {
+		return nil, fmt.Errorf("mq: open: %w", err)
+	}
 	member, err := addr.Member()
 	if err != nil {
 		return nil, fmt.Errorf("mq: open: %w", err)
@@ -32,6 +36,10 @@ func openNode(ctx context.Context, addr address.Address, cfg ClientConfig) (*Cli
 	for _, host := range addr.Node.Hosts {
 		nodeConfig.Hosts = append(nodeConfig.Hosts, host.String())
 	}
+	if addr.Node.CustomNetwork {
+		nodeConfig.Network = cfg.Network
+	}
+	cfg.Network = nil // the client takes the node's
 	nodeConfig.Broker.AutoCreateTopicsEnable = true
 	nodeConfig.Server.FourLetterWords = []string{"ruok", "cons", "dump", "wchc"} // for the console
 	n, err := StartNode(ctx, nodeConfig)
@@ -82,7 +90,12 @@ func (n nodeAsCluster) Credentials() (*tls.Config, *sasl.Login) {
 	return secure, login
 }
 
-func (nodeAsCluster) Network() brokercfg.Network { return &tcpNetwork{} }
+func (n nodeAsCluster) Network() brokercfg.Network {
+	if network, _, _ := n.Access(); network != nil {
+		return network
+	}
+	return &tcpNetwork{}
+}
 
 func (n nodeAsCluster) IDs() []int32 { return []int32{n.Broker.ID()} }
 

@@ -48,6 +48,7 @@ const (
 //	id=N              this member's place in hosts, from 1; default: the entry with this machine's host name
 //	listen=IP         default: all interfaces, unless the entry is an IP address or localhost
 //	port=PORT         without hosts, the port for clients
+//	network=custom    listen and dial on the ClientConfig.Network of [OpenWith] instead of TCP
 //
 // Open returns when its server serves: a new ensemble waits for all its hosts, and a later start for a majority. For
 // zk:// it returns at once, and [Connector.Connect] dials. ctx bounds only the call.
@@ -59,6 +60,9 @@ func Open(ctx context.Context, address string) (*Connector, error) {
 //
 // Servers and Session must not be set. Network and TLS apply to zk://, and other addresses log that they do not use
 // them. A chroot or TLS may come from the address or from cfg, but not from both.
+//
+// Network also applies to a node: address with network=custom. The member then listens at its entry of hosts on that
+// Network, still with the secret, and opens no TCP port. On a *MemoryNetwork it is the host that the entry names.
 func OpenWith(ctx context.Context, addr string, cfg ClientConfig) (*Connector, error) {
 	c, err := openConnector(ctx, addr, cfg)
 	if err != nil {
@@ -83,14 +87,14 @@ func openConnector(ctx context.Context, text string, cfg ClientConfig) (*Connect
 	if err := new(cfg).setDefaults(); err != nil { // validates a copy
 		return nil, err
 	}
+	if addr.Node != nil {
+		return openMember(ctx, addr, cfg)
+	}
+
 	if cfg.Network != nil || cfg.TLS != nil {
 		loglimit.OrDefault(cfg.Logger).Warn("ClientConfig.Network and TLS are not used, since the server is in this process")
 	}
 	cfg.TLS = nil
-
-	if addr.Node != nil {
-		return openMember(ctx, addr, cfg)
-	}
 	return openEnsemble(ctx, addr.Dir, cfg)
 }
 
@@ -163,10 +167,28 @@ func storedServers(dir string) (servers, highestID int, _ error) {
 
 // openMember starts this machine's server of a node: address, and waits for a leader.
 func openMember(ctx context.Context, addr address.Address, cfg ClientConfig) (*Connector, error) {
+	log := loglimit.OrDefault(cfg.Logger)
+	if err := addr.Node.CheckNetwork(cfg.Network != nil, log); err != nil {
+		return nil, err
+	}
+	if cfg.TLS != nil {
+		log.Warn("ClientConfig.TLS is not used, since the members derive theirs from the secret")
+	}
+
 	serverConfig, err := memberConfig(addr, cfg.Logger)
 	if err != nil {
 		return nil, err
 	}
+	if addr.Node.CustomNetwork {
+		network := cfg.Network
+		if memory, ok := network.(*MemoryNetwork); ok {
+			network = memory.Host(addr.Node.Hosts[serverConfig.ID-1].Name)
+		}
+		serverConfig.Peers = network
+		serverConfig.Clients[0].Network = network
+	}
+
+	cfg.TLS = nil
 	cfg.Network = NewMemoryNetwork()
 	serverConfig.Clients = append(serverConfig.Clients, Endpoint{Network: cfg.Network, Address: memberInMemory})
 

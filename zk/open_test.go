@@ -196,3 +196,46 @@ func TestUnusedNetworkIsLogged(t *testing.T) {
 	openAll(t, zk.ClientConfig{Network: zk.NewMemoryNetwork(), Logger: log.Logger()}, "mem:")
 	require.Equal(t, 1, log.Count("Network and TLS are not used"))
 }
+
+// customMembers returns the addresses of three members on a custom network, with the hosts a, b and c.
+func customMembers(t *testing.T, secretFile string) (addresses []string) {
+	for id := 1; id <= 3; id++ {
+		addresses = append(addresses, fmt.Sprintf("node:%s?id=%d&hosts=a,b,c&secret-file=%s&network=custom", t.TempDir(), id, secretFile))
+	}
+	return addresses
+}
+
+func TestMembersOnACustomNetwork(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log testlog.Buffer
+		ctx, network, file := t.Context(), zk.NewMemoryNetwork(), testsecret.File(t, secret.New())
+		cfg := zk.ClientConfig{Network: network, Logger: log.Logger()}
+		members := openAll(t, cfg, customMembers(t, file)...)
+		require.Zero(t, log.Count("not used"))
+		require.NoError(t, sessionFrom(t, members[0]).EnsurePath(ctx, "/kept"))
+
+		network.Isolate("a", "b", "c")
+		testwait.Sleep(10 * time.Second)
+		require.Error(t, members[0].Server().Health(), "each member is a host of its own")
+		_, err := sessionFrom(t, openAll(t, cfg, "zk://b?secret-file="+file)[0]).Exists(ctx, "/kept")
+		require.NoError(t, err)
+
+		for _, options := range []string{"", "?secret-file=" + testsecret.File(t, secret.New())} {
+			waiting, cancel := context.WithTimeout(ctx, 5*time.Second)
+			_, err = openAll(t, cfg, "zk://b"+options)[0].Connect(waiting)
+			cancel()
+			require.Error(t, err, "a client without the secret")
+		}
+	})
+}
+
+func TestNetworkAndItsOptionGoTogether(t *testing.T) {
+	t.Parallel()
+	_, err := zk.Open(t.Context(), "node:"+t.TempDir()+"?network=custom")
+	require.ErrorContains(t, err, "ClientConfig.Network is nil")
+
+	var log testlog.Buffer
+	p := testport.Free(t, 2)
+	openAll(t, zk.ClientConfig{Network: zk.NewMemoryNetwork(), Logger: log.Logger()}, fmt.Sprintf("node:%s?port=%d:%d", t.TempDir(), p[0], p[1]))
+	require.Equal(t, 1, log.Count("add network=custom"))
+}

@@ -1,9 +1,10 @@
 package address
 
 import (
-	"cmp"
 	"crypto/tls"
+	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -57,7 +58,7 @@ func (a Address) Member() (Member, error) {
 	if err != nil {
 		return Member{}, err
 	}
-	return Member{ID: id, Listen: cmp.Or(a.Node.Listen, own.listenHost()), TLS: secure}, nil
+	return Member{ID: id, Listen: a.Node.listenHost(own), TLS: secure}, nil
 }
 
 // isOwnName reports whether the node would trust a file of this name in its directory.
@@ -103,13 +104,29 @@ func (h Host) isMachine(machine string) bool {
 
 func (h Host) isIP() bool { return net.ParseIP(h.Name) != nil }
 
-// listenHost returns the host that the node binds. For a DNS name that is all interfaces, because the name may not
-// resolve yet, or may resolve to loopback on its own machine.
-func (h Host) listenHost() string {
-	if h.isIP() || loopback.IsHost(h.Name) {
-		return h.Name
+// listenHost returns the host that the node with the entry own binds. For a DNS name that is all interfaces, because
+// the name may not resolve yet, or may resolve to loopback on its own machine. A custom network may have no interfaces,
+// so it gets the name that the others dial.
+func (n *Node) listenHost(own Host) string {
+	if n.Listen != "" {
+		return n.Listen
+	}
+	if n.CustomNetwork || own.isIP() || loopback.IsHost(own.Name) {
+		return own.Name
 	}
 	return "0.0.0.0"
+}
+
+// CheckNetwork compares the option network=custom with whether the program has set ClientConfig.Network. It refuses the
+// option without a Network, and warns of a Network without the option.
+func (n *Node) CheckNetwork(hasNetwork bool, log *slog.Logger) error {
+	if n.CustomNetwork && !hasNetwork {
+		return errors.New("the address has network=custom, but ClientConfig.Network is nil: pass one to OpenWith, or leave the option out for TCP")
+	}
+	if hasNetwork && !n.CustomNetwork {
+		log.Warn("ClientConfig.Network is not used, and this node opens TCP ports", "cure", "add network=custom to the address")
+	}
+	return nil
 }
 
 // checkDir returns an error if the data directory belongs to a node other than id, or to a member of a larger cluster

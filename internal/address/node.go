@@ -22,6 +22,8 @@ type Node struct {
 	ID int
 	// Listen is the IP address to listen at, or empty.
 	Listen string
+	// CustomNetwork is set by network=custom: the node listens and dials on the program's Network instead of TCP.
+	CustomNetwork bool
 }
 
 // Host is an entry of a list of nodes.
@@ -81,7 +83,7 @@ func (h Host) String() string {
 }
 
 // optionPattern finds options that have become part of the directory's name, because the "?" is missing.
-var optionPattern = lazy.Regexp{Expr: `hosts=|secret-file=|&(id|listen|port)=`}
+var optionPattern = lazy.Regexp{Expr: `hosts=|secret-file=|&(id|listen|port|network)=`}
 
 // readNode reads what follows "node:". A host's entry gives no port, only the clients' port, or all.
 func (a *Address) readNode(text string, portsPerNode int) (err error) {
@@ -148,8 +150,13 @@ func (a *Address) setNodeOption(name, value string) error {
 			return errors.New("is not an IP address")
 		}
 		a.Node.Listen = ip.String()
+	case "network":
+		if value != "custom" {
+			return errors.New(`is not "custom": leave it out for TCP`)
+		}
+		a.Node.CustomNetwork = true
 	default:
-		return errors.New("is none of hosts, secret-file, id, listen and port")
+		return errors.New("is none of hosts, secret-file, id, listen, port and network")
 	}
 	return nil
 }

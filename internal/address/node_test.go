@@ -41,6 +41,8 @@ func TestNodeErrors(t *testing.T) {
 		"node:d?id=2":                   `need "hosts"`,
 		"node:d?listen=0.0.0.0":         `need "hosts"`,
 		"node:d?port=0":                 "not a port",
+		"node:d?network=tcp":            `is not "custom"`,
+		"node:d&network=custom":         "write ?",
 		"node:d?host=a":                 "is none of",
 		closed + "hosts=":               "is empty",
 		closed + "hosts":                "is empty",
@@ -157,7 +159,7 @@ func FuzzNode(f *testing.F) {
 				again, err := ParseHost(h.String())
 				require.NoError(t, err)
 				require.Equal(t, h, again)
-				require.True(t, a.SecretFile != "" || (h.listenHost() == loneHost && a.Node.Listen == ""))
+				require.True(t, a.SecretFile != "" || (a.Node.listenHost(h) == loneHost && a.Node.Listen == ""))
 			}
 		}
 	})
