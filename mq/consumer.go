@@ -197,6 +197,7 @@ type Consumer struct {
 		loopExitOffset    int64              // the offset after that record
 	}
 	txn            consumerTxn    // guarded by mu, too
+	txnHandler     *txnHandler    // the retries of Transaction.Handle; only the enlisted transaction uses it
 	commitLock     chan struct{}  // a lock: holds a value while no commit is in progress
 	callback       callback       // marks the goroutines that run the configuration's callbacks
 	commitReminder commitReminder // warns of a caller that never commits

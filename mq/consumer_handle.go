@@ -51,6 +51,18 @@ const (
 // Handle returns the first error that Records yields, the error of a record that is given up and cannot be
 // dead-lettered, or the error of the last commit. It may be called again afterwards.
 func (c *Consumer) Handle(ctx context.Context, cfg HandleConfig, handle func(ctx context.Context, r *Record) error) error {
+	if err := c.checkHandle(cfg, handle); err != nil {
+		return err
+	}
+	c.commitReminder.dismiss()
+
+	running := c.client.loops.begin(ctx, "the handler of "+c.name()) // Client.Shutdown stops and awaits registered loops
+	defer c.client.loops.end(running)
+	return c.client.ignoreClosedInShutdown(c.handleAndCommit(running, cfg, handle))
+}
+
+// checkHandle checks the arguments of Handle.
+func (c *Consumer) checkHandle(cfg HandleConfig, handle func(context.Context, *Record) error) error {
 	switch {
 	case handle == nil:
 		return errors.New("mq: Handle needs a handler")
@@ -60,11 +72,7 @@ func (c *Consumer) Handle(ctx context.Context, cfg HandleConfig, handle func(ctx
 		return fmt.Errorf("mq: HandleConfig.DeadLetters is %q, which the consumer itself reads", cfg.DeadLetters)
 	}
 	c.client.warnOfUnits(reflect.ValueOf(cfg))
-	c.commitReminder.dismiss()
-
-	running := c.client.loops.begin(ctx, "the handler of "+c.name()) // Client.Shutdown stops and awaits registered loops
-	defer c.client.loops.end(running)
-	return c.client.ignoreClosedInShutdown(c.handleAndCommit(running, cfg, handle))
+	return nil
 }
 
 // handleAndCommit runs the loop of Handle and, with a Group, the commits beside and after it.
@@ -131,8 +139,13 @@ type recordHandler struct {
 	consumer    *Consumer
 	cfg         HandleConfig
 	handle      func(context.Context, *Record) error
-	deadLetters *deadLetterWriter
+	deadLetters letterWriter
 	retries     map[TopicPartition]retryState // of the record that holds up each partition
+}
+
+// letterWriter writes the dead letter of a record that is given up. failure is the handler's last error.
+type letterWriter interface {
+	write(ctx context.Context, r *Record, deliveries int, failure error) error
 }
 
 // retryState is what Handle remembers of a record between its deliveries.
@@ -147,6 +160,9 @@ type retryState struct {
 }
 
 func (s retryState) recordName() string { return fmt.Sprintf("%s at offset %d", s.tp, s.offset) }
+
+// tooEarly reports whether the retry is not due yet: a new leader or a rebalance has cut the partition's pause short.
+func (s retryState) tooEarly() bool { return !s.retryAt.IsZero() && time.Now().Before(s.retryAt) }
 
 // run handles records until the first error, or until the loop's intakeCtx ends. The handler gets handlerCtx, which
 // lasts longer in a graceful shutdown, so that the current record can finish.
@@ -169,8 +185,7 @@ func (h *recordHandler) run(running *loop) error {
 // handleRecord delivers a record once. It returns an error only if Handle must stop at the record.
 func (h *recordHandler) handleRecord(ctx context.Context, r *Record) error {
 	state := h.takeRetryState(r)
-	tooEarly := !state.retryAt.IsZero() && time.Now().Before(state.retryAt)
-	if tooEarly { // a new leader or a rebalance has cut the partition's pause short
+	if state.tooEarly() {
 		h.scheduleRetry(state)
 		return nil
 	}
@@ -251,6 +266,9 @@ func (h *recordHandler) scheduleRetry(state retryState) {
 	c := h.consumer
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.mu.partitions[state.tp] != c.yieldingPartition.Load() {
+		return // the partition was lost; if it has come back, another member may have committed the record meanwhile
+	}
 	if err := c.seekBackLocked(state.tp, state.offset); err != nil {
 		return // the partition is being revoked, and its next owner gets the record
 	}

@@ -302,11 +302,11 @@ func (p *Producer) send(ctx context.Context, r *Record, headers []Header, entry 
 	return p.sendBy(ctx, p.cfg.Partitioner, r, headers, entry)
 }
 
-// sendBy chooses r's partition with the given partitioner, reserves buffer space, and adds r to that partition's batch.
-func (p *Producer) sendBy(ctx context.Context, partitioner Partitioner, r *Record, headers []Header, entry producerEntry) error {
+// admit checks that r fits into a batch and that its topic exists. It returns the topic, and the most that r takes.
+func (p *Producer) admit(ctx context.Context, r *Record, headers []Header) (*producerTopic, int, error) {
 	size := batch.HeaderLen + sizeBound(r.Key, r.Value, headers)
 	if size > p.cfg.BatchBytesMax {
-		return &OpError{
+		return nil, 0, &OpError{
 			Op: "send to", Subject: r.Topic, Err: ErrMessageTooLarge,
 			Detail: fmt.Sprintf("%d bytes; ProducerConfig.BatchBytesMax is %d", size, p.cfg.BatchBytesMax),
 		}
@@ -314,7 +314,16 @@ func (p *Producer) sendBy(ctx context.Context, partitioner Partitioner, r *Recor
 
 	t, err := p.topic(ctx, r.Topic)
 	if err != nil {
-		return &OpError{Op: "send to", Subject: r.Topic, Err: err}
+		return nil, 0, &OpError{Op: "send to", Subject: r.Topic, Err: err}
+	}
+	return t, size, nil
+}
+
+// sendBy chooses r's partition with the given partitioner, reserves buffer space, and adds r to that partition's batch.
+func (p *Producer) sendBy(ctx context.Context, partitioner Partitioner, r *Record, headers []Header, entry producerEntry) error {
+	t, size, err := p.admit(ctx, r, headers)
+	if err != nil {
+		return err
 	}
 	if !p.buffered.acquire(int64(size)) {
 		if err := p.buffered.wait(ctx, p.ctx, int64(size)); err != nil {

@@ -57,7 +57,7 @@ func (q *Queue) SendIn(tx *Transaction, messages ...*Message) error {
 
 	err := q.sendIn(tx, messages, calls)
 	if err != nil {
-		tx.fail(err)
+		tx.failSend(err)
 		calls.end(err)
 	}
 	return err

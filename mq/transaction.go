@@ -36,6 +36,7 @@ type Transaction struct {
 	joinLock        chan struct{}  // a lock: holds a value while no AddPartitionsToTxn or renewID is in progress
 	idChecked       atomic.Bool    // renewID has succeeded
 	sending         sync.WaitGroup // calls of Send
+	holding         atomic.Bool    // Handle runs, so records go to mu.held; changes under mu
 	activeSinks     sync.WaitGroup // sinks (the senders, one for each broker) that are building a request
 
 	mu struct {
@@ -47,6 +48,7 @@ type Transaction struct {
 		consumers          []*Consumer                 // whose records it consumes
 		handling           *Record                     // the record that is being processed, if the program's OnHandle hook has seen it
 		hookedRecords      []hookedRecord              // for the program's OnSend hook, which learns the transaction's outcome
+		held               heldSends                   // what the handlers of Handle have sent
 	}
 }
 
@@ -151,7 +153,7 @@ func (tx *Transaction) Send(records ...*Record) error {
 // are. SendIn has already called the OnSend hook, and calls has the results.
 func (tx *Transaction) send(records []*Record, ofMessages bool, calls hookCalls) error {
 	tx.mu.Lock()
-	err := tx.mu.err
+	err := cmp.Or(tx.mu.err, tx.mu.held.err)
 	if tx.mu.ended {
 		err = &OpError{Op: "send", Err: errors.New("mq: the transaction has ended")}
 	}
@@ -167,28 +169,37 @@ func (tx *Transaction) send(records []*Record, ofMessages bool, calls hookCalls)
 	tx.mu.Unlock()
 	defer tx.sending.Done()
 	if slices.Contains(records, nil) {
-		tx.fail(errNilRecord)
+		tx.failSend(errNilRecord)
 		return errNilRecord
-	}
-	if len(records) == 0 {
-		return nil
-	}
-	if err := tx.renewID(); err != nil { // the coordinator may have expired an idle TransactionalID
-		return err
 	}
 
 	for _, r := range records {
-		headers, partitioner := r.Headers, messagePartitioner
+		out := outgoing{r, r.Headers, messagePartitioner}
 		if !ofMessages {
-			headers = tx.beginSend(r)
-			partitioner = tx.transactor.p.cfg.Partitioner
+			out.headers = tx.beginSend(r)
+			out.partitioner = tx.transactor.p.cfg.Partitioner
 		}
-		if err := tx.transactor.p.sendBy(tx.ctx, partitioner, r, headers, producerEntry{record: r}); err != nil {
-			tx.fail(err)
+		if err := tx.holdOrWrite(out); err != nil {
+			tx.failSend(err)
 			return err
 		}
 	}
 	return nil
+}
+
+// outgoing is a record on its way to the producer.
+type outgoing struct {
+	record      *Record
+	headers     []Header // in place of the record's own
+	partitioner Partitioner
+}
+
+// write passes a record to the producer.
+func (tx *Transaction) write(out outgoing) error {
+	if err := tx.renewID(); err != nil { // the coordinator may have expired an idle TransactionalID
+		return err
+	}
+	return tx.transactor.p.sendBy(tx.ctx, out.partitioner, out.record, out.headers, producerEntry{record: out.record})
 }
 
 // beginSend calls OnSend if the producer has that hook, and returns the headers to send.
@@ -218,16 +229,17 @@ func (tx *Transaction) handle(c *Consumer, r *Record, fn func() error) error {
 	if !c.hasHook() {
 		return fn()
 	}
-	set := func(r *Record) {
-		tx.mu.Lock()
-		defer tx.mu.Unlock()
-		tx.mu.handling = r
-	}
 	return c.withinHandleHook(tx.ctx, r, 0, func(context.Context) error { // 0: deliveries are not counted
-		set(r)
-		defer set(nil)
+		tx.setHandling(r)
+		defer tx.setHandling(nil)
 		return fn()
 	})
+}
+
+func (tx *Transaction) setHandling(r *Record) {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	tx.mu.handling = r
 }
 
 // transactionSpan bounds the loop of Transaction.Records, so that transactions stay small and readers do not wait long.

@@ -1,0 +1,243 @@
+package mq
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"slices"
+)
+
+// Transaction.Handle gives a transaction the retries and dead letters of Consumer.Handle (consumer_handle.go).
+//
+// Brokers can abort only a whole transaction. So that one record's failure does not undo the others, the transaction
+// holds what handlers send in memory, and drops a failed handler's part. It writes the rest when the loop has ended.
+// The coordinator thus learns of the transaction just before its commit: a slow handler neither holds up the readers of
+// its output, nor runs into TransactionTimeout.
+
+// heldBytesMax ends the loop of Transaction.Handle, so that writing what it holds takes a bounded time.
+const heldBytesMax = 8 << 20
+
+// heldSends is what the handlers of Transaction.Handle have sent.
+type heldSends struct {
+	records []heldRecord
+	bytes   int
+	err     error // of the running handler's first failed Send or SendIn
+}
+
+// heldRecord is a record with copies of its bytes, since the caller may reuse those once Send has returned.
+type heldRecord struct {
+	outgoing
+	key, value []byte
+}
+
+func newHeldRecord(out outgoing) heldRecord {
+	out.headers = slices.Clone(out.headers)
+	for i, h := range out.headers {
+		out.headers[i].Value = bytes.Clone(h.Value)
+	}
+	return heldRecord{out, bytes.Clone(out.record.Key), bytes.Clone(out.record.Value)}
+}
+
+// writeTo writes the copies in the caller's Record, in which the producer fills in the partition and the offset.
+func (h heldRecord) writeTo(tx *Transaction) error {
+	r := h.record
+	key, value := r.Key, r.Value
+	r.Key, r.Value = h.key, h.value
+	defer func() { r.Key, r.Value = key, value }()
+	return tx.write(h.outgoing)
+}
+
+// savepoint is the extent of a transaction's sends before a handler runs.
+type savepoint struct{ records, bytes, hookedRecords int }
+
+// Handle is [Transaction.Records] with a handler, and with the retries and dead letters of [Consumer.Handle]. Call it
+// in one transaction after another: the consumer counts a record's deliveries across them.
+//
+// A handler that fails or panics, or one of whose calls of Send or SendIn fails, leaves no trace: what it has sent with
+// tx is dropped, its record is not consumed, and the transaction goes on. Nothing is written before the last handler
+// has returned, so their time does not count toward TransactionTimeout. A dead letter is part of the transaction,
+// unless it exceeds ProducerConfig.BatchBytesMax; then it is written at once, and may be repeated.
+//
+// Handle returns the first error that Records yields, or that of a record which is given up and cannot be
+// dead-lettered. The consumer stays at that record, and the transaction can still commit the earlier ones.
+func (tx *Transaction) Handle(c *Consumer, cfg HandleConfig, handle func(ctx context.Context, r *Record) error) error {
+	if err := c.checkHandle(cfg, handle); err != nil {
+		return err
+	}
+	if err := tx.enlist(c); err != nil {
+		tx.fail(err)
+		return err
+	}
+	h := tx.prepareHandler(c, cfg, handle)
+
+	tx.holding.Store(true)
+	defer tx.writeHeld()
+	var failure error
+	tx.records(c, func(r *Record, err error) (more bool) {
+		if r != nil {
+			err = h.handleInTxn(r)
+		}
+		failure = err
+		return err == nil && tx.savepoint().bytes < heldBytesMax
+	})
+	return failure
+}
+
+// txnHandler is a consumer's state across calls of Transaction.Handle.
+type txnHandler struct {
+	recordHandler
+	tx        *Transaction
+	letters   *deadLetterWriter // has the transaction's producer, so it cannot write by itself
+	succeeded bool              // the last call of the program's handler
+}
+
+// prepareHandler returns the state of a consumer that is enlisted in the transaction, set up for this call of Handle.
+func (tx *Transaction) prepareHandler(c *Consumer, cfg HandleConfig, handle func(context.Context, *Record) error) *txnHandler {
+	h := c.txnHandler
+	if h == nil {
+		h = &txnHandler{recordHandler: recordHandler{consumer: c, retries: map[TopicPartition]retryState{}}}
+		h.deadLetters = h
+		c.txnHandler = h
+	}
+	if h.letters == nil || h.letters.topic != cfg.DeadLetters {
+		h.letters = &deadLetterWriter{topic: cfg.DeadLetters, group: c.cfg.Group}
+	}
+	h.letters.producer = tx.transactor.p
+	h.tx = tx
+	h.cfg = cfg
+
+	h.handle = func(ctx context.Context, r *Record) error {
+		if c.hasHook() {
+			tx.setHandling(r)
+			defer tx.setHandling(nil)
+		}
+		if err := handle(ctx, r); err != nil {
+			return err
+		}
+		err := tx.handlerSendErr()
+		h.succeeded = err == nil
+		return err
+	}
+	return h
+}
+
+// handleInTxn delivers a record once. It returns an error only if Handle must stop at the record.
+func (h *txnHandler) handleInTxn(r *Record) error {
+	state := h.takeRetryState(r)
+	if state.tooEarly() {
+		h.scheduleRetry(state)
+		return nil
+	}
+
+	before := h.tx.savepoint()
+	h.succeeded = false
+	failure := h.callHandler(h.tx.ctx, r, state.deliveries+1)
+	if h.succeeded { // even if the OnHandle hook has panicked since: the handler may rely on its own result
+		return nil
+	}
+	h.tx.rollBack(before, failure)
+	return h.retryOrGiveUp(h.tx.ctx, r, state, failure)
+}
+
+// write adds the dead letter of r to the transaction. If the letter is too large for that, or its topic was deleted, it
+// is written as Consumer.Handle does.
+func (h *txnHandler) write(ctx context.Context, r *Record, deliveries int, failure error) error {
+	w := h.letters
+	client := w.producer.c
+	if err := w.topicCreated.do(func() error { return w.createTopic(ctx, r.Topic) }); err != nil {
+		return err
+	}
+	client.warnOfUnprotectedLetters(ctx, w.topic, r.Topic)
+	letter := w.letterOf(r, deliveries, failure)
+	if err := h.tx.holdOrWrite(outgoing{letter, letter.Headers, DefaultPartitioner}); err == nil {
+		return nil
+	}
+
+	producer, err := client.NewProducer(ProducerConfig{DisableHooks: true})
+	if err != nil {
+		return err
+	}
+	defer producer.Close()
+	direct := &deadLetterWriter{producer: producer, topic: w.topic, group: w.group}
+	return direct.write(ctx, r, deliveries, failure)
+}
+
+// holdOrWrite holds a record while Handle runs, and else writes it. A record that the producer would refuse is refused
+// here, so that its own handler fails.
+func (tx *Transaction) holdOrWrite(out outgoing) error {
+	if !tx.holding.Load() {
+		return tx.write(out)
+	}
+	_, size, err := tx.transactor.p.admit(tx.ctx, out.record, out.headers)
+	if err != nil {
+		return err
+	}
+
+	tx.mu.Lock()
+	if !tx.holding.Load() { // the caller is a goroutine that has outlived its handler
+		tx.mu.Unlock()
+		return tx.write(out)
+	}
+	defer tx.mu.Unlock()
+	tx.mu.held.records = append(tx.mu.held.records, newHeldRecord(out))
+	tx.mu.held.bytes += size
+	return nil
+}
+
+// failSend notes the error of a Send or SendIn. It fails the running handler of Handle, or else the transaction.
+func (tx *Transaction) failSend(err error) {
+	tx.mu.Lock()
+	holding := tx.holding.Load()
+	if holding {
+		tx.mu.held.err = cmp.Or(tx.mu.held.err, err)
+	}
+	tx.mu.Unlock()
+	if !holding {
+		tx.fail(err)
+	}
+}
+
+func (tx *Transaction) handlerSendErr() error {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	return tx.mu.held.err
+}
+
+func (tx *Transaction) savepoint() savepoint {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	return savepoint{len(tx.mu.held.records), tx.mu.held.bytes, len(tx.mu.hookedRecords)}
+}
+
+// rollBack drops what was sent since the savepoint, and reports the failure to the OnSend hook as its outcome.
+func (tx *Transaction) rollBack(to savepoint, failure error) {
+	tx.mu.Lock()
+	tx.mu.held = heldSends{records: tx.mu.held.records[:to.records], bytes: to.bytes}
+	dropped := slices.Clone(tx.mu.hookedRecords[to.hookedRecords:])
+	tx.mu.hookedRecords = tx.mu.hookedRecords[:to.hookedRecords]
+	tx.mu.Unlock()
+
+	for _, r := range dropped {
+		r.call.end(failure)
+	}
+}
+
+// writeHeld ends the holding, and writes the held records. A failure fails the transaction.
+func (tx *Transaction) writeHeld() {
+	tx.mu.Lock()
+	tx.holding.Store(false)
+	held := tx.mu.held
+	tx.mu.held = heldSends{}
+	tx.mu.Unlock()
+
+	tx.fail(cmp.Or(tx.ctx.Err(), held.err))
+	if tx.failure() != nil {
+		return
+	}
+	for _, r := range held.records {
+		if err := r.writeTo(tx); err != nil {
+			tx.fail(err)
+			return
+		}
+	}
+}
