@@ -52,6 +52,9 @@ type store struct {
 		reader   *reader // the reader whose rows serve reads; nil only in openStore
 		watchers map[*watcher]struct{}
 		err      error // of the last check
+		// processCalls counts the running calls of Process. idleIDs has the transactional ids of those that have ended.
+		processCalls int
+		idleIDs      []string
 	}
 }
 
@@ -239,9 +242,13 @@ func (s *store) write(ctx context.Context, key string, value []byte) error {
 	records := row{key, known.versions}.recordsToWrite(s.topic, partitions, value, r.misplacedTombstoneAt)
 	own := records[0] // for the key's own partition; the others delete misplaced values
 	readUpTo := r.nextOffsets[own.Partition]
+	processing := s.mu.processCalls > 0
 	s.mu.Unlock()
 	if s.ctx.Err() != nil {
 		return mq.ErrClosed
+	}
+	if processing {
+		return errSecondWriter
 	}
 
 	if err := s.producer.SendSync(ctx, records...); err != nil {

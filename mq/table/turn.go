@@ -1,0 +1,131 @@
+package table
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// A turn applies records to keys that nobody else writes meanwhile (see processor). It knows their values without
+// waiting for the table: a key's row is in the overlay if the turn has written it lately, and else in the table.
+//
+// The overlay has two generations. Writes go to the newer one. Once the table has read all of the older one, that is
+// dropped and the newer takes its place. So the cost of a record does not grow with the table, nor with its lag.
+type turn struct {
+	p               *processor
+	reader          *reader // has everything that was committed before the turn
+	inputPartitions int
+	inputGrew       bool
+	newer, older    generation
+}
+
+// generation has the rows that some consecutive transactions have written.
+type generation struct {
+	rows map[string]row
+	last map[int32]*mq.Record // by partition of the table's topic; their commit has set their offsets
+}
+
+func newGeneration(rows int) generation {
+	return generation{make(map[string]row, rows), map[int32]*mq.Record{}}
+}
+
+func newTurn(p *processor, inputPartitions int) *turn {
+	return &turn{p: p, reader: p.store.reader(), inputPartitions: inputPartitions, newer: newGeneration(0)}
+}
+
+// apply calls the program's function for a record, and sends the key's new value. The overlay changes only if it
+// returns nil, since the transaction drops the sends of a handler that fails.
+func (t *turn) apply(ctx context.Context, tx *mq.Transaction, r *mq.Record) error {
+	if err := t.checkPartition(ctx, r); err != nil {
+		return err
+	}
+	current := t.get(string(r.Key))
+	old := current.value()
+	value, err := t.p.update(tx, r, old)
+	if err != nil {
+		return err
+	}
+	if unchanged := (value == nil) == (old == nil) && bytes.Equal(value, old); unchanged {
+		return nil
+	}
+
+	s := t.p.store
+	partitions := len(t.reader.nextOffsets)
+	s.mu.Lock()
+	misplacedTombstoneAt := t.reader.misplacedTombstoneAt
+	s.mu.Unlock()
+	records := current.recordsToWrite(s.topic, partitions, value, misplacedTombstoneAt)
+	if err := tx.Send(records...); err != nil {
+		return err
+	}
+
+	for _, record := range records {
+		written := version{partition: record.Partition, millis: record.Timestamp.UnixMilli(), value: record.Value}
+		current = current.withVersion(written, partitions)
+		t.newer.last[record.Partition] = record
+	}
+	t.newer.rows[current.key] = current
+	return nil
+}
+
+// get returns a key's row, which has no versions if the key is unknown.
+func (t *turn) get(key string) row {
+	if r, ok := t.newer.rows[key]; ok {
+		return r
+	}
+	if r, ok := t.older.rows[key]; ok {
+		return r
+	}
+
+	t.p.store.mu.Lock()
+	defer t.p.store.mu.Unlock()
+	r, _ := t.reader.rows.Get(row{key: key})
+	return row{key, r.versions}
+}
+
+// trimOverlay drops the older generation if the table has read it. The turn's transactions must all be committed.
+func (t *turn) trimOverlay() {
+	if t.tableHas(t.older) {
+		t.older = t.newer
+		t.newer = newGeneration(len(t.older.rows))
+	}
+}
+
+func (t *turn) tableHas(g generation) bool {
+	t.p.store.mu.Lock()
+	defer t.p.store.mu.Unlock()
+	for partition, record := range g.last {
+		if t.reader.nextOffsets[partition] <= record.Offset {
+			return false
+		}
+	}
+	return true
+}
+
+// checkPartition rejects a record that is not in its key's partition, where another member may be processing the key.
+// If the input has gained partitions during the turn, it ends the turn instead, and the record comes again.
+func (t *turn) checkPartition(ctx context.Context, r *mq.Record) error {
+	if r.Key == nil {
+		return mq.Reject(errors.New("the record has no key; the input of a table needs keys"))
+	}
+	want := t.p.cfg.Partitioner(r, int32(t.inputPartitions), r.Partition)
+	if r.Partition == want {
+		return nil
+	}
+
+	input, err := t.p.store.client.DescribeTopic(ctx, t.p.cfg.Input)
+	if err != nil {
+		return err
+	}
+	if len(input.Partitions) != t.inputPartitions {
+		t.inputGrew = true
+		(*t.p.endTurn.Load())()
+		return ctx.Err()
+	}
+	return mq.Reject(fmt.Errorf("key %.100q is in partition %d but belongs in %d of %d, so it could have two writers: the input has gained "+
+		"partitions, or a producer partitions otherwise; send the record again, or set ProcessConfig.Partitioner",
+		r.Key, r.Partition, want, t.inputPartitions))
+}
