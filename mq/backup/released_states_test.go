@@ -1,6 +1,7 @@
 package backup_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testmqtt"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
@@ -77,6 +79,21 @@ var groupOffsets = storedState{
 	},
 	check: func(t *testing.T, c gatewayCluster) {
 		require.Equal(t, "second", c.consumeOne(t, "payments"))
+	},
+}
+
+// The record of a committed offset ends with a trailer, which has the id of the topic.
+var offsetTrailer = storedState{
+	populate: groupOffsets.populate,
+	check: func(t *testing.T, c gatewayCluster) {
+		var ids [][16]byte
+		for _, r := range c.Records("__consumer_offsets") {
+			if bytes.Contains(r.Key, []byte("payments")) {
+				ids = append(ids, must(classicgroup.ParseOffsetValue(r.Value))(t).TopicID)
+			}
+		}
+		require.Contains(t, ids, must(c.Connect().DescribeTopic(t.Context(), "payments"))(t).ID)
+		groupOffsets.check(t, c)
 	},
 }
 

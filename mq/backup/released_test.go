@@ -28,9 +28,12 @@ type storedState struct {
 var archives = map[string][]storedState{
 	"gateways-e7f2238f.zip": {gatewaysVersion1},
 	"bus-9cc9fadb.zip":      {gatewaysVersion1, amqpVersion2, mqttVersion2, groupOffsets, jobsInEveryState},
+	"bus-7e23e7a3.zip": {
+		gatewaysVersion1, amqpVersion2, mqttVersion2, offsetTrailer, jobsInEveryState, thinnedLog, queueTrailer, crashCounts,
+	},
 }
 
-var writeArchive = flag.String("write-archive", "", "the name of an entry of archives to write, in a checkout of its release")
+var writeArchive = flag.String("write-archive", "", "the name of an archive to write, in a checkout of its release")
 
 func TestDataOfReleases(t *testing.T) {
 	for name, states := range archives {
@@ -42,13 +45,19 @@ func TestDataOfReleases(t *testing.T) {
 			checkArchive(t, archive, states)
 		})
 	}
+
+	t.Run(nodeArchive, func(t *testing.T) {
+		archive := filepath.Join("testdata", nodeArchive)
+		if nodeArchive == *writeArchive {
+			archiveNode(t, archive)
+			return // the release cannot run a node on the check's network
+		}
+		checkNodeArchive(t, archive)
+	})
 }
 
 func checkArchive(t *testing.T, archive string, states []storedState) {
-	files := must(zip.OpenReader(archive))(t)
-	defer files.Close()
-	dir := t.TempDir()
-	require.NoError(t, os.CopyFS(dir, files))
+	dir := unzip(t, archive)
 	stream := must(os.ReadFile(filepath.Join(dir, "backup")))(t)
 
 	for name, cfg := range map[string]mq.ClusterConfig{
@@ -89,8 +98,15 @@ func archiveStates(t *testing.T, archive string, states []storedState) {
 	must(backup.Write(t.Context(), c.Connect(), &stream, backup.Config{}))(t)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "backup"), stream.Bytes(), 0o600))
 	require.NoError(t, c.Close())
-	for _, reserve := range must(filepath.Glob(filepath.Join(dir, "data", "*", "reserve")))(t) {
-		require.NoError(t, os.Remove(reserve)) // megabytes of filler, which a start makes again
+	zipDirectory(t, archive, dir)
+}
+
+// zipDirectory leaves out two files that a start makes again: megabytes of filler, and a note on this machine's disk.
+func zipDirectory(t *testing.T, archive, dir string) {
+	for _, name := range []string{"reserve", "mount"} {
+		for _, file := range must(filepath.Glob(filepath.Join(dir, "data", "*", name)))(t) {
+			require.NoError(t, os.Remove(file))
+		}
 	}
 
 	var zipped bytes.Buffer
@@ -98,4 +114,12 @@ func archiveStates(t *testing.T, archive string, states []storedState) {
 	require.NoError(t, w.AddFS(os.DirFS(dir)))
 	require.NoError(t, w.Close())
 	require.NoError(t, os.WriteFile(archive, zipped.Bytes(), 0o600))
+}
+
+func unzip(t *testing.T, archive string) (dir string) {
+	files := must(zip.OpenReader(archive))(t)
+	defer files.Close()
+	dir = t.TempDir()
+	require.NoError(t, os.CopyFS(dir, files))
+	return dir
 }

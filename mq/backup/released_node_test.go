@@ -1,0 +1,53 @@
+package backup_test
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// nodeArchive has the directory of a node: address, with the secret that the node has made for itself.
+const nodeArchive = "node-7e23e7a3.zip"
+
+// archiveNode needs real time and the default ports, since a node of the release listens only on TCP.
+func archiveNode(t *testing.T, archive string) {
+	dir := t.TempDir()
+	bus := must(mq.Open(t.Context(), "node:"+filepath.Join(dir, "data")))(t)
+	forever := map[string]string{"retention.ms": "-1"}
+	require.NoError(t, bus.CreateTopic(t.Context(), mq.TopicSpec{Name: "orders", Partitions: 1, Configs: forever}))
+	producer := must(bus.NewProducer(mq.ProducerConfig{}))(t)
+	require.NoError(t, producer.SendSync(t.Context(), &mq.Record{Topic: "orders", Value: []byte("tea")}))
+	require.NoError(t, bus.Shutdown(t.Context()))
+	zipDirectory(t, archive, dir)
+}
+
+// checkNodeArchive reads the node's record through its port, with a copy of the secret from before the start.
+func checkNodeArchive(t *testing.T, archive string) {
+	data := filepath.Join(unzip(t, archive), "data")
+	secretCopy := filepath.Join(t.TempDir(), "secret")
+	require.NoError(t, os.WriteFile(secretCopy, must(os.ReadFile(filepath.Join(data, "secret")))(t), 0o600))
+
+	synctest.Test(t, func(t *testing.T) {
+		time.Sleep(time.Until(time.Date(2027, time.January, 1, 0, 0, 0, 0, time.UTC))) // the day after it was written
+		cfg := mq.ClientConfig{Network: zk.NewMemoryNetwork()}
+		bus := must(mq.OpenWith(t.Context(), "node:"+data+"?network=custom", cfg))(t)
+		defer bus.Close()
+
+		outside := must(mq.OpenWith(t.Context(), "kafka://127.0.0.1:9092?secret-file="+secretCopy, cfg))(t)
+		defer outside.Close()
+		fromStart := map[mq.TopicPartition]int64{{Topic: "orders"}: 0}
+		consumer := must(outside.NewConsumer(mq.ConsumerConfig{Partitions: fromStart}))(t)
+		for r, err := range consumer.Records(t.Context()) {
+			require.NoError(t, err)
+			require.Equal(t, "tea", string(r.Value))
+			break
+		}
+	})
+}

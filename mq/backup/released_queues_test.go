@@ -1,0 +1,130 @@
+package backup_test
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// The log has gaps, where finished jobs were removed from behind postponed ones.
+var thinnedLog = storedState{
+	populate: func(t *testing.T, c gatewayCluster) {
+		p := &postponer{T: t, cluster: c.Cluster, client: c.Connect()}
+		configs := map[string]string{"internal.segment.bytes": fmt.Sprint(thinSegmentBytes)}
+		require.NoError(t, p.client.CreateTopic(t.Context(), mq.TopicSpec{Name: "reports", Partitions: 1, Configs: configs}))
+		p.queue = must(p.client.NewQueue(mq.JobQueue("reports")))(t)
+		p.work()
+		testwait.Sleep(time.Minute)
+	},
+	check: func(t *testing.T, c gatewayCluster) {
+		records := c.Records("reports")
+		require.Zero(t, records[0].Offset)
+		require.EqualValues(t, 199, records[len(records)-1].Offset)
+		require.Less(t, len(records), 100)
+
+		reports := must(c.Connect().NewQueue(mq.JobQueue("reports")))(t)
+		require.ElementsMatch(t, []string{"later.0", "later.50", "later.100", "later.150"}, finishAll(t, reports))
+	},
+}
+
+// The trailer of a queue's state has a job's last error, and says that the next job of its key is cancelled.
+var queueTrailer = storedState{
+	populate: func(t *testing.T, c gatewayCluster) {
+		builds := c.orderedQueue(t, "builds")
+		for _, id := range []string{"failed", "cancelled", "blocked"} {
+			require.NoError(t, builds.Send(t.Context(), &mq.Message{ID: id, Subject: id, Key: []byte("main")}))
+		}
+
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		require.NoError(t, builds.Receive(ctx, func(context.Context, *mq.Message) error {
+			return mq.RetryAfter(24*time.Hour, errors.New("the host is down"))
+		}))
+		require.Equal(t, 1, must(builds.Cancel(t.Context(), "cancelled"))(t))
+	},
+	check: func(t *testing.T, c gatewayCluster) {
+		builds := c.orderedQueue(t, "builds")
+		var reasons []string
+		for m, err := range builds.Find(t.Context(), "failed") {
+			require.NoError(t, err)
+			reasons = append(reasons, m.Reason)
+		}
+		require.Equal(t, []string{"the host is down"}, reasons)
+		require.Equal(t, []string{"failed", "blocked"}, finishAll(t, builds))
+	},
+}
+
+// A job that has ended four workers is given up four crashes sooner than a new one. Release 7e23e7a has stored that as
+// two crashes beside other jobs, and two alone.
+var crashCounts = storedState{
+	populate: func(t *testing.T, c gatewayCluster) {
+		c.sendJob(t, "imports")
+		for range 4 {
+			require.True(t, c.crashWorker(t, "imports"))
+		}
+	},
+	check: func(t *testing.T, c gatewayCluster) {
+		c.sendJob(t, "exports")
+		require.Equal(t, c.crashesUntilGivenUp(t, "exports")-4, c.crashesUntilGivenUp(t, "imports"))
+	},
+}
+
+func (c gatewayCluster) orderedQueue(t *testing.T, name string) *mq.Queue {
+	cfg := mq.JobQueue(name)
+	cfg.OrderByKey = true
+	return must(c.Connect().NewQueue(cfg))(t)
+}
+
+func (c gatewayCluster) sendJob(t *testing.T, queue string) {
+	q := must(c.Connect().NewQueue(mq.JobQueue(queue)))(t)
+	require.NoError(t, q.Send(t.Context(), &mq.Message{}))
+}
+
+// crashesUntilGivenUp counts the workers that the only job of a queue ends, before it is a dead letter.
+func (c gatewayCluster) crashesUntilGivenUp(t *testing.T, queue string) int {
+	crashes := 0
+	for c.crashWorker(t, queue) {
+		crashes++
+		require.Less(t, crashes, 20, "the job is never given up")
+	}
+	return crashes
+}
+
+// crashWorker starts a worker, and cuts it off for good when the job starts. It returns false if the job is given up
+// instead. It ends the job's waits, which would be up to half an hour long.
+func (c gatewayCluster) crashWorker(t *testing.T, queue string) bool {
+	host := "worker-" + rand.Text()
+	cfg := mq.ClientConfig{Seeds: c.Addrs(), Network: c.Network.Host(host), Logger: slog.New(slog.DiscardHandler)}
+	worker := must(mq.Connect(t.Context(), cfg))(t)
+	defer worker.Close()
+	var crashed atomic.Bool
+	go must(worker.NewQueue(mq.JobQueue(queue)))(t).Receive(t.Context(), func(context.Context, *mq.Message) error {
+		c.Network.Partition(host, "mq-1")
+		c.Network.Reset(host, "mq-1")
+		crashed.Store(true)
+		return nil
+	})
+
+	operator := c.Connect()
+	defer operator.Close()
+	q := must(operator.NewQueue(mq.JobQueue(queue)))(t)
+	for range 60 {
+		testwait.Sleep(time.Second)
+		if crashed.Load() || must(q.Info(t.Context()))(t).Dead > 0 {
+			return crashed.Load()
+		}
+		must(q.RetryAllNow(t.Context()))(t)
+	}
+	require.Fail(t, "the job neither starts nor is given up")
+	return false
+}
