@@ -147,10 +147,10 @@ func RecoverTopics(ctx context.Context, dir string) (DataDirRepair, error) {
 var ErrNotServing = broker.ErrNotServing
 
 // Health returns nil while the broker serves clients fully. Otherwise it returns ErrClosed, or ErrNotServing if the
-// broker is shutting down, is cut off from the ensemble or from other brokers, has a disk that is full, stalled or
-// failing, or has records that it cannot serve; the error then names the call or command to use next. It does not
-// block. A call also starts a background test of idle disks, at most every 5 s, so that later calls show a fault even
-// if nothing is written.
+// broker is shutting down, is cut off from the ensemble or from other brokers, has lost a listener, has a disk that is
+// full, stalled or failing, or has records that it cannot serve; the error then names the call or command to use next.
+// It does not block. A call also starts a background test of idle disks, at most every 5 s, so that later calls show a
+// fault even if nothing is written.
 func (b *Broker) Health() error { return b.broker.Health() }
 
 // HealthDetails returns warnings that need not affect Health, one sentence each: the broker has an Authorizer, but its

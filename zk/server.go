@@ -64,8 +64,8 @@ func (s *Server) Addrs() []net.Addr { return s.server.Addrs() }
 func (s *Server) Ready(ctx context.Context) error { return s.server.Ready(ctx) }
 
 // Health returns nil while the server serves all requests. Otherwise it returns the error of Err, or one that wraps
-// ErrNotServing if the server has no leader, is read-only or under repair, or if its disk is stalled, full or failing.
-// It does not block, so it suits a health check.
+// ErrNotServing if the server has no leader, is read-only or under repair, if its disk is stalled, full or failing, or
+// if its Network has ended a listener. It does not block, so it suits a health check.
 func (s *Server) Health() error { return s.server.Health() }
 
 // Status returns the server's state as of its last change.

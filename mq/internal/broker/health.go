@@ -112,9 +112,12 @@ func (b *Broker) whyNotServing(inSync bool) string {
 	session := b.view.Session()
 	sickness := b.replicas.Sickness() // why the broker leaves leadership to others, such as a hanging disk
 	dirFault := b.dirs.Fault()
+	listenerFault := b.listeners.Fault()
 	switch {
 	case b.stopping.Load():
 		return "it is shutting down"
+	case listenerFault != nil:
+		return listenerFault.Error()
 	case sickness != "":
 		return sickness
 	case session == nil || session.ZK.State() != zk.StateConnected:

@@ -4,14 +4,17 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"net"
 	"os"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/accepting"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 )
@@ -29,6 +32,8 @@ type Server struct {
 	stop         context.CancelFunc
 	serving      sync.WaitGroup // listeners and connections
 	mu           sync.Mutex     // orders the stop and additions to serving
+
+	started atomic.Pointer[accepting.Listener] // the listener of Start
 }
 
 // NewServer returns a server that stops when ctx ends. protocol is a name such as "MQTT", for the log.
@@ -47,9 +52,24 @@ func (s *Server) Open() context.Context { return s.open }
 
 // Start is Serve in the background. It does nothing with a nil listener.
 func (s *Server) Start(l net.Listener) {
-	if l != nil {
-		s.serving.Go(func() { _ = s.serve(l) })
+	if l == nil {
+		return
 	}
+	watched := accepting.Watch(l, s.log.With("gateway", s.protocol))
+	s.started.Store(watched)
+	s.serving.Go(func() { _ = s.serve(watched) })
+}
+
+// ListenerFault returns an mq.ErrNotServing if the listener of Start accepts no connections, and otherwise nil.
+func (s *Server) ListenerFault() error {
+	l := s.started.Load()
+	if l == nil {
+		return nil
+	}
+	if err := l.Fault(); err != nil {
+		return fmt.Errorf("%w: %w", mq.ErrNotServing, err)
+	}
+	return nil
 }
 
 // Serve serves the clients of a listener until it is closed or the server stops, and closes it. After Stop it returns

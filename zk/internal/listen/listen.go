@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/accepting"
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -66,7 +67,19 @@ func (s *Set) PeerAddrs() (at []string) {
 
 type listener struct {
 	address string
-	net.Listener
+	*accepting.Listener
+}
+
+// Fault returns why one of the listeners accepts no connections, or nil.
+func (s *Set) Fault() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, l := range slices.Concat(s.clients, s.peers) {
+		if err := l.Fault(); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // addresses are where a server is to listen.
@@ -158,7 +171,7 @@ func (s *Set) listenAt(ctx context.Context, n servercfg.Network, whose, address 
 		s.log.Error("INSECURE: the server listens at an open address", "of", whose, "address", l.Addr().String(), "err", err)
 	}
 	s.log.Info("listening", "for", whose+"s", "address", l.Addr().String())
-	return listener{address, l}, nil
+	return listener{address, accepting.Watch(l, s.log)}, nil
 }
 
 // AddressError is an address at which a server cannot listen.

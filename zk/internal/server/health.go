@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -49,14 +50,14 @@ func (s *Server) Repairing() bool { return s.repairing.Load() }
 var ErrNotServing = errors.New("zk: not serving")
 
 // Health returns nil while the server serves clients fully. Otherwise it returns Err's error, or an ErrNotServing if
-// there is no leader, the server is read-only or under repair, or its disk completes no write. It does not block, so it
-// suits a host program's health check.
+// there is no leader, the server is read-only or under repair, its disk completes no write, or a listener has failed.
+// It does not block, so it suits a host program's health check.
 func (s *Server) Health() error {
 	if err := s.Err(); err != nil {
 		return fmt.Errorf("zk: server %d has stopped: %w", s.cfg.ID, err)
 	}
 	st := s.Status()
-	problem := s.diskProblem()
+	problem := cmp.Or(s.diskProblem(), s.Listeners.Fault())
 	if st.Serving && problem == nil {
 		return nil
 	}

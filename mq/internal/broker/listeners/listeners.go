@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/accepting"
 	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
@@ -31,7 +32,7 @@ import (
 type boundListener struct {
 	cfg      brokercfg.Listener
 	security api.Listener
-	nl       net.Listener
+	nl       *accepting.Listener
 	host     string
 	port     int32
 }
@@ -66,6 +67,16 @@ func (s *Set) Close() {
 	for _, l := range s.bound {
 		_ = l.nl.Close()
 	}
+}
+
+// Fault returns why one of the listeners accepts no connections, or nil.
+func (s *Set) Fault() error {
+	for _, l := range s.bound {
+		if err := l.nl.Fault(); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // BoundAddr returns the address at which a listener accepts connections.
@@ -119,7 +130,7 @@ func (s *Set) bindListener(ctx context.Context, l *brokercfg.Listener) error {
 		_ = nl.Close()
 		return err
 	}
-	s.bound = append(s.bound, boundListener{cfg: *l, security: security, nl: nl, host: host, port: port})
+	s.bound = append(s.bound, boundListener{cfg: *l, security: security, nl: accepting.Watch(nl, s.cfg.Logger), host: host, port: port})
 	if strings.HasSuffix(cmp.Or(l.Advertised, l.Address), ":0") { // DescribeConfigs tells the port that the system chose
 		l.Advertised = peer.HostPort(host, port)
 	}

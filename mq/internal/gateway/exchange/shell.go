@@ -1,6 +1,7 @@
 package exchange
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -109,9 +110,9 @@ func Clients[Info ~ConnectedClient](s *Shell) (clients []Info) {
 	return clients
 }
 
-// Health is that of the Broker, or mq.ErrClosed once Shutdown or Close has begun.
+// Health is that of the listener and the Broker, or mq.ErrClosed once Shutdown or Close has begun.
 func (s *Shell) Health() error {
-	err := s.Broker.Health()
+	err := cmp.Or(s.Server.ListenerFault(), s.Broker.Health())
 	if s.Server.Open().Err() != nil {
 		err = mq.ErrClosed
 	}

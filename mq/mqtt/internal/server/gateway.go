@@ -134,6 +134,9 @@ func (g *Gateway) Health() error {
 	if g.stopping() {
 		return fmt.Errorf("mqtt: %w", mq.ErrClosed)
 	}
+	if err := g.server.ListenerFault(); err != nil {
+		return fmt.Errorf("mqtt: %w", err)
+	}
 	b, err := g.backends.Current()
 	if err != nil {
 		return fmt.Errorf("mqtt: %w", err)
