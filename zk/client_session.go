@@ -167,6 +167,7 @@ func (c *Client) run(ctx context.Context) {
 			failed++
 			c.noteFailure(server, err)
 			if state := stateAfter(err); state.Final() {
+				stopWarning()
 				c.end(state)
 				return
 			}
@@ -225,6 +226,33 @@ func (c *Client) warnOfOutage(waited time.Duration) {
 		cure += "; a server also hangs up if ClientConfig.TLS or secret-file does not fit its port, or if it has too many connections"
 	}
 	c.log.Warn("zk: waiting for a server to respond", "servers", c.cfg.Servers, "for", waited, "err", err, "cure", cure)
+}
+
+// warnOfEnd logs that the ensemble has ended a client that the program is using. Connect and Close report for
+// themselves.
+func (c *Client) warnOfEnd(state State) {
+	c.mu.Lock()
+	connected := c.mu.connected
+	closing := c.mu.refuseErr != nil
+	c.mu.Unlock()
+	select {
+	case <-connected:
+	default:
+		return
+	}
+	if closing {
+		return
+	}
+
+	session := fmt.Sprintf("%#x", c.SessionID())
+	switch state {
+	case StateExpired:
+		c.log.Warn("zk: the session has expired, with its ephemerals and watches", "session", session, "timeout", c.SessionTimeout(),
+			"cure", "brokers, gateways and the lasting recipes start a new one; other code needs a new client, as from a recipes.SharedSession")
+	case StateAuthFailed:
+		c.log.Warn("zk: a server has refused a credential, and the client has ended", "session", session,
+			"cure", "correct the credential, and connect a new client")
+	}
 }
 
 // connect dials a server and creates or resumes the session there. It tries a new SASL password before the old one.
@@ -443,6 +471,7 @@ func (c *Client) failLocked(items []deliveryItem, r *request, err error) []deliv
 
 // end fails all waiting requests and delivers the final state. It is the session goroutine's last call.
 func (c *Client) end(state State) {
+	c.warnOfEnd(state)
 	c.stopLog()
 	c.mu.Lock()
 	if state == StateExpired && c.mu.closeRequestLost { // servers also report a closed session as expired
