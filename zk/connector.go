@@ -150,24 +150,41 @@ func (c *Connector) supervise(session *Client) {
 	}
 
 	session.Abandon()
+	resumed := c.resume(session) // the abandoned client cannot close its session
+	if resumed != nil {
+		defer resumed.Close()
+	}
+	if resumed != nil && c.ownsNothing(resumed) {
+		return
+	}
 	select {
 	case <-session.closeCalled:
 	case <-c.graceful.Done():
 	}
-	if c.server != nil && c.server.Err() != nil { // the server has ended
-		return
-	}
+}
 
-	// The abandoned client cannot close its session, so another client resumes the session and closes it.
+// resume returns another client of an abandoned client's session, or nil if the session has ended or must expire.
+func (c *Connector) resume(abandoned *Client) *Client {
+	if c.server != nil && c.server.Err() != nil {
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), closeWait)
 	defer cancel()
 	cfg := c.auxiliaryConfig()
-	cfg.Session = new(session.Session())
-	resumed, err := Connect(ctx, cfg)
-	if err != nil {
-		return // the session has ended, or will expire
+	cfg.Session = new(abandoned.Session())
+	resumed, _ := Connect(ctx, cfg)
+	return resumed
+}
+
+// ownsNothing reports whether a session is known to have no ephemeral, and so no lock to hand on.
+func (c *Connector) ownsNothing(session *Client) bool {
+	ctx, cancel := context.WithTimeout(c.graceful, closeWait)
+	defer cancel()
+	if err := session.Sync(ctx, "/"); err != nil {
+		return false
 	}
-	_ = resumed.Close()
+	paths, err := session.Ephemerals(ctx, "/")
+	return err == nil && len(paths) == 0
 }
 
 // Server returns the server that Open has started, for its health, metrics and backups, or nil for a zk:// address. If
@@ -176,7 +193,8 @@ func (c *Connector) Server() *Server { return c.server }
 
 // Shutdown ends the sessions that are still open, and then stops the server gracefully. Their locks and leaderships
 // are lost at once. They pass on when the program has closed the session, as the lasting recipes do after their
-// function has returned, or else after 3 s. If ctx ends first, Shutdown continues as Close.
+// function has returned, or else after 3 s. Shutdown does not wait for a session without ephemerals. If ctx ends first,
+// it continues as Close.
 func (c *Connector) Shutdown(ctx context.Context) error {
 	releasing, cancel := context.WithTimeout(ctx, releaseWait)
 	defer cancel()
