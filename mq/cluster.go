@@ -75,7 +75,11 @@ type Cluster struct {
 //
 // A service that keeps its data on one disk should use [Open]: three brokers would write each record there three times.
 func StartCluster(ctx context.Context, cfg ClusterConfig) (*Cluster, error) {
-	c, err := localcluster.Start(ctx, cfg.internal())
+	return startCluster(ctx, cfg.internal())
+}
+
+func startCluster(ctx context.Context, cfg localcluster.Config) (*Cluster, error) {
+	c, err := localcluster.Start(ctx, cfg)
 	if err != nil {
 		return nil, err
 	}

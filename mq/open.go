@@ -137,8 +137,10 @@ func openRemote(ctx context.Context, addr address.Address, cfg ClientConfig) (_ 
 
 // openEmbedded starts the cluster in dir, or in memory if dir is empty, and returns a client that owns it.
 func openEmbedded(ctx context.Context, dir string, cfg ClientConfig) (*Client, error) {
-	clusterConfig := ClusterConfig{Brokers: 1, Servers: 1, DataDir: dir, Logger: cfg.Logger}
+	clusterConfig := ClusterConfig{Brokers: 1, Servers: 1, DataDir: dir, Logger: cfg.Logger}.internal()
 	clusterConfig.Broker.AutoCreateTopicsEnable = true // as on Apache Kafka, for a producer that asks
+	clusterConfig.ExtendedTypes = true                 // for the sessions of ConnectZookeeper
+	clusterConfig.ExpireSessions = dir != ""           // no port is open, so nobody can resume one
 	if dir != "" {
 		size, err := datadir.StoredSize(dir)
 		if err != nil {
@@ -147,7 +149,7 @@ func openEmbedded(ctx context.Context, dir string, cfg ClientConfig) (*Client, e
 		clusterConfig.Brokers = size.Brokers
 		clusterConfig.Servers = size.Servers
 	}
-	cluster, err := StartCluster(ctx, clusterConfig)
+	cluster, err := startCluster(ctx, clusterConfig)
 	if err != nil {
 		return nil, err
 	}

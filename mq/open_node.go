@@ -41,6 +41,7 @@ func openNode(ctx context.Context, addr address.Address, cfg ClientConfig) (*Cli
 	}
 	cfg.Network = nil // the client takes the node's
 	nodeConfig.Broker.AutoCreateTopicsEnable = true
+	nodeConfig.Server.ExtendedTypes = true
 	nodeConfig.Server.FourLetterWords = []string{"ruok", "cons", "dump", "wchc"} // for the console
 	n, err := StartNode(ctx, nodeConfig)
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "listen" {

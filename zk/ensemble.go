@@ -39,6 +39,10 @@ type EnsembleConfig struct {
 	Backup io.Reader
 	Seed   uint64       // decides which unsynced writes survive a Kill in memory; 0: random
 	Logger *slog.Logger // nil: only warnings and errors are logged, to slog.Default
+	// ExpireSessions ends the sessions that DataDir holds, with their ephemerals, when the ensemble starts. Set it if
+	// all clients end with this process, so that none waits for the locks of a run that was killed. Restart keeps
+	// sessions. False: clients have their session timeout to return.
+	ExpireSessions bool
 }
 
 // internal converts the configuration for package ensemble.
@@ -53,6 +57,8 @@ func (c EnsembleConfig) internal() ensemble.Config {
 		Backup:   c.Backup,
 		Seed:     c.Seed,
 		Logger:   c.Logger,
+
+		ExpireSessions: c.ExpireSessions,
 	}
 	if c.Clients != nil {
 		out.Clients = func(id int64) []servercfg.Endpoint { return mapSlice(c.Clients(id), Endpoint.internal) }

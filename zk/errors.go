@@ -128,7 +128,7 @@ func (e *OpError) Error() string {
 	return s
 }
 
-// limit names the server limit that the error may stand for, since the protocol carries only a code.
+// limit names the server's limit or setting that the error may stand for, since the protocol carries only a code.
 func (e *OpError) limit() string {
 	const pathBytesMax, sequenceSuffixBytes = 4096, 10
 	switch op := strings.TrimPrefix(e.Op, "multi read "); {
@@ -138,6 +138,8 @@ func (e *OpError) limit() string {
 		return ": the servers' disks are full, or the znodes have reached TreeBytesMax or a hard quota"
 	case errors.Is(e.Err, ErrBadArguments) && len(e.Path)+sequenceSuffixBytes > pathBytesMax:
 		return ": the path of a new znode has 4096 bytes at most"
+	case e.Err == error(ErrUnimplemented) && (op == "create" || op == "multi create"): // a wrapped one has its reason
+		return ": for a time to live, the servers need Config.ExtendedTypes (extendedTypesEnabled=true)"
 	}
 	return ""
 }

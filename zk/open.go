@@ -50,6 +50,9 @@ const (
 //	port=PORT         without hosts, the port for clients
 //	network=custom    listen and dial on the ClientConfig.Network of [OpenWith] instead of TCP
 //
+// Under file: Open ends the sessions of an earlier run, so that their locks are free. A server that Open starts permits
+// znodes with a time to live.
+//
 // Open returns when its server serves: a new ensemble waits for all its hosts, and a later start for a majority. For
 // zk:// it returns at once, and [Connector.Connect] dials. ctx bounds only the call.
 func Open(ctx context.Context, address string) (*Connector, error) {
@@ -133,7 +136,11 @@ func openEnsemble(ctx context.Context, dir string, cfg ClientConfig) (*Connector
 		return nil, fmt.Errorf("%s belongs to one member of several: open node:DIR with all hosts", dir)
 	}
 
-	e, err := StartEnsemble(ctx, EnsembleConfig{Servers: max(highestID, 1), DataDir: dir, Logger: cfg.Logger})
+	e, err := StartEnsemble(ctx, EnsembleConfig{
+		Servers: max(highestID, 1), DataDir: dir, Logger: cfg.Logger,
+		Server:         Config{ExtendedTypes: true},
+		ExpireSessions: dir != "", // no port is open, so nobody can resume one
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -220,6 +227,7 @@ func memberConfig(addr address.Address, log *slog.Logger) (Config, error) {
 	cfg := Config{
 		ID: int64(member.ID), DataDir: serverDir(addr.Dir, member.ID), PeerTLS: member.TLS, Logger: log,
 		TickTime: memberTick, SyncLimit: memberSyncLimit, InitLimit: memberInitLimit,
+		ExtendedTypes: true, // the leader's setting travels in each entry, so members may differ in it
 	}
 	for i, host := range addr.Node.Hosts {
 		if host.Name == address.Removed {

@@ -131,7 +131,7 @@ const (
 // PersistentTTL is a znode that the server deletes when it has not been set for
 // ttl and has no children. The server wants 1 ms to about 34 years and
 // [Config].ExtendedTypes, which is zookeeper.extendedTypesEnabled of Apache
-// ZooKeeper; else the creation is ErrUnimplemented.
+// ZooKeeper; else the creation is ErrUnimplemented. [Open] sets it.
 func PersistentTTL(ttl time.Duration) CreateMode {
 	return flagTTL | CreateMode(ttl.Milliseconds())<<ttlShift
 }

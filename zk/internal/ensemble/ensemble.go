@@ -37,6 +37,8 @@ type Config struct {
 	Backup   io.Reader
 	Seed     uint64
 	Logger   *slog.Logger
+
+	ExpireSessions bool
 }
 
 // Ensemble is a running ensemble. Its methods are safe for concurrent use, except that Kill, Stop and Restart must not
@@ -115,6 +117,9 @@ func Start(ctx context.Context, cfg Config) (*Ensemble, error) {
 	}
 	if err := e.awaitStart(ctx); err != nil {
 		return nil, errors.Join(err, e.Close())
+	}
+	if leader := e.Server(e.Leader()); cfg.ExpireSessions && leader != nil {
+		leader.ExpireAllSessions(ctx)
 	}
 	return e, nil
 }

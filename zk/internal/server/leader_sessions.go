@@ -2,7 +2,9 @@ package server
 
 import (
 	"context"
+	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
@@ -69,6 +71,24 @@ func (s *loop) expireSessions() {
 		s.stats.SessionsExpired.Add(1)
 		s.log.Info("session expired", "session", sessionID(id))
 		s.proposeInternal(&tree.Txn{Kind: tree.KindCloseSession, Session: id})
+	}
+}
+
+// ExpireAllSessions has a server that leads propose to close every session. Whatever a client writes afterwards, a new
+// session too, follows those proposals in the log. If the leadership is lost first, the sessions end by their timeouts.
+func (s *Server) ExpireAllSessions(ctx context.Context) {
+	var lagging bool // an entry that is not applied yet may create a session
+	expire := func(s *loop) {
+		lagging = s.lead != nil && s.applied < s.lead.inheritedZxid
+		if s.lead == nil || lagging {
+			return
+		}
+		for _, stored := range s.tree.Load().Sessions(nil) {
+			s.proposeInternal(&tree.Txn{Kind: tree.KindCloseSession, Session: stored.ID})
+		}
+	}
+	for s.onLoop(ctx, expire) && lagging {
+		_ = retry.Sleep(ctx, time.Millisecond)
 	}
 }
 

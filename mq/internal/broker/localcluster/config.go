@@ -35,6 +35,9 @@ type Config struct {
 	Logger    *slog.Logger
 
 	MemoryBytesMax int64
+
+	// Only mq.Open sets these, for the cluster's own ensemble. See zk.Config and zk.EnsembleConfig.
+	ExtendedTypes, ExpireSessions bool
 }
 
 // reconcileNested reconciles the nested Broker configuration with the cluster's. It adopts Broker.DataDir if the

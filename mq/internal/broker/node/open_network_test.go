@@ -3,6 +3,8 @@ package node_test
 import (
 	"context"
 	"fmt"
+	"net"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,6 +16,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/internal/testtools/testsecret"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtt"
+	"github.com/vivarium-go/vivarium/mq/stomp"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -65,4 +69,85 @@ func TestNetworkAndItsOptionGoTogether(t *testing.T) {
 	defer bus.Close()
 	require.Equal(t, 1, s.log.Count("not used"))
 	require.Equal(t, 1, s.log.Count("add network=custom"))
+}
+
+// listenerKeeper is a Network that keeps its listeners by their addresses, for a test to end them.
+type listenerKeeper struct {
+	mq.Network
+	listeners sync.Map
+}
+
+func (n *listenerKeeper) Listen(ctx context.Context, network, address string) (net.Listener, error) {
+	l, err := n.Network.Listen(ctx, network, address)
+	n.listeners.Store(address, l)
+	return l, err
+}
+
+func TestEndedListenersAreReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log testlog.Buffer
+		ctx, network := t.Context(), &listenerKeeper{Network: zk.NewMemoryNetwork()}
+		bus, err := mq.OpenWith(ctx, "node:"+t.TempDir()+"?network=custom", mq.ClientConfig{Network: network, Logger: log.Logger()})
+		require.NoError(t, err)
+		defer bus.Close()
+		mqttGateway, err := mqtt.Start(ctx, mqtt.Config{Cluster: bus.Embedded(), Network: network, Address: "127.0.0.1:1883", Logger: log.Logger()})
+		require.NoError(t, err)
+		defer mqttGateway.Close()
+		stompGateway, err := stomp.Start(ctx, stomp.Config{Cluster: bus.Embedded(), Network: network, Address: "127.0.0.1:61613", Logger: log.Logger()})
+		require.NoError(t, err)
+		defer stompGateway.Close()
+
+		for _, c := range []struct {
+			address string
+			health  func() error
+		}{
+			{"127.0.0.1:1883", mqttGateway.Health},
+			{"127.0.0.1:61613", stompGateway.Health},
+			{"127.0.0.1:9092", bus.Embedded().Health},
+			{"127.0.0.1:2181", bus.Embedded().Health},
+		} {
+			l, _ := network.listeners.Load(c.address)
+			require.NoError(t, l.(net.Listener).Close())
+			synctest.Wait()
+			require.ErrorIs(t, c.health(), mq.ErrNotServing)
+			require.ErrorContains(t, c.health(), c.address)
+			require.Regexp(t, "stopped accepting.*"+c.address, log.Take())
+		}
+	})
+}
+
+func TestOpenEndsTheSessionsOfAFile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, address := t.Context(), "file:"+t.TempDir()
+		for range 2 {
+			bus, err := mq.OpenWith(ctx, address, mq.ClientConfig{Logger: new(testlog.Buffer).Logger()})
+			require.NoError(t, err)
+			session, err := bus.ConnectZookeeper(ctx)
+			require.NoError(t, err)
+			_, err = session.Create(ctx, "/lock", nil, zk.Ephemeral)
+			require.NoError(t, err)
+
+			require.NoError(t, bus.Embedded().Ensemble().Kill(1))
+			require.NoError(t, bus.Embedded().Ensemble().Restart(ctx, 1))
+			_, err = session.Exists(ctx, "/lock")
+			require.NoError(t, err, "a restart of the server keeps the session")
+			session.Abandon()
+			require.NoError(t, bus.Close())
+		}
+	})
+}
+
+func TestOpenPermitsATimeToLive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := mq.ClientConfig{Network: zk.NewMemoryNetwork(), Logger: new(testlog.Buffer).Logger()}
+		for _, address := range []string{"mem:", "file:" + t.TempDir(), "node:" + t.TempDir() + "?network=custom"} {
+			bus, err := mq.OpenWith(t.Context(), address, cfg)
+			require.NoError(t, err)
+			defer bus.Close()
+			session, err := bus.ConnectZookeeper(t.Context())
+			require.NoError(t, err)
+			_, err = session.Create(t.Context(), "/brief", nil, zk.PersistentTTL(time.Second))
+			require.NoError(t, err, address)
+		}
+	})
 }

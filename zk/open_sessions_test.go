@@ -1,0 +1,107 @@
+package zk_test
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/security/secret"
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/internal/testtools/testsecret"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// leaveEphemeral starts an ensemble on dir, and stops it while a session owns /lock.
+func leaveEphemeral(t *testing.T, dir string, servers int) {
+	e, err := zk.StartEnsemble(t.Context(), zk.EnsembleConfig{Servers: servers, DataDir: dir})
+	require.NoError(t, err)
+	c, err := e.Connect(t.Context())
+	require.NoError(t, err)
+	_, err = c.Create(t.Context(), "/lock", nil, zk.Ephemeral)
+	require.NoError(t, err)
+	c.Abandon()
+	require.NoError(t, e.Close())
+}
+
+func TestOpenEndsTheSessionsOfAFile(t *testing.T) {
+	for _, servers := range []int{1, 3} {
+		synctest.Test(t, func(t *testing.T) {
+			dir := t.TempDir()
+			leaveEphemeral(t, dir, servers)
+			_, err := sessionFrom(t, openAll(t, zk.ClientConfig{}, "file:"+dir)[0]).Exists(t.Context(), "/lock")
+			require.ErrorIs(t, err, zk.ErrNoNode)
+		})
+	}
+}
+
+func TestOtherStartsKeepSessions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, dir := t.Context(), t.TempDir()
+		leaveEphemeral(t, dir, 1)
+		member := openAll(t, zk.ClientConfig{Network: zk.NewMemoryNetwork()}, "node:"+dir+"?network=custom")[0]
+		_, err := sessionFrom(t, member).Exists(ctx, "/lock")
+		require.NoError(t, err)
+		require.NoError(t, member.Close())
+
+		e, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1, DataDir: dir})
+		require.NoError(t, err)
+		defer e.Close()
+		c, err := e.Connect(ctx)
+		require.NoError(t, err)
+		defer c.Close()
+		_, err = c.Exists(ctx, "/lock")
+		require.NoError(t, err)
+	})
+}
+
+func TestShutdownDoesNotWaitForASessionWithoutEphemerals(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := openAll(t, zk.ClientConfig{}, "mem:")[0]
+		sessionFrom(t, c)
+		began := time.Now()
+		require.NoError(t, c.Shutdown(t.Context()))
+		require.Less(t, time.Since(began), time.Second, "of virtual time")
+	})
+}
+
+func TestOpenPermitsATimeToLive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := zk.ClientConfig{Network: zk.NewMemoryNetwork(), Logger: new(testlog.Buffer).Logger()}
+		addresses := append([]string{"mem:", "file:" + t.TempDir()}, customMembers(t, testsecret.File(t, secret.New()))...)
+		var clients []*zk.Client
+		for _, c := range openAll(t, cfg, addresses...)[:3] {
+			client := sessionFrom(t, c)
+			_, err := client.Create(t.Context(), "/brief", nil, zk.PersistentTTL(time.Second))
+			require.NoError(t, err)
+			clients = append(clients, client)
+		}
+
+		testwait.Sleep(20 * time.Second)
+		for _, client := range clients {
+			_, err := client.Exists(t.Context(), "/brief")
+			require.ErrorIs(t, err, zk.ErrNoNode)
+		}
+	})
+}
+
+func TestRefusedTimeToLiveNamesTheSetting(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e, err := zk.StartEnsemble(t.Context(), zk.EnsembleConfig{Servers: 1})
+		require.NoError(t, err)
+		defer e.Close()
+		c, err := e.Connect(t.Context())
+		require.NoError(t, err)
+		defer c.Close()
+
+		op := zk.CreateOp("/brief", nil, zk.PersistentTTL(time.Second))
+		_, alone := c.Do(t.Context(), op)
+		_, inMulti := c.Multi(t.Context(), op)
+		for _, err := range []error{alone, inMulti} {
+			require.ErrorIs(t, err, zk.ErrUnimplemented)
+			require.ErrorContains(t, err, "ExtendedTypes")
+		}
+	})
+}
