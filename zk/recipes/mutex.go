@@ -45,18 +45,19 @@ const (
 
 // Lock waits for the lock. If ctx or the session ends first, Lock returns an error and leaves the wait queue.
 func (m *Mutex) Lock(ctx context.Context) (*Grant, error) {
-	g, err := m.waiters.acquire(ctx, m.request(waitIfTaken))
+	g, err := m.waiters.acquire(ctx, m.request())
 	return g, wrapError("lock", m.waiters.path, err)
 }
 
-// TryLock is Lock if that is possible without waiting for others, else ErrTaken.
+// TryLock is Lock, but returns ErrTaken if another caller holds the lock or waits for it. Of several tries of a free
+// lock, one succeeds.
 func (m *Mutex) TryLock(ctx context.Context) (*Grant, error) {
-	g, err := m.waiters.acquire(ctx, m.request(failIfTaken))
+	g, err := m.waiters.tryAcquire(ctx, m.request())
 	return g, wrapError("lock", m.waiters.path, err)
 }
 
-func (m *Mutex) request(mode waitMode) acquireRequest {
-	return acquireRequest{kind: kindLock, rivalKinds: []string{kindLock, kindKazoo}, logLongWait: true, mode: mode, data: m.Data, acl: m.ACL}
+func (m *Mutex) request() acquireRequest {
+	return acquireRequest{kind: kindLock, rivalKinds: []string{kindLock, kindKazoo}, logLongWait: true, data: m.Data, acl: m.ACL}
 }
 
 // RWMutex is a lock that many readers or one writer hold. Both are served in the
@@ -84,26 +85,25 @@ func NewRWMutex(c *zk.Client, path string) *RWMutex {
 
 // Lock waits until it has the lock for writing; see Mutex.Lock.
 func (m *RWMutex) Lock(ctx context.Context) (*Grant, error) {
-	g, err := m.waiters.acquire(ctx, m.request(kindWrite, waitIfTaken))
+	g, err := m.waiters.acquire(ctx, m.request(kindWrite))
 	return g, wrapError("lock", m.waiters.path, err)
 }
 
-// TryLock is Lock if that is possible without waiting for others, else ErrTaken.
+// TryLock is Lock, but returns ErrTaken if another caller holds the lock or waits for it.
 func (m *RWMutex) TryLock(ctx context.Context) (*Grant, error) {
-	g, err := m.waiters.acquire(ctx, m.request(kindWrite, failIfTaken))
+	g, err := m.waiters.tryAcquire(ctx, m.request(kindWrite))
 	return g, wrapError("lock", m.waiters.path, err)
 }
 
 // RLock waits until it has the lock for reading; see Mutex.Lock.
 func (m *RWMutex) RLock(ctx context.Context) (*Grant, error) {
-	g, err := m.waiters.acquire(ctx, m.request(kindRead, waitIfTaken))
+	g, err := m.waiters.acquire(ctx, m.request(kindRead))
 	return g, wrapError("lock for reading", m.waiters.path, err)
 }
 
-// TryRLock is RLock if that is possible without waiting for others, else
-// ErrTaken.
+// TryRLock is RLock, but returns ErrTaken if a writer holds the lock or waits for it.
 func (m *RWMutex) TryRLock(ctx context.Context) (*Grant, error) {
-	g, err := m.waiters.acquire(ctx, m.request(kindRead, failIfTaken))
+	g, err := m.waiters.tryAcquire(ctx, m.request(kindRead))
 	return g, wrapError("lock for reading", m.waiters.path, err)
 }
 
@@ -119,8 +119,8 @@ func (m *RWMutex) Downgrade(ctx context.Context, g *Grant) error {
 // behind the writers that already wait.
 const downgraded = "\x00downgraded to reading"
 
-func (m *RWMutex) request(kind string, mode waitMode) acquireRequest {
-	q := acquireRequest{kind: kind, rivalKinds: []string{kindRead, kindWrite}, logLongWait: true, mode: mode, data: m.Data, acl: m.ACL}
+func (m *RWMutex) request(kind string) acquireRequest {
+	q := acquireRequest{kind: kind, rivalKinds: []string{kindRead, kindWrite}, logLongWait: true, data: m.Data, acl: m.ACL}
 	// A reader waits only for earlier writers, and not for those that have downgraded.
 	if kind == kindRead {
 		q.blocks = func(before entry) bool { return before.kind == kindWrite }

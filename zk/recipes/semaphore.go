@@ -14,7 +14,8 @@ import (
 // the first in line watches the permits.
 //
 // Its znode has two children: "locks" is the wait queue, and "leases" has a znode for each permit that is held. The
-// first waiter creates its lease and leaves the queue in one transaction, so there are never more leases than permits.
+// first waiter creates its lease and leaves the queue in one transaction. A try creates its lease first, and deletes it
+// again if that was one too many.
 type Semaphore struct {
 	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
@@ -56,25 +57,25 @@ func (s *Semaphore) ensure(ctx context.Context, c *zk.Client, path string, acl [
 
 // Acquire waits until it has a permit. If it fails it has none.
 func (s *Semaphore) Acquire(ctx context.Context) (*Grant, error) {
-	g, err := s.acquire(ctx, waitIfTaken)
+	g, err := s.acquire(ctx)
 	return g, wrapError("acquire", s.path, err)
 }
 
-// TryAcquire is Acquire if that is possible without waiting, else ErrTaken: all
-// permits are held, or others stand in line.
+// TryAcquire is Acquire, but returns ErrTaken unless a permit is left over beside those that are held, and one for each
+// caller that waits. Tries do not wait for each other.
 func (s *Semaphore) TryAcquire(ctx context.Context) (*Grant, error) {
-	g, err := s.acquire(ctx, failIfTaken)
+	g, err := s.tryAcquire(ctx)
 	return g, wrapError("acquire", s.path, err)
 }
 
-func (s *Semaphore) acquire(ctx context.Context, mode waitMode) (*Grant, error) {
+func (s *Semaphore) acquire(ctx context.Context) (*Grant, error) {
 	if err := s.checkPermits(ctx); err != nil {
 		return nil, err
 	}
 
 	defer warnOfHolder(s.waiters.c, s.path)() // logs if the wait lasts a minute
 	for {
-		g, err := s.acquireOnce(ctx, mode)
+		g, err := s.acquireOnce(ctx)
 		if !errors.Is(err, errZnodeDeleted) {
 			return g, err
 		}
@@ -83,12 +84,12 @@ func (s *Semaphore) acquire(ctx context.Context, mode waitMode) (*Grant, error) 
 
 // acquireOnce gets to the head of the wait queue, and then takes a permit. It returns errZnodeDeleted if another client
 // has deleted the caller's entry or lease.
-func (s *Semaphore) acquireOnce(ctx context.Context, mode waitMode) (*Grant, error) {
-	turn, err := s.waiters.acquire(ctx, acquireRequest{kind: kindLock, rivalKinds: []string{kindLock}, mode: mode, data: s.Data, acl: s.ACL})
+func (s *Semaphore) acquireOnce(ctx context.Context) (*Grant, error) {
+	turn, err := s.waiters.acquire(ctx, acquireRequest{kind: kindLock, rivalKinds: []string{kindLock}, data: s.Data, acl: s.ACL})
 	if err != nil {
 		return nil, err
 	}
-	lease, err := s.take(ctx, turn, mode)
+	lease, err := s.take(ctx, turn)
 	turn.end(ErrReleased) // ends only the local Grant: take has deleted its znode, or leave does so below
 	if err != nil {
 		s.waiters.leave(ctx, ownZnode{path: turn.path})
@@ -134,7 +135,7 @@ func (s *Semaphore) checkPermits(ctx context.Context) error {
 
 // take waits for a free permit, and returns the new lease. turn is the caller's entry at the head of the wait queue.
 // take returns errZnodeDeleted if that entry was lost.
-func (s *Semaphore) take(ctx context.Context, turn *Grant, mode waitMode) (ownZnode, error) {
+func (s *Semaphore) take(ctx context.Context, turn *Grant) (ownZnode, error) {
 	c := s.waiters.c
 	for {
 		w := s.changed.forPath(s.leases.path)
@@ -146,9 +147,6 @@ func (s *Semaphore) take(ctx context.Context, turn *Grant, mode waitMode) (ownZn
 			return ownZnode{}, errZnodeDeleted
 		}
 		if len(sortEntries(names, kindLease)) >= s.permits {
-			if mode == failIfTaken {
-				return ownZnode{}, ErrTaken
-			}
 			if err := w.waitOr(ctx, turn.Done()); err != nil {
 				return ownZnode{}, err
 			}

@@ -95,6 +95,19 @@ func (l *waitQueue) entries(ctx context.Context, kinds ...string) ([]entry, erro
 	return sortEntries(names, kinds...), nil
 }
 
+// entriesBefore lists the entries that precede n, in order. It returns errZnodeDeleted if n is gone.
+func (l *waitQueue) entriesBefore(ctx context.Context, n ownZnode, kinds []string) ([]entry, error) {
+	entries, err := l.entries(ctx, kinds...)
+	if err != nil {
+		return nil, err
+	}
+	own := slices.IndexFunc(entries, func(e entry) bool { return e.name == zk.BaseName(n.path) })
+	if own < 0 {
+		return nil, errZnodeDeleted
+	}
+	return entries[:own], nil
+}
+
 func sortEntries(names []string, kinds ...string) []entry {
 	var entries []entry
 	for _, name := range names {
@@ -216,14 +229,6 @@ func (l *waitQueue) acquire(ctx context.Context, q acquireRequest) (*Grant, erro
 	}
 }
 
-// waitMode says what a call does if others hold the lock or the permits.
-type waitMode int
-
-const (
-	waitIfTaken waitMode = iota
-	failIfTaken          // with ErrTaken
-)
-
 // acquireRequest describes an entry, and the rules by which it waits.
 type acquireRequest struct {
 	kind        string
@@ -231,7 +236,6 @@ type acquireRequest struct {
 	blocks      func(before entry) bool // nil: every earlier entry blocks
 	exempts     func(data []byte) bool  // exempts an earlier entry by its data; may be nil
 	logLongWait bool
-	mode        waitMode
 	data        []byte
 	acl         []zk.ACL
 }
@@ -250,25 +254,17 @@ func (q acquireRequest) nearestBlocker(earlier []entry, passed []string) (_ entr
 // await waits until no earlier entry blocks n. It watches only the nearest blocker, so that a release does not wake
 // all waiters.
 func (l *waitQueue) await(ctx context.Context, n ownZnode, q acquireRequest) (*Grant, error) {
-	checkBlocker := l.waitForBlocker
-	if q.mode == failIfTaken {
-		checkBlocker = l.failOnBlocker
-	}
 	var passed []string // earlier entries whose data lets n pass, such as downgraded writers
 	for {
-		entries, err := l.entries(ctx, q.rivalKinds...)
+		earlier, err := l.entriesBefore(ctx, n, q.rivalKinds)
 		if err != nil {
 			return nil, err
 		}
-		own := slices.IndexFunc(entries, func(e entry) bool { return e.name == zk.BaseName(n.path) })
-		if own < 0 {
-			return nil, errZnodeDeleted
-		}
-		blocker, found := q.nearestBlocker(entries[:own], passed)
+		blocker, found := q.nearestBlocker(earlier, passed)
 		if !found {
 			return newGrant(ctx, l.c, n)
 		}
-		isExempt, err := checkBlocker(ctx, zk.JoinPath(l.path, blocker.name), q.exempts)
+		isExempt, err := l.waitForBlocker(ctx, zk.JoinPath(l.path, blocker.name), q.exempts)
 		if err != nil {
 			return nil, err
 		}
@@ -276,20 +272,6 @@ func (l *waitQueue) await(ctx context.Context, n ownZnode, q acquireRequest) (*G
 			passed = append(passed, blocker.name)
 		}
 	}
-}
-
-// failOnBlocker is like waitForBlocker, but returns ErrTaken instead of blocking.
-func (l *waitQueue) failOnBlocker(ctx context.Context, path string, exempts func(data []byte) bool) (isExempt bool, err error) {
-	data, _, err := l.c.Get(ctx, path)
-	switch {
-	case errors.Is(err, zk.ErrNoNode):
-		return false, nil
-	case err != nil:
-		return false, err
-	case exempts != nil && exempts(data):
-		return true, nil
-	}
-	return false, ErrTaken
 }
 
 // leave deletes our entry, whether or not ctx has ended.
