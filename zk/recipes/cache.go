@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/zk"
@@ -19,18 +20,26 @@ import (
 // A znode is listed among its parent's children exactly when it is in the copy. The copy omits a znode that an ACL
 // hides from the client, and that znode's descendants. The fields Cversion, NumChildren and Pzxid of a Stat date
 // from the last read of the znode itself.
+//
+// Watches report one znode at a time, so the copy can show half of a Multi. Keep values that must change together, such
+// as a certificate and its key, in one znode.
 type Cache struct {
 	// OnEvent is told of every change of the copy, when it has been made, on the cache's own goroutine, which waits for
-	// it. It may read the Cache and call the client, but not Close. Set it before Start.
+	// it. It may read the Cache and call the client, but not Sync or Close. Set it before Start.
 	OnEvent func(CacheEvent)
 
-	c      *zk.Client
-	path   string
-	inbox  inbox
-	cancel context.CancelFunc
-	ready  chan struct{}   // closed when the first copy is complete
-	done   chan struct{}   // closed when updateLoop has ended
-	hidden map[string]bool // znodes that the client may not read; owned by updateLoop
+	session *SharedSession            // nil unless the cache lasts beyond a session
+	client  atomic.Pointer[zk.Client] // nil until a lasting cache has its first
+	path    string
+	inbox   inbox
+	cancel  context.CancelFunc
+	ready   chan struct{} // closed when the first copy is complete
+	done    chan struct{} // closed when run has ended
+
+	// updateLoop owns these.
+	initialized bool            // ready is closed
+	hidden      map[string]bool // znodes that the client may not read
+	syncing     []chan struct{} // requests of Sync that were taken from the inbox, and are not fulfilled yet
 
 	staleReads staleReads // times the warnings about reads of a stale copy
 
@@ -78,9 +87,23 @@ type CacheEvent struct {
 	Node CacheNode // CacheDeleted: as it was last
 }
 
-// NewCache makes a Cache of path, which need not exist.
+// NewCache makes a Cache of path, which need not exist. It ends with the client's session.
 func NewCache(c *zk.Client, path string) *Cache {
-	k := &Cache{c: c, path: path, ready: make(chan struct{}), done: make(chan struct{}), hidden: make(map[string]bool)}
+	k := newCache(path)
+	k.client.Store(c)
+	return k
+}
+
+// NewLastingCache makes a Cache that goes on when a session expires. It keeps its copy meanwhile, as Stale. In the next
+// session it reads the subtree again, and reports the net differences, deletions too. It ends with the SharedSession.
+func NewLastingCache(session *SharedSession, path string) *Cache {
+	k := newCache(path)
+	k.session = session
+	return k
+}
+
+func newCache(path string) *Cache {
+	k := &Cache{path: path, ready: make(chan struct{}), done: make(chan struct{}), hidden: make(map[string]bool)}
 	k.inbox.wake = make(chan struct{}, 1)
 	k.mu.nodes = make(map[string]CacheNode)
 	k.mu.children = make(map[string]map[string]struct{})
@@ -90,9 +113,11 @@ func NewCache(c *zk.Client, path string) *Cache {
 // Start starts the goroutine that updates the copy, and returns when the copy is complete for the first time. Call it
 // once. After an error the copy is not updated.
 func (k *Cache) Start(ctx context.Context) error {
-	if err := k.c.AddWatch(ctx, k.path, zk.WatchRecursive, k.inbox.onWatchEvent); err != nil {
-		k.inbox.close()
-		return wrapError("cache", k.path, err)
+	if k.session == nil { // a lasting cache sets the watch in each session
+		if err := k.addWatch(ctx); err != nil {
+			k.inbox.close()
+			return wrapError("cache", k.path, err)
+		}
 	}
 	lifetime, cancel := context.WithCancel(context.Background())
 	k.cancel = cancel
@@ -122,7 +147,26 @@ func (k *Cache) run(ctx context.Context) {
 		k.mu.online = nil
 		k.mu.err = err
 	}()
-	err = k.updateLoop(ctx)
+
+	cause := k.update(ctx)
+	err = fmt.Errorf("%w: %s: %w", ErrLost, k.path, cause)
+	if ctx.Err() != nil {
+		err = ErrReleased
+	}
+}
+
+// Sync waits until the copy shows every write that was complete before the call, such as the caller's own, or something
+// newer. OnEvent has been told by then. It costs a round trip to the leader, which concurrent callers share. Without a
+// connection it waits as long as ctx allows. If the cache ends first, it returns Err.
+func (k *Cache) Sync(ctx context.Context) error {
+	select {
+	case <-k.inbox.requestSync():
+		return nil
+	case <-k.done:
+		return wrapError("sync the cache of", k.path, k.Err())
+	case <-ctx.Done():
+		return wrapError("sync the cache of", k.path, ctx.Err())
+	}
 }
 
 // Close stops the updates; the copy stays as it is. Other watches that this client has on exactly the Cache's path get
@@ -136,7 +180,8 @@ func (k *Cache) Close() {
 	<-k.done
 }
 
-// Done is closed when the copy is no longer updated: the session has ended, or Close was called. Err says which.
+// Done is closed when the copy is no longer updated: its client or SharedSession has ended, or Close was called. Err
+// says which.
 func (k *Cache) Done() <-chan struct{} { return k.done }
 
 // Err is nil until Done is closed, and then ErrLost with its cause, or ErrReleased after a Close.
@@ -197,6 +242,7 @@ type inbox struct {
 		sync.Mutex
 		pendingChanges
 		isDirty map[string]bool // the paths in dirty
+		synced  chan struct{}   // shared by the calls of Sync that updateLoop has not taken; nil: there are none
 		closed  bool
 	}
 }
@@ -210,8 +256,7 @@ func (b *inbox) onWatchEvent(ev zk.Event) {
 	case zk.EventWatchRemoved:
 		b.mu.watchRemoved = true
 		b.mu.rescan = true
-	case zk.EventSession:
-		b.mu.sessionErr = finalStateError(ev.State)
+	case zk.EventSession: // updateLoop watches the client itself, since this may come late, from an earlier one
 	default:
 		b.markDirtyLocked(ev.Path)
 	}
@@ -224,6 +269,30 @@ func (b *inbox) onWatchEvent(ev zk.Event) {
 
 // requestRescan makes updateLoop read the whole subtree, as after a reconnect.
 func (b *inbox) requestRescan() { b.onWatchEvent(zk.Event{Type: zk.EventResync}) }
+
+// requestWatch makes updateLoop set the watch, and then read the whole subtree.
+func (b *inbox) requestWatch() { b.onWatchEvent(zk.Event{Type: zk.EventWatchRemoved}) }
+
+// requestSync returns a channel that updateLoop closes when the copy has caught up with the ensemble.
+func (b *inbox) requestSync() <-chan struct{} {
+	b.mu.Lock()
+	if b.mu.synced == nil {
+		b.mu.synced = make(chan struct{})
+	}
+	synced := b.mu.synced
+	b.mu.Unlock()
+	wake.Up(b.wake)
+	return synced
+}
+
+// takeSync returns the channel of the requests since the last call, or nil.
+func (b *inbox) takeSync() chan struct{} {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	synced := b.mu.synced
+	b.mu.synced = nil
+	return synced
+}
 
 func (b *inbox) markDirtyLocked(path string) {
 	if b.mu.closed || b.mu.isDirty[path] {
@@ -241,7 +310,6 @@ type pendingChanges struct {
 	dirty        []string // paths to read again, in the order of their first events
 	rescan       bool     // events were missed
 	watchRemoved bool     // the watch is not armed any more
-	sessionErr   error    // why the session has ended
 }
 
 // take empties the inbox.

@@ -3,7 +3,6 @@ package recipes
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math"
 	"slices"
 	"strings"
@@ -20,43 +19,94 @@ import (
 // most, a reply 64 MiB.
 const cacheBatch = 32
 
-// updateLoop runs on the only goroutine that changes a Cache's copy of the subtree.
+// update keeps the copy current, in one session or in one after another, and returns why it can do so no longer.
+func (k *Cache) update(ctx context.Context) error {
+	if k.session == nil {
+		return k.updateLoop(ctx)
+	}
+	return k.session.repeat(ctx, func(c *zk.Client) error {
+		if previous := k.client.Swap(c); previous != nil {
+			k.inbox.requestSync() // the new session's server may be behind the copy
+		}
+		k.inbox.requestWatch()
+		return k.updateLoop(ctx)
+	})
+}
+
+// updateLoop runs on the only goroutine that changes a Cache's copy of the subtree. It lasts for one session.
 //
 // The watch is armed before anything is read, and an event only says which znode
 // to read. A session's reads never go back in time, so applying them in order misses no change.
 func (k *Cache) updateLoop(ctx context.Context) error {
-	initialized := false
+	c := k.client.Load()
 	for {
 		select {
 		case <-k.inbox.wake:
+		case <-c.Done():
+			return c.Err()
 		case <-ctx.Done():
-			return ErrReleased
+			return ctx.Err()
 		}
-		changes := k.inbox.take()
-		if changes.sessionErr != nil {
-			return fmt.Errorf("%w: %s: %w", ErrLost, k.path, changes.sessionErr)
+		if err := k.catchUp(ctx); err != nil {
+			return err
 		}
-		err := retryTransient(ctx, func() error { return k.applyChanges(ctx, &changes) })
-		switch {
-		case ctx.Err() != nil:
-			return ErrReleased
-		case err != nil:
-			return fmt.Errorf("%w: %s: %w", ErrLost, k.path, err)
-		case !initialized && k.isComplete():
-			initialized = true
+
+		if !k.initialized && k.isComplete() {
+			k.initialized = true
 			k.notify(CacheInitialized, CacheNode{})
 			close(k.ready)
 		}
 	}
 }
 
+// catchUp handles what is in the inbox. For a request of Sync, it first lets all earlier writes' events arrive there.
+func (k *Cache) catchUp(ctx context.Context) error {
+	if synced := k.inbox.takeSync(); synced != nil {
+		k.syncing = append(k.syncing, synced)
+	}
+	if len(k.syncing) > 0 {
+		if err := retryTransient(ctx, func() error { return k.awaitEvents(ctx) }); err != nil {
+			return err
+		}
+	}
+
+	changes := k.inbox.take()
+	if err := retryTransient(ctx, func() error { return k.applyChanges(ctx, &changes) }); err != nil {
+		return err
+	}
+	for _, synced := range k.syncing {
+		close(synced)
+	}
+	k.syncing = nil
+	return nil
+}
+
+// awaitEvents returns when the watch has been told of everything that was committed before the call. Client.Sync would
+// not do: its response overtakes events that wait behind a slow callback.
+func (k *Cache) awaitEvents(ctx context.Context) error {
+	done := make(chan error, 1)
+	k.client.Load().Go(ctx, zk.SyncOp(k.path), func(res zk.OpResult) { done <- res.Err })
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (k *Cache) addWatch(ctx context.Context) error {
+	return k.client.Load().AddWatch(ctx, k.path, zk.WatchRecursive, k.inbox.onWatchEvent)
+}
+
 // isComplete reports whether a scan has read the whole subtree. A read-only server's copy counts, though it is stale.
-func (k *Cache) isComplete() bool { return !k.Stale() || k.c.State() == zk.StateReadOnly }
+func (k *Cache) isComplete() bool {
+	return !k.Stale() || k.client.Load().State() == zk.StateReadOnly
+}
 
 // applyChanges updates the parts of the copy that have changed.
 func (k *Cache) applyChanges(ctx context.Context, changes *pendingChanges) error {
-	if changes.watchRemoved { // other code has called RemoveWatches on the same client
-		if err := k.c.AddWatch(ctx, k.path, zk.WatchRecursive, k.inbox.onWatchEvent); err != nil {
+	if changes.watchRemoved { // the session is new, or other code has called RemoveWatches on the same client
+		if err := k.addWatch(ctx); err != nil {
 			return err
 		}
 		changes.watchRemoved = false
@@ -73,7 +123,7 @@ func (k *Cache) rescan(ctx context.Context) error {
 	k.mu.Lock()
 	k.mu.online = nil
 	k.mu.Unlock()
-	online := k.c.WhileConnected() // after a reconnect, the watch requests another scan
+	online := k.client.Load().WhileConnected() // after a reconnect, the watch requests another scan
 	if err := k.scan(ctx); err != nil {
 		return err
 	}
@@ -87,9 +137,13 @@ func (k *Cache) rescan(ctx context.Context) error {
 // unwatch tries for a second to remove the watch.
 func (k *Cache) unwatch() {
 	k.inbox.close()
+	c := k.client.Load()
+	if c == nil {
+		return
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	_ = k.c.RemoveWatches(ctx, k.path, zk.AnyWatches) // it ends with the session at the latest
+	_ = c.RemoveWatches(ctx, k.path, zk.AnyWatches) // it ends with the session at the latest
 }
 
 // scan reads the whole subtree, level by level, and drops what is not there any
@@ -145,7 +199,7 @@ func (k *Cache) refresh(ctx context.Context, paths []string, onChildren func(pat
 				ops = append(ops, zk.ChildrenOp(path))
 			}
 		}
-		res, err := k.c.MultiRead(ctx, ops...)
+		res, err := k.client.Load().MultiRead(ctx, ops...)
 		replyTooLarge := errors.Is(err, zk.ErrTooLarge) || errors.Is(err, zk.ErrBadArguments)
 		if replyTooLarge && len(some) > 1 {
 			batch = len(some) / 2

@@ -70,7 +70,9 @@ type chaos struct {
 	ctx  context.Context
 	rng  *rand.Rand
 	stop chan struct{}
-	wg   sync.WaitGroup
+	// hosts is the number of hosts with programs.
+	hosts int
+	wg    sync.WaitGroup
 	// produced is set after the last Put, which may still wait for a leader at the stop.
 	produced atomic.Bool
 
@@ -103,7 +105,7 @@ func newChaos(t *testing.T, seed uint64) *chaos {
 		cfg.Server.SyncLimit = 60 // 3 s
 	}
 	return &chaos{
-		t: t, e: zktest.Start(t, cfg), ctx: ctx, rng: rand.New(rand.NewPCG(seed, 3)), stop: make(chan struct{}),
+		t: t, e: zktest.Start(t, cfg), ctx: ctx, rng: rand.New(rand.NewPCG(seed, 3)), stop: make(chan struct{}), hosts: chaosHosts,
 		tally: make(map[string]int), holding: make(map[string][]holder),
 		put: make(map[string]bool), acked: make(map[string]bool), taken: make(map[string]int),
 	}
@@ -373,7 +375,7 @@ func (c *chaos) disturb(duration time.Duration) {
 	for start := time.Now(); time.Since(start) < duration; {
 		time.Sleep(time.Duration(rng.IntN(300)) * time.Millisecond)
 		id := e.IDs()[rng.IntN(3)]
-		host := chaosHost(rng.IntN(chaosHosts))
+		host := chaosHost(rng.IntN(c.hosts))
 		switch rng.IntN(10) {
 		case 0:
 			e.Kill(id)

@@ -26,7 +26,9 @@
 //   - work to share out: [Queue], [PriorityQueue], [DelayQueue], [Counter]
 //   - one's own mark, kept up: [PersistentEphemeral]
 //   - a service that stays in an election, or registered: [LeaderSelector], [Registrar]
-//   - starting over when a session has expired: [RunSessions]
+//   - a live client at any time: [SharedSession]; starting over when a session has expired: [RunSessions]
+//   - a replicated map: "ReplicatedMap"
+//   - a rate that all replicas share: [RateLimiter]
 //
 // # What is held can be lost
 //
@@ -57,6 +59,9 @@
 // expires the client and all recipes on it have ended; [RunSessions] starts over
 // with a new one. [LeaderSelector] and [Registrar] take a function that connects
 // instead of a client, and last until their context ends.
+//
+// A [SharedSession] takes the same function, and has a live client whenever the program asks. [NewLastingCache],
+// [NewLastingService] and [NewRateLimiter] take it instead of a client, and last as long as it does.
 //
 // # Callbacks
 //

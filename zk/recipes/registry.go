@@ -133,9 +133,19 @@ type countedInstance struct {
 	picks int
 }
 
-// Service begins to follow the instances of a service. Close it.
+// Service begins to follow the instances of a service, for as long as the client's session lasts. Close it.
 func (r *Registry) Service(ctx context.Context, service string) (*Service, error) {
-	s := &Service{cache: NewCache(r.ephemerals.c, zk.JoinPath(r.path, service))}
+	return startService(ctx, NewCache(r.ephemerals.c, zk.JoinPath(r.path, service)))
+}
+
+// NewLastingService is Registry.Service for the Registry at path, but goes on when a session expires; see
+// NewLastingCache. It returns when it has read the instances, and ctx bounds only that. Close it.
+func NewLastingService(ctx context.Context, session *SharedSession, path, service string) (*Service, error) {
+	return startService(ctx, NewLastingCache(session, zk.JoinPath(path, service)))
+}
+
+func startService(ctx context.Context, cache *Cache) (*Service, error) {
+	s := &Service{cache: cache}
 	s.mu.changed = make(chan struct{})
 	s.cache.OnEvent = s.onEvent
 	if err := s.cache.Start(ctx); err != nil {

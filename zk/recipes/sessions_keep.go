@@ -73,14 +73,22 @@ func (k *sessionRunner) repeat(ctx context.Context, fn func(context.Context) err
 		case isPermanent(err), errors.Is(err, zk.ErrClosed):
 			return err
 		case err != nil:
-			k.log.Warn("recipes: trying again", "err", err,
-				"cure", "check that a majority of the servers runs, and that this machine reaches them")
+			warnOfRetry(k.log, err)
 		}
 		k.failures++
 		if time.Since(began) >= sessionBackoff.Max {
 			k.failures = 1
 		}
-		_ = retry.Sleep(ctx, retry.Jitter(sessionBackoff.Delay(k.failures), rand.Int64N))
+		pauseAfter(ctx, k.failures)
 	}
 	return ctx.Err()
+}
+
+func warnOfRetry(log *slog.Logger, err error) {
+	log.Warn("recipes: trying again", "err", err, "cure", "check that a majority of the servers runs, and that this machine reaches them")
+}
+
+// pauseAfter backs off after so many failures in a row, or until ctx ends.
+func pauseAfter(ctx context.Context, failures int) {
+	_ = retry.Sleep(ctx, retry.Jitter(sessionBackoff.Delay(failures), rand.Int64N))
 }

@@ -71,11 +71,12 @@ func (s *staleReads) takeWarning() bool {
 
 // warnIfStale logs a read of a copy that has had no connection or no session for a while.
 func (k *Cache) warnIfStale() {
-	if !k.Stale() {
+	c := k.client.Load()
+	if c == nil || !k.Stale() {
 		return
 	}
 	cause := k.Err()
-	loading := cause == nil && k.c.State() == zk.StateConnected
+	loading := cause == nil && c.State() == zk.StateConnected
 	if loading || errors.Is(cause, ErrReleased) {
 		return
 	}
@@ -85,10 +86,10 @@ func (k *Cache) warnIfStale() {
 		return
 	}
 
-	cure := "when Done is closed, make a new one in a new session, as within RunSessions"
+	cure := "use NewLastingCache or NewLastingService on an open SharedSession, or make a new one within RunSessions"
 	if cause == nil {
 		cause = zk.ErrConnectionLoss
 		cure = "check that a majority of the servers runs, and that this machine reaches them"
 	}
-	k.c.Logger().Warn("recipes: a Service or Cache is stale, and is still being read", "path", k.path, "err", cause, "cure", cure)
+	c.Logger().Warn("recipes: a Service or Cache is stale, and is still being read", "path", k.path, "err", cause, "cure", cure)
 }

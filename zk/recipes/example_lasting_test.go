@@ -1,0 +1,88 @@
+package recipes_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/zk/recipes"
+)
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+// A map with watches and compare-and-set, on three members. A key is a znode, reads are local, and everything goes on
+// after an expired session. Each replica of a service would open one member, over TCP.
+func Example_replicatedMap() {
+	ctx, network := context.Background(), zk.NewMemoryNetwork()
+	dir, err := os.MkdirTemp("", "map")
+	check(err)
+	defer os.RemoveAll(dir)
+	check(os.WriteFile(dir+"/secret", []byte("vivarium_secret_v1_"+strings.Repeat("5c", 32)), 0o600)) // "vivarium secret" makes one
+	opened := make(chan *zk.Connector)
+	for id := 1; id <= 3; id++ {
+		go func() {
+			address := fmt.Sprintf("node:%s/%d?id=%[2]d&hosts=a,b,c&secret-file=%[1]s/secret&network=custom", dir, id)
+			member, err := zk.OpenWith(ctx, address, zk.ClientConfig{Network: network})
+			check(err)
+			opened <- member
+		}()
+	}
+	members := []*zk.Connector{<-opened, <-opened, <-opened}
+	for _, member := range members {
+		defer member.Shutdown(ctx)
+	}
+
+	session := recipes.NewSharedSession(members[0].Connect)
+	defer session.Close()
+	prices := recipes.NewLastingCache(session, "/prices")
+	prices.OnEvent = func(e recipes.CacheEvent) { fmt.Printf("%v %q %q\n", e.Type, e.Node.Path, e.Node.Data) }
+	check(prices.Start(ctx))
+	defer prices.Close()
+
+	client, err := session.Client(ctx)
+	check(err)
+	_, err = client.Multi(ctx, zk.CreateOp("/prices", nil, zk.Persistent), zk.CreateOp("/prices/tea", []byte("3"), zk.Persistent))
+	check(err)
+	check(prices.Sync(ctx)) // the copy shows that write
+	tea, _ := prices.Node("/prices/tea")
+
+	_, err = client.Set(ctx, tea.Path, []byte("4"), tea.Stat.Version)
+	check(err)
+	check(prices.Sync(ctx))
+	_, err = client.Set(ctx, tea.Path, []byte("5"), tea.Stat.Version)
+	fmt.Println("conflict:", errors.Is(err, zk.ErrBadVersion))
+	// Output:
+	// initialized "" ""
+	// created "/prices" ""
+	// created "/prices/tea" "3"
+	// updated "/prices/tea" "4"
+	// conflict: true
+}
+
+// Each replica makes one limiter, and every handler waits for it.
+func ExampleRateLimiter() {
+	ctx := context.Background()
+	ensemble, err := zk.Open(ctx, "mem:")
+	check(err)
+	defer ensemble.Shutdown(ctx)
+
+	session := recipes.NewSharedSession(ensemble.Connect) // or bus.ConnectZookeeper
+	defer session.Close()
+	limit := recipes.NewRateLimiter(session, "/limits/mail", time.Second/100)
+	for _, to := range []string{"ann", "bob"} {
+		check(limit.Wait(ctx))
+		fmt.Println("mail to", to)
+	}
+	// Output:
+	// mail to ann
+	// mail to bob
+}
