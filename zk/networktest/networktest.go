@@ -5,19 +5,22 @@
 package networktest
 
 import (
-	"bytes"
 	"context"
-	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
 	"net"
-	"os"
+	"runtime"
+	"slices"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 )
+
+// ruleTimeMax is the time limit of each rule. A transport that breaks a rule often blocks instead of failing.
+const ruleTimeMax = 20 * time.Second
 
 // Network is what is tested; zk.Network and mq.Network have the same methods.
 type Network interface {
@@ -26,240 +29,147 @@ type Network interface {
 }
 
 // Test runs every rule on n as a subtest, listening on port 0 of host. It accepts a connection only after its dial has
-// returned, so a listener needs a backlog.
+// returned, so a listener needs a backlog. A rule fails if it takes more than 20 s. The last rule runs three servers in
+// memory, without TLS.
 func Test(t *testing.T, n Network, host string) {
 	for _, r := range rules {
 		t.Run(r.name, func(t *testing.T) {
 			t.Log(r.why)
-			r.test(&fixture{T: t, net: n, address: net.JoinHostPort(host, "0")})
-		})
-	}
-}
-
-var rules = []struct {
-	name string
-	why  string
-	test func(*fixture)
-}{
-	{"RoundTrip", "bytes arrive in order, in both directions", roundTrip},
-	{"BulkAndBackpressure", "a stream larger than any buffer arrives whole while its reader keeps up", bulk},
-	{"FreePorts", "port 0 picks different free ports, and Addr tells which: servers advertise it", freePorts},
-	{"AddressInUse", "two servers on one address is a configuration error that must be seen", addressInUse},
-	{"Refused", "a dead server is told from a silent one at once", refused},
-	{"DialHonoursContext", "connecting never outlives its caller", dialContext},
-	{"AcceptEnds", "closing a listener ends Accept with net.ErrClosed: how servers stop", acceptEnds},
-	{"EOFAfterData", "what was written before a close is read before io.EOF", eofAfterData},
-	{"OwnClose", "after Close every call fails with net.ErrClosed, pending ones too", ownClose},
-	{"PeerGone", "writing to a closed peer fails sooner or later", peerGone},
-	{"ReadDeadline", "a deadline ends a pending read with a timeout, and can be moved", readDeadline},
-	{"WriteDeadline", "a deadline ends a write that nobody reads", writeDeadline},
-	{"AtomicWrites", "concurrent writes do not mix: a frame is one Write", atomicWrites},
-}
-
-type fixture struct {
-	*testing.T
-	net     Network
-	address string
-}
-
-func (f *fixture) listen() net.Listener {
-	f.Helper()
-	l, err := f.net.Listen(f.Context(), "tcp", f.address)
-	require.NoError(f, err)
-	f.Cleanup(func() { _ = l.Close() })
-	return l
-}
-
-func (f *fixture) pair() (near, far net.Conn) {
-	f.Helper()
-	l := f.listen()
-	near, err := f.net.DialContext(f.Context(), "tcp", l.Addr().String())
-	require.NoError(f, err)
-	far, err = l.Accept()
-	require.NoError(f, err)
-	f.Cleanup(func() { _ = near.Close(); _ = far.Close() })
-	return near, far
-}
-
-func roundTrip(f *fixture) {
-	near, far := f.pair()
-	require.Equal(f, near.LocalAddr().String(), far.RemoteAddr().String())
-	for _, way := range [][2]net.Conn{{near, far}, {far, near}} {
-		for _, text := range []string{"a", "bcd", ""} {
-			n, err := way[0].Write([]byte(text))
-			require.NoError(f, err)
-			require.Equal(f, len(text), n)
-		}
-		got := make([]byte, 4)
-		_, err := io.ReadFull(way[1], got)
-		require.NoError(f, err)
-		require.Equal(f, "abcd", string(got))
-	}
-}
-
-func bulk(f *fixture) {
-	near, far := f.pair()
-	sent := make([]byte, 8<<20)
-	for i := range sent {
-		sent[i] = byte(i * 7 >> 3)
-	}
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		if _, err := near.Write(sent); err != nil {
-			f.Errorf("write: %v", err)
-			return
-		}
-		if err := near.Close(); err != nil {
-			f.Errorf("write: %v", err)
-		}
-	})
-	got, err := io.ReadAll(far)
-	wg.Wait()
-	require.NoError(f, err)
-	require.True(f, bytes.Equal(sent, got))
-}
-
-func freePorts(f *fixture) {
-	a := f.listen()
-	b := f.listen()
-	require.NotEqual(f, a.Addr().String(), b.Addr().String())
-	_, port, err := net.SplitHostPort(a.Addr().String())
-	require.NoError(f, err)
-	require.NotEqual(f, "0", port)
-}
-
-func addressInUse(f *fixture) {
-	l := f.listen()
-	_, err := f.net.Listen(f.Context(), "tcp", l.Addr().String())
-	require.Error(f, err)
-	require.NoError(f, l.Close())
-	again, err := f.net.Listen(f.Context(), "tcp", l.Addr().String())
-	require.NoError(f, err)
-	require.NoError(f, again.Close())
-}
-
-func refused(f *fixture) {
-	l := f.listen()
-	require.NoError(f, l.Close())
-	_, err := f.net.DialContext(f.Context(), "tcp", l.Addr().String())
-	var op *net.OpError
-	require.ErrorAs(f, err, &op)
-	require.Equal(f, "dial", op.Op)
-}
-
-func dialContext(f *fixture) {
-	l := f.listen()
-	ctx, cancel := context.WithCancel(f.Context())
-	cancel()
-	_, err := f.net.DialContext(ctx, "tcp", l.Addr().String())
-	require.Error(f, err)
-}
-
-func acceptEnds(f *fixture) {
-	l := f.listen()
-	var wg sync.WaitGroup
-	var err error
-	wg.Go(func() { _, err = l.Accept() })
-	require.NoError(f, l.Close())
-	wg.Wait()
-	require.ErrorIs(f, err, net.ErrClosed)
-	_, err = l.Accept()
-	require.ErrorIs(f, err, net.ErrClosed)
-}
-
-func eofAfterData(f *fixture) {
-	near, far := f.pair()
-	_, err := near.Write([]byte("last words"))
-	require.NoError(f, err)
-	require.NoError(f, near.Close())
-	got, err := io.ReadAll(far)
-	require.NoError(f, err)
-	require.Equal(f, "last words", string(got))
-}
-
-func ownClose(f *fixture) {
-	near, _ := f.pair()
-	var wg sync.WaitGroup
-	var pending error
-	wg.Go(func() { _, pending = near.Read(make([]byte, 1)) })
-	require.NoError(f, near.Close())
-	wg.Wait()
-	require.ErrorIs(f, pending, net.ErrClosed)
-	_, err := near.Write([]byte("x"))
-	require.ErrorIs(f, err, net.ErrClosed)
-	require.ErrorIs(f, near.Close(), net.ErrClosed)
-}
-
-func peerGone(f *fixture) {
-	near, far := f.pair()
-	require.NoError(f, far.Close())
-	chunk := make([]byte, 64<<10)
-	for range 1000 {
-		if _, err := near.Write(chunk); err != nil {
-			var op *net.OpError
-			require.ErrorAs(f, err, &op)
-			return
-		}
-	}
-	f.Fatal("64 MB were written to a closed peer")
-}
-
-func readDeadline(f *fixture) {
-	near, far := f.pair()
-	require.NoError(f, near.SetReadDeadline(time.Now().Add(10*time.Millisecond)))
-	_, err := near.Read(make([]byte, 1))
-	require.ErrorIs(f, err, os.ErrDeadlineExceeded)
-	var ne net.Error
-	require.ErrorAs(f, err, &ne)
-	require.True(f, ne.Timeout())
-
-	require.NoError(f, near.SetReadDeadline(time.Time{}))
-	_, err = far.Write([]byte("x"))
-	require.NoError(f, err)
-	_, err = near.Read(make([]byte, 1))
-	require.NoError(f, err)
-}
-
-func writeDeadline(f *fixture) {
-	near, _ := f.pair()
-	require.NoError(f, near.SetWriteDeadline(time.Now().Add(20*time.Millisecond)))
-	chunk := make([]byte, 1<<20)
-	for range 1000 {
-		_, err := near.Write(chunk)
-		if err != nil {
-			require.ErrorIs(f, err, os.ErrDeadlineExceeded)
-			return
-		}
-	}
-	f.Fatal("1 GB was written that nobody read")
-}
-
-func atomicWrites(f *fixture) {
-	near, far := f.pair()
-	const writers, each, size = 4, 50, 3000
-	var wg sync.WaitGroup
-	for w := range writers {
-		wg.Go(func() {
-			frame := bytes.Repeat([]byte{byte(w)}, size)
-			for i := range each {
-				binary.BigEndian.PutUint32(frame, uint32(i))
-				if _, err := near.Write(frame); err != nil {
-					f.Errorf("write: %v", err)
-					return
-				}
+			if err := r.check(t.Context(), n, host); err != nil {
+				t.Error(err)
 			}
 		})
 	}
-	next := make(map[byte]uint32)
-	frame := make([]byte, size)
-	for range writers * each {
-		_, err := io.ReadFull(far, frame)
-		require.NoError(f, err)
-		w := frame[4]
-		require.Equal(f, bytes.Repeat([]byte{w}, size-4), frame[4:])
-		require.Equal(f, next[w], binary.BigEndian.Uint32(frame))
-		next[w]++
+}
+
+type rule struct {
+	name string
+	why  string
+	test func(*fixture)
+}
+
+// check runs the rule on a goroutine of its own, which it leaves behind if the transport blocks it for good.
+func (r rule) check(ctx context.Context, n Network, host string) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	f := &fixture{ctx: ctx, net: n, address: net.JoinHostPort(host, "0")}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		defer f.closeAll()
+		r.test(f)
+	}()
+
+	select {
+	case <-done:
+		return f.err()
+	case <-time.After(ruleTimeMax):
+		defer func() { go f.closeAll() }() // may unblock the rule, whose further failures say nothing
+		return errors.Join(f.err(), fmt.Errorf("a call on the transport still blocks after %v", ruleTimeMax))
 	}
-	wg.Wait()
-	require.False(f, errors.Is(near.SetDeadline(time.Time{}), net.ErrClosed))
+}
+
+// fixture is one run of a rule. It stands in for a testing.T, which a rule that is left behind must not use.
+type fixture struct {
+	ctx     context.Context
+	net     Network
+	address string
+
+	mu       sync.Mutex
+	failures []error
+	opened   []io.Closer
+}
+
+// Errorf implements require.TestingT.
+func (f *fixture) Errorf(format string, args ...any) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.failures = append(f.failures, fmt.Errorf(format, args...))
+}
+
+// FailNow implements require.TestingT. It ends the calling goroutine.
+func (f *fixture) FailNow() { runtime.Goexit() }
+
+func (f *fixture) err() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return errors.Join(f.failures...)
+}
+
+func (f *fixture) closeAtEnd(c io.Closer) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.opened = append(f.opened, c)
+}
+
+func (f *fixture) closeAll() {
+	f.mu.Lock()
+	opened := f.opened
+	f.opened = nil
+	f.mu.Unlock()
+	for _, c := range slices.Backward(opened) {
+		_ = c.Close() // the rule may have closed it
+	}
+}
+
+func (f *fixture) listen(ctx context.Context, address string) net.Listener {
+	l, err := f.net.Listen(ctx, "tcp", address)
+	require.NoError(f, err)
+	f.closeAtEnd(l)
+	return l
+}
+
+// connect returns both ends of a new connection to l. near has dialed with ctx.
+func (f *fixture) connect(ctx context.Context, l net.Listener) (near, far net.Conn) {
+	near, err := f.net.DialContext(ctx, "tcp", l.Addr().String())
+	require.NoError(f, err)
+	f.closeAtEnd(near)
+	far, err = l.Accept()
+	require.NoError(f, err)
+	f.closeAtEnd(far)
+	return near, far
+}
+
+func (f *fixture) pair() (near, far net.Conn) { return f.connect(f.ctx, f.listen(f.ctx, f.address)) }
+
+// exchange requires that a byte passes each way.
+func (f *fixture) exchange(near, far net.Conn) {
+	for _, way := range [][2]net.Conn{{far, near}, {near, far}} {
+		_, err := way[0].Write([]byte("x"))
+		require.NoError(f, err)
+		_, err = io.ReadFull(way[1], make([]byte, 1))
+		require.NoError(f, err)
+	}
+}
+
+// settleTime is given to something that the transport does in the background, or to a call that is meant to block. If
+// it is too short on a busy machine, a rule tests less, but does not fail.
+const settleTime = 50 * time.Millisecond
+
+// begin starts a call that is meant to block, and returns a function that waits for its error.
+func begin(call func() error) (wait func() error) {
+	result := make(chan error, 1)
+	go func() { result <- call() }()
+	time.Sleep(settleTime)
+	return func() error { return <-result }
+}
+
+func beginRead(c net.Conn) (wait func() error) {
+	return begin(func() error {
+		_, err := c.Read(make([]byte, 1))
+		return err
+	})
+}
+
+// beginFlood writes until that fails. It returns nil instead of an error once it has written 1 GB.
+func beginFlood(c net.Conn) (wait func() error) {
+	return begin(func() error {
+		chunk := make([]byte, 1<<20)
+		for range 1000 {
+			if _, err := c.Write(chunk); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
 }
