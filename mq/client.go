@@ -96,13 +96,9 @@ type Client struct {
 	// The following fields are shared by the client's queues.
 
 	// inboxes has an *inbox, which receives the replies, for each topic that Request was called with.
-	inboxes sync.Map
-	// isolationGate is set while a receiver handles messages that are suspected of crashing the program, and so must
-	// run alone (queue_isolation.go).
-	isolationGate atomic.Pointer[isolationGate]
-	// handedOut counts the messages that receivers have given to the program, and that are not yet acknowledged or
-	// released. It leaves out forwarding receivers, which pass messages on to the peers of a gateway.
-	handedOut atomic.Int64
+	inboxes     sync.Map
+	started     time.Time   // see uptime
+	runsLastTry atomic.Bool // a receiver is fetching or running a suspect's last try (queue_last_try.go)
 	// unforwardedBytes is the size of the messages that forwarding receivers have fetched, and not yet handed out.
 	unforwardedBytes *fetchlimit.Limit
 	senderChecks     senderChecks // background checks that warn if, say, a queue has no receiver
@@ -161,7 +157,7 @@ func connect(ctx context.Context, cfg ClientConfig, lifeToken string) (*Client, 
 	}
 	var stopLog func()
 	cfg.Logger, stopLog = loglimit.Wrap(cfg.Logger)
-	c := &Client{cfg: cfg, closing: newCloseState(), stopLog: stopLog, unforwardedBytes: fetchlimit.FromContext(ctx)}
+	c := &Client{cfg: cfg, closing: newCloseState(), stopLog: stopLog, started: time.Now(), unforwardedBytes: fetchlimit.FromContext(ctx)}
 	c.loops.log = cfg.Logger
 	c.alerts.Logger = cfg.Logger
 	c.alerts.usesDefaultLogger = loglimit.IsDefault(cfg.Logger)

@@ -2,9 +2,7 @@ package mq
 
 import (
 	"context"
-	"maps"
 	"net"
-	"slices"
 	"testing"
 	"time"
 
@@ -19,10 +17,8 @@ import (
 
 const (
 	GuaranteesCheckAfter = guaranteesCheckAfter
-	HandlersWaitMax      = handlersWaitMax
 	MessageBytesMax      = messageBytesMax
 	NonLeaderWait        = nonLeaderWait
-	OthersPause          = othersPause
 	RequestBytesMax      = requestBytesMax
 	ResponderGrace       = responderGrace
 	SessionTick          = sessionTick
@@ -61,12 +57,6 @@ func (p *Producer) TopicCount() int { return hashtrie.Len(p.topics.Load().byName
 
 func (p *Producer) SendAnySize(ctx context.Context, r *Record) error { return p.sendAnySize(ctx, r) }
 
-// AsJobQueue marks a configuration as JobQueue does, and changes none of its exported fields.
-func (c QueueConfig) AsJobQueue() QueueConfig {
-	c.jobQueue = true
-	return c
-}
-
 func (q *Queue) Producer() *Producer                            { return q.producer }
 func (q *Queue) ActiveSends() int                               { return int(q.activeSends.Load()) }
 func (q *Queue) CountLevels(ctx context.Context, known int) int { return q.countLevels(ctx, known) }
@@ -95,16 +85,6 @@ func (m *Message) LockDuration() time.Duration { return m.lease.session.lockDura
 func (m *Message) SetDeliveriesMax(n int32)    { m.lease.session.r.deliveriesMax.Store(n) }
 func (m *Message) BreakConnection()            { m.lease.session.breakConnection() }
 
-func (m *Message) BreakAllConnections() {
-	r := m.lease.session.r
-	r.mu.Lock()
-	sessions := slices.Collect(maps.Values(m.lease.member.sessions))
-	r.mu.Unlock()
-	for _, s := range sessions {
-		s.breakConnection()
-	}
-}
-
 func (s *shareSession) breakConnection() {
 	s.r.mu.Lock()
 	conn := s.conn
@@ -117,13 +97,6 @@ func (m *Message) PrefetchedBySession() int {
 	s.r.mu.Lock()
 	defer s.r.mu.Unlock()
 	return s.awaitingHandler
-}
-
-func (m *Message) PrefetchedByMember() int {
-	member := m.lease.member
-	member.r.mu.Lock()
-	defer member.r.mu.Unlock()
-	return member.awaitingHandler
 }
 
 func (m *Message) SwapSendsNotices(sends bool) (before bool) {

@@ -99,8 +99,8 @@ type QueueConfig struct {
 	// it has no message. Negative: the brokers are asked at once. 0: the loop waits without limit. Receive fails if
 	// WaitMax is set.
 	WaitMax time.Duration
-	// IgnoreSuspects makes a receiver take the messages that were in flight during crashes like any others, not one at
-	// a time, and count each delivery that a crash cuts short. It suits a receiver that only passes messages on.
+	// IgnoreSuspects makes a receiver take the messages that were in flight during crashes like any others, without a
+	// wait, and count each delivery that a crash cuts short. It suits a receiver that only passes messages on.
 	IgnoreSuspects bool
 
 	jobQueue bool // JobQueue has made this configuration

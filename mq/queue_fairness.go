@@ -7,7 +7,7 @@ import (
 )
 
 // A retry is a failed message whose backoff is over. A flood of retries must not starve new messages, nor the reverse,
-// so within a priority the two kinds get equal shares of the handlers' time.
+// so within a priority the two kinds get equal shares of the handlers' time. Only the beginning of a long job counts.
 //
 // A receiver (s.r) has a member for each priority, and a member has a session for each broker. The member's
 // share.Balance measures the time that each kind has had. Each fetch then tells its broker what to prefer:
@@ -31,9 +31,6 @@ type supply struct {
 // preferenceLocked returns the preference of the fetch that the session is about to send, and how long that fetch may
 // wait at most.
 func (s *shareSession) preferenceLocked() (_ share.Preference, waitMax time.Duration) {
-	if s.r.isolation.active { // the receiver is running messages that may have caused a crash
-		return share.InTurn, 0
-	}
 	prefers := s.member.balance.Preference()
 	if prefers != share.NewFirst {
 		return prefers, idleLongPollWait
@@ -102,6 +99,14 @@ func (s *shareSession) balanceAfterFetchLocked(call *shareCall, result *fetchRes
 		// The time that idle handlers have spent on this fetch is charged to the kind that it has brought.
 		took := min(s.r.q.c.running().Since(call.sentAt), sessionTick) // beyond that, the fetch has waited for messages
 		s.member.balance.Waited(gotRetries, int64(s.r.idleHandlers)*took.Microseconds())
+	}
+}
+
+// endChargeLocked takes a handed-out message out of the balance once it has run for share.ChargeMax.
+func (l *lease) endChargeLocked(now time.Time) {
+	if l.state == leaseHandedOut && !l.chargeEnded && now.Sub(l.handedOutAt) >= share.ChargeMax*time.Microsecond {
+		l.chargeEnded = true
+		l.member.balance.Running(l.retry, -1)
 	}
 }
 

@@ -22,7 +22,8 @@ const (
 	StateBlocked MessageState = "blocked"
 	// StateRunning is that of a message that a receiver is handling, or has fetched ahead.
 	StateRunning MessageState = "running"
-	// StateRetrying is that of a message that has failed or was postponed, and comes again at its DeliverAt.
+	// StateRetrying is that of a message that has failed or was postponed, and comes again at its DeliverAt. A message
+	// that waits because of crashes has it too. Its Reason says so, and its DeliverAt holds if the receivers live on.
 	StateRetrying MessageState = "retrying"
 	// StateCancelled is that of a cancelled message until its handler, or those before it with its key, are done.
 	StateCancelled MessageState = "cancelled"

@@ -40,8 +40,7 @@ func (r *receiver) watchHandlersLocked(now time.Time) {
 		return
 	}
 
-	// During isolation, a message that may have caused a crash runs alone, so idle handlers get nothing.
-	takesNoMore := allSlow && (r.idleHandlers == 0 || r.isolation.active)
+	takesNoMore := allSlow && r.idleHandlers == 0
 	r.wg.Go(func() { r.warnOfSlowHandler(oldest, age, takesNoMore) }) // cannot race with wg.Wait: the caller counts in wg
 }
 

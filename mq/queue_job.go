@@ -19,8 +19,9 @@ import (
 // becomes a dead letter in "dlq." + name, where it waits for [Queue.Redrive] or [Queue.DropLetters]. The queue turns
 // the retention of these topics off, unless a topic has its own setting. So without DeleteFinished it keeps all jobs.
 //
-// A job that keeps ending its process becomes a dead letter after three crashes during which no other handler of the
-// Client ran. That takes five starts, or up to ten if the job crashes late and the client's other queues are busy.
+// A job that keeps ending its process becomes a dead letter at the seventh crash. From the second on, it first waits
+// until a Client has run without a crash for 5 s, then 30 s, 2, 10 and 30 minutes, while other jobs go on. So a crash
+// loop or hot reloads cost no job. A process that keeps dying after more than half an hour can cost a long one.
 //
 // Redriven and dropped letters are deleted up to the oldest one that is still open, unless anything else uses their
 // topic. The topic's setting queue.delete.letters=false keeps them.
@@ -37,15 +38,6 @@ func JobQueue(name string) QueueConfig {
 		RetryBackoffMax: 10 * time.Minute,
 		jobQueue:        true,
 	}
-}
-
-// crashesMax returns after how many crashes a message becomes a dead letter, whatever DeliveriesMax allows. Only
-// crashes during which no other handler ran count.
-func (cfg *QueueConfig) crashesMax() uint8 {
-	if !cfg.jobQueue {
-		return share.NoCrashLimit
-	}
-	return 3
 }
 
 // kafkaDeliveriesMax is the highest DeliveriesMax that Apache Kafka allows by default.

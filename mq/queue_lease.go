@@ -48,14 +48,11 @@ type lease struct {
 	lock       share.Lock    // identifies the delivery to a new leader
 	id         string        // Message.ID, for the log
 	deliveries int
-
-	// A message that was in flight during crashes is a suspect, and may have to run alone (queue_isolation.go).
-	crashes      share.Crashes
-	savedCompany share.Company // whether the broker has saved that the message runs alone; 0: not known
+	crashes    share.Crashes
 
 	// In its first three states the lease is in session.leases, unless it is orphaned.
 	state    leaseState
-	orphaned bool  // it waits for a new leader to grant the lock again, which is to reclaim it (queue_reclaim.go)
+	orphaned bool  // it waits for a leader to grant the lock again, which is to reclaim it (queue_reclaim.go)
 	size     int32 // its bytes in a gateway's prefetch limit, Client.unforwardedBytes, while in leaseFetched
 
 	lockedAt    time.Time // roughly when the broker granted or renewed the lock
@@ -64,12 +61,14 @@ type lease struct {
 
 	// What the broker has said:
 	retry         bool // the message was released before, and comes again after a wait
+	lastTry       bool // it is the one last try that the client runs (queue_last_try.go)
 	cancelled     bool // somebody has cancelled the message, so the broker finishes it whatever its verdict
 	acceptMayWait bool // the accept may be held back, and sent with later verdicts
 
 	// What has happened in the client:
 	renewalPending   bool // a renewal is queued or in flight
 	waitedAtLastTick bool // leaseFetched: the message has waited since the session's last tick
+	chargeEnded      bool // leaseHandedOut: it has run for long, and is no longer in the member's balance
 	bodyReturned     bool // leaseHandedOut: the body of the program's loop over Queue.Messages has returned
 	releaseUncounted bool // leaseBackoff: the release at retryAt uses up no delivery
 
@@ -95,6 +94,9 @@ func (l *lease) handOutLocked() bool {
 	l.ctx.Context = r.ctx
 	if r.q.cfg.HandlerTimeout > 0 {
 		l.limitTime()
+	}
+	if l.lastTry {
+		l.logLastTry()
 	}
 	return true
 }
@@ -181,6 +183,7 @@ func (l *lease) loseLocked() {
 // endLocked moves the lease to leaseSettled or leaseLost, and removes it from its session.
 func (l *lease) endLocked(state leaseState) {
 	l.setStateLocked(state)
+	l.endLastTryLocked()
 	if l.orphaned {
 		return
 	}
@@ -212,10 +215,9 @@ func (l *lease) addToCountsLocked(n int) {
 		s.member.awaitingHandler += n
 		s.supply.fetchedRetries += n * btoi(l.retry)
 	case leaseHandedOut:
-		s.member.balance.Running(l.retry, n) // counts running retries and new messages apart
 		s.r.handedOut += n
-		if !s.r.q.cfg.onlyForwards() { // a gateway's receiver runs no jobs
-			s.r.q.c.handedOut.Add(int64(n))
+		if !l.chargeEnded {
+			s.member.balance.Running(l.retry, n) // counts running retries and new messages apart
 		}
 	case leaseBackoff:
 		s.backingOff += n
@@ -224,12 +226,13 @@ func (l *lease) addToCountsLocked(n int) {
 
 // tickLocked expires, releases or renews the lock when that is due.
 func (l *lease) tickLocked(now time.Time) {
+	l.endChargeLocked(now)
 	switch {
 	case l.aboutToExpire(now):
 		l.expireLocked(now)
 	case l.state == leaseBackoff && !now.Before(l.retryAt):
 		l.queueVerdictLocked(verdict{kind: share.Release, Remark: share.Remark{Untouched: l.releaseUncounted}})
-	case l.awaitsHandlerLocked() && l.member.r.onVivarium && now.Sub(l.lockedAt) >= min(l.session.lockDuration/3, fetchedWaitMax):
+	case l.state == leaseFetched && l.member.r.onVivarium && now.Sub(l.lockedAt) >= min(l.session.lockDuration/3, fetchedWaitMax):
 		// Stuck handlers must not keep the message from other receivers forever. It is not given back to Apache Kafka,
 		// which would count that as a delivery.
 		l.member.r.handlersStalled = true // stops fetching until a handler is free
@@ -252,13 +255,6 @@ func (l *lease) expireLocked(now time.Time) {
 		release := verdict{kind: share.Release, Remark: remark, failedLease: l, failure: errUnsettled}
 		l.session.verdicts = append(l.session.verdicts, l.address(release))
 	}
-}
-
-// awaitsHandlerLocked reports whether the message would start if a handler were idle. A suspect that is to run
-// alone would not, until the receiver allows it.
-func (l *lease) awaitsHandlerLocked() bool {
-	iso := &l.member.r.isolation
-	return l.state == leaseFetched && (l != iso.suspect || iso.run.mayStart)
 }
 
 // renewLocked queues a renewal, which travels as a kind of verdict. No other renewal may be under way.

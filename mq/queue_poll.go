@@ -68,11 +68,6 @@ func (r *receiver) endEmptyCheckLocked() {
 
 // foundEmptyLocked reports whether a check that has begun shows that the loop can get no message now.
 func (r *receiver) foundEmptyLocked() bool {
-	if r.isolation.active {
-		// In an isolation, a message that may have crashed the process runs alone. It is fetched only after the loop
-		// has settled its other messages, so a loop that still holds some must not wait for it.
-		return r.handedOut > 0
-	}
 	return !slices.ContainsFunc(r.members, func(m *shareMember) bool { return !m.topicEmptyLocked() })
 }
 

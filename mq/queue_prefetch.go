@@ -99,9 +99,6 @@ func (s *shareSession) inFlightLocked() int { return len(s.leases) - s.backingOf
 //	set           its unused part, up to the demand  its unused part
 func (s *shareSession) budgetLocked() int {
 	r := s.r
-	if r.isolation.active { // only suspects are fetched, one at a time: messages that may have crashed a process
-		return btoi(s.mayFetchSuspectLocked())
-	}
 	if !s.mayFetchLocked() {
 		return 0
 	}
@@ -159,7 +156,7 @@ func (s *shareSession) mayFetchLocked() bool {
 // turn. A turn lasts until the response, or for one sessionTick, and then goes to the session that has waited longest.
 func (s *shareSession) fetchSizeLocked() int {
 	budget := s.budgetLocked()
-	if s.r.prefetchLimitLocked() > 0 || s.r.isolation.active { // the sessions take no turns
+	if s.r.prefetchLimitLocked() > 0 { // the sessions take no turns
 		return budget
 	}
 	if s.pendingFetch == nil && len(s.assigned) > 0 && s.member.demandLocked() <= 0 {
@@ -212,15 +209,15 @@ func (m *shareMember) awaitsResponseLocked() bool {
 	return false
 }
 
-// unwantedFetchLocked reports whether the fetch in flight should be ended, so that idle receivers get the next message
-// or the check for an empty queue can begin.
+// unwantedFetchLocked reports whether the fetch in flight should be ended, so that idle receivers get the next
+// message, the check for an empty queue can begin, or a last try can be fetched.
 func (s *shareSession) unwantedFetchLocked() bool {
-	// The fetch stays if it is being ended already, goes to Apache Kafka, or is the one that fetches a suspect.
-	if s.pendingFetch.interrupted || !s.r.onVivarium || s.r.isolation.fetcher == s {
+	// The fetch stays if it is being ended already, goes to Apache Kafka, or does not wait anyway.
+	if s.pendingFetch.interrupted || !s.r.onVivarium || s.fetchesLastTry {
 		return false
 	}
 	predatesEmptyCheck := s.lastFetch < s.r.emptyCheck.firstFetch // the check counts only fetches sent after it began
-	if s.r.stopped() || s.r.isolation.active || predatesEmptyCheck {
+	if s.r.stopped() || s.lastTryDueLocked() || predatesEmptyCheck {
 		return true
 	}
 	return s.r.prefetchLimitLocked() == 0 && s.member.demandLocked() <= 0

@@ -46,11 +46,12 @@ import (
 // context's error or ErrClosed. To let running handlers finish, keep ctx alive and call Client.Shutdown, after which
 // Receive returns nil, or Queue.Shutdown.
 //
-// Messages that were in flight twice when a receiver or a broker ended without warning run one at a time afterwards.
-// If the process ends again, such a delivery counts only if no other handler of the Client was running. So a message
-// that keeps ending the process is given up, and no other.
+// A message that was in flight during several crashes waits before it runs again, and no other message waits for it
+// but those of its key. If its process keeps ending, it is given up: see JobQueue. In any other queue it waits 5 s, and
+// each crash after the second counts as a delivery, even if the process has died for a reason of its own.
 //
-// A running handler keeps its message when the partition gets another leader, if the receiver reaches that within 5 s.
+// A running handler keeps its message when its connection breaks or the partition gets another leader, if the receiver
+// reaches the leader within 5 s.
 //
 // Receive survives broker failures, and logs those that last. When ctx ends it waits for the handlers, takes up to 2 s
 // to send their verdicts, and returns nil. Errors: ErrClosed, errors.ErrUnsupported, and permanent errors such as
@@ -182,7 +183,6 @@ type receiver struct {
 	sessionCount    int
 	fetchCount      int        // of all sessions; it gives each fetch its number
 	emptyCheck      emptyCheck // finds out for QueueConfig.WaitMax whether the queue is empty
-	isolation       isolation  // runs messages that may have crashed a process alone; see nextMemberLocked
 	pace            share.Pace // measures the handlers' speed, to size the prefetch
 	started         time.Time  // the origin of pace's clock
 	failureWarnedAt time.Time  // when a handler's failure was last logged as a warning
@@ -285,8 +285,7 @@ func (r *receiver) next(previous *lease) (*lease, error) {
 			r.unsettledErrs = r.unsettledErrs[1:]
 			return nil, err
 		}
-		// A handler is free, so fetching resumes, unless another receiver has paused this one (see nextMemberLocked).
-		if r.handlersStalled && !r.pausedForOtherIsolation() {
+		if r.handlersStalled { // a handler is free, so fetching resumes
 			r.handlersStalled = false
 			r.routeLocked() // wakes the sessions
 		}
@@ -295,7 +294,6 @@ func (r *receiver) next(previous *lease) (*lease, error) {
 			r.wakeHandlers.Wait()
 			continue
 		}
-		r.isolation.stuck = false // a handler asks for a message, so not all of them hang
 		m := r.nextMemberLocked()
 		if m == nil {
 			if queueEmpty := r.advanceEmptyCheckLocked(); queueEmpty {
@@ -334,20 +332,7 @@ func (r *receiver) waitLocked() {
 }
 
 // nextMemberLocked returns the member whose message is next, or nil if none is ready or a higher priority is expected.
-//
-// A message that may have crashed a process is a "suspect". During an "isolation" a receiver runs only suspects, one at
-// a time, and the Client's isolationGate holds back its other receivers (queue_isolation.go).
 func (r *receiver) nextMemberLocked() *shareMember {
-	if r.isolation.active {
-		if l := r.isolation.suspect; l != nil && l.awaitsHandlerLocked() {
-			return l.member
-		}
-		return nil
-	}
-	if !r.passesIsolationGateLocked() {
-		return nil
-	}
-
 	// One bit for each priority, from the lowest up: it has a fetched message, or is likely to get one soon.
 	var ready, expected uint
 	for level, m := range r.members {
@@ -471,9 +456,6 @@ func (r *receiver) end() error {
 
 	r.wg.Wait()
 	r.cancelNet()
-	if r.isolation.active {
-		r.q.c.isolationGate.Store(nil) // lets the Client's other receivers go on
-	}
 
 	for _, m := range r.members {
 		r.q.c.pool.CloseClass(m.class) // the member's connections

@@ -6,10 +6,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"runtime"
-	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -33,7 +31,7 @@ type crashingProgram struct {
 	disk    *vfs.Mem
 
 	mu      sync.Mutex
-	starts  []string // of the poison, as "count/handlers running"
+	starts  []string // the poison's Deliveries
 	handled map[string]bool
 }
 
@@ -49,25 +47,20 @@ func (p *crashingProgram) live(t *testing.T, first func(t *harness.QueueTest)) (
 		if first != nil {
 			first(t)
 		}
-		ctx, cancel := context.WithTimeout(ctx, 8*time.Second)
+		ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 		defer cancel()
-		running := 0
 		handle := func(_ context.Context, m *mq.Message) error {
-			p.mu.Lock()
-			running++
-			p.mu.Unlock()
 			t.Pass(60 * time.Millisecond)
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			switch {
 			case p.disk != disk:
 			case string(m.Value) == "poison":
-				p.disk, p.starts = disk.CrashClone(rand.New(rand.NewPCG(1, 1))), append(p.starts, fmt.Sprintf("%d/%d", m.Deliveries, running))
+				p.disk, p.starts = disk.CrashClone(rand.New(rand.NewPCG(1, 1))), append(p.starts, fmt.Sprint(m.Deliveries))
 				cancel()
 			default:
 				p.handled[string(m.Value)] = true
 			}
-			running--
 			return nil
 		}
 		var wg sync.WaitGroup
@@ -100,13 +93,12 @@ func TestJobThatEndsTheProcessIsGivenUp(t *testing.T) {
 		p      *crashingProgram
 		starts string
 	}{
-		"one handler":  {&crashingProgram{cfg: mq.QueueConfig{DeliveriesMax: 2, InFlightMax: 10}}, "1/1 2/1"},
-		"one delivery": {&crashingProgram{cfg: mq.QueueConfig{DeliveriesMax: 1, Concurrency: 8, Priorities: 2}}, "1/1"},
-		"ordered":      {&crashingProgram{cfg: mq.QueueConfig{DeliveriesMax: 2, Concurrency: 8, OrderByKey: true}}, "1/1 2/1"},
-		"Messages":     {&crashingProgram{cfg: mq.QueueConfig{DeliveriesMax: 2, Concurrency: 3}, iterate: true}, "1/1 2/1"},
-		"durable":      {&crashingProgram{cfg: mq.QueueConfig{DeliveriesMax: 1, Concurrency: 8, DurableLocks: true, LockDuration: time.Second}}, "1/1"},
-		"job queue":    {&crashingProgram{cfg: mq.QueueConfig{DeliveriesMax: 150, Concurrency: 8}.AsJobQueue()}, "1/1 2/1 3/1"},
-		"two queues":   {&crashingProgram{cfg: mq.QueueConfig{DeliveriesMax: 2, Concurrency: 4}, queues: []string{"returns"}}, ""},
+		"one handler":  {&crashingProgram{cfg: mq.QueueConfig{DeliveriesMax: 2, InFlightMax: 10}}, "1 2"},
+		"one delivery": {&crashingProgram{cfg: mq.QueueConfig{DeliveriesMax: 1, Concurrency: 8, Priorities: 2}}, "1"},
+		"ordered":      {&crashingProgram{cfg: mq.QueueConfig{DeliveriesMax: 2, Concurrency: 8, OrderByKey: true}}, "1 2"},
+		"Messages":     {&crashingProgram{cfg: mq.QueueConfig{DeliveriesMax: 2, Concurrency: 3}, iterate: true}, "1 2"},
+		"durable":      {&crashingProgram{cfg: mq.QueueConfig{DeliveriesMax: 1, Concurrency: 8, DurableLocks: true, LockDuration: time.Second}}, "1"},
+		"two queues":   {&crashingProgram{cfg: mq.QueueConfig{DeliveriesMax: 2, Concurrency: 4}, queues: []string{"returns"}}, "1 2"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			const jobs = 30
@@ -125,108 +117,17 @@ func TestJobThatEndsTheProcessIsGivenUp(t *testing.T) {
 					}
 				}
 			})
-			crashes := share.CrashesToIsolate + min(p.cfg.DeliveriesMax, 3)
+			crashes := share.CrashesToWait + p.cfg.DeliveriesMax
 			for range crashes {
 				require.Empty(t, dead)
 				dead = p.live(t, nil)
 			}
 			require.Equal(t, []string{"poison: " + share.ReasonCrashed}, dead, p.starts)
 			require.Len(t, p.starts, crashes)
-			require.True(t, c.starts == "" || c.starts == strings.Join(p.starts[share.CrashesToIsolate:], " "), p.starts)
+			require.Equal(t, c.starts, strings.Join(p.starts[share.CrashesToWait:], " "))
 			require.Len(t, p.handled, jobs*len(p.queues)-1)
 		})
 	}
-}
-
-func TestJobThatEndsItsWorkerTakesNoNeighbour(t *testing.T) {
-	harness.WithQueues(t, 3, func(t *harness.QueueTest) {
-		send, q := t.Spread(), t.Queue(mq.QueueConfig{DeliveriesMax: 2, DeadLetters: "dead", InFlightMax: 10})
-		for partition := range 3 {
-			send(partition, 2)
-		}
-		var starts []int
-		got := t.Receive(q, 5*time.Second, func(ctx context.Context, m *mq.Message) error {
-			if m.Partition != 1 || m.Offset != 0 {
-				return nil
-			}
-			t.Pass(50 * time.Millisecond)
-			require.True(t, len(starts) < share.CrashesToIsolate || m.PrefetchedByMember() == 0, "a message is fetched behind a suspect")
-			starts = append(starts, m.Deliveries)
-			m.BreakAllConnections()
-			<-ctx.Done()
-			t.Pass(time.Millisecond) // until the other sessions have ended too, as they do with a process
-			return nil
-		})
-		require.Equal(t, []int{1, 1, 1, 2}, starts)
-		slices.Sort(got)
-		require.Equal(t, strings.Fields("0/1 0/1 1/1 1/1 1/1 1/1 1/2 2/1 2/1"), got)
-		require.Len(t, t.Records("dead"), 1)
-	})
-}
-
-// makeSuspect sends a message to a queue, and leaves it a suspect that must run alone.
-func makeSuspect(t *harness.QueueTest, q *mq.Queue) {
-	require.NoError(t, q.Send(t.Ctx, &mq.Message{Value: []byte("suspect")}))
-	ctx, cancel := context.WithCancel(t.Ctx)
-	defer cancel()
-	require.NoError(t, q.Receive(ctx, func(ctx context.Context, m *mq.Message) error {
-		m.BreakConnection()
-		<-ctx.Done()
-		if m.Suspect {
-			cancel()
-		}
-		return nil
-	}))
-}
-
-func TestSuspectRunsWithoutTheOtherQueuesOfItsClient(t *testing.T) {
-	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
-		q, other := t.Queue(mq.QueueConfig{}), t.Queue(mq.QueueConfig{Name: "returns", Topic: "returns"})
-		makeSuspect(t, q)
-		require.NoError(t, other.Send(t.Ctx, harness.Numbered(100)...))
-		var running, begun atomic.Int32
-		t.BeginHandling(other, func(context.Context, *mq.Message) error {
-			begun.Add(1)
-			running.Add(1)
-			defer running.Add(-1)
-			testwait.Sleep(300 * time.Millisecond)
-			return nil
-		})
-		var company, during, later int32
-		require.Equal(t, []string{"suspect/1"}, t.Receive(q, 2*mq.OthersPause, func(context.Context, *mq.Message) error {
-			company, during = running.Load(), -begun.Load()
-			t.Pass(mq.OthersPause / 2)
-			during += begun.Load()
-			later = -begun.Load()
-			t.Pass(mq.OthersPause)
-			later += begun.Load()
-			return nil
-		}))
-		require.Zero(t, company+during)
-		require.Positive(t, later, "the suspect's handler may wait for the other queue")
-	})
-}
-
-func TestStuckReceiverHoldsUpNoOtherQueuesSuspects(t *testing.T) {
-	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
-		q, other := t.Queue(mq.QueueConfig{WaitMax: -1}), t.Queue(mq.QueueConfig{Name: "returns", Topic: "returns"})
-		makeSuspect(t, other)
-		makeSuspect(t, t.Queue(mq.QueueConfig{}))
-		require.NoError(t, q.Send(t.Ctx, harness.Numbered(1)...))
-		var got []string
-		for m, err := range q.Messages(t.Ctx) {
-			if err != nil {
-				require.ErrorIs(t, err, mq.ErrNoMessage)
-				break
-			}
-			got = append(got, string(m.Value))
-			require.NoError(t, m.Settle(t.Ctx, nil))
-			if len(got) == 1 { // the loop's body goes on, within the isolation
-				require.Equal(t, []string{"suspect/1"}, t.Receive(other, mq.HandlersWaitMax+2*time.Second, nil))
-			}
-		}
-		require.Equal(t, []string{"suspect", "0"}, got)
-	})
 }
 
 func TestForwardingReceiversShareABoundOnFetchedBytes(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 
 // A partition's leader keeps the locks of delivered messages in memory. If it dies nine minutes into a job of ten, the
 // job should not have to run again. So the next leader reserves the message for a while, and the receiver reclaims the
-// lock there (share/reclaim.go).
+// lock there (share/reclaim.go). After a broken connection, the same leader reserves it.
 //
 // A receiver (r) has one member of the share group for each priority, and a member has one session for each broker. A
 // session holds leases, which are fetched messages with their locks, and verdicts, which are acknowledgements that the
@@ -304,8 +304,6 @@ func (s *shareSession) adoptLocked(o *orphan, lockedAt time.Time) {
 	}
 
 	l.orphaned = false
-	// A leader assumes that a reclaimed message runs beside others, until told otherwise (queue_isolation.go).
-	l.savedCompany = share.Accompanied
 	l.lock = o.lock
 	l.session = s
 	s.leases[l.leaseKey] = l

@@ -56,7 +56,6 @@ type shareSession struct {
 
 	// What the broker has reported:
 	sendsNotices bool // its responses describe the queue's state; those of Kafka and earlier releases do not
-	hasSuspects  bool // it has suspects: messages that may have caused a crash, and run alone (queue_isolation.go)
 	lockDuration time.Duration
 	clock        brokerClock // its time, by which messages expire
 	supply       supply      // whether it has new messages and retries (queue_fairness.go)
@@ -64,6 +63,7 @@ type shareSession struct {
 	sessionRequests // what has been sent (queue_session_send.go)
 	fetchPacing     // when to fetch (queue_prefetch.go)
 	verdictBatching // when to send verdicts (queue_verdict_batching.go)
+	lastTryState    // whether to fetch a suspect's last try (queue_last_try.go)
 }
 
 func newShareSession(m *shareMember, broker int32) *shareSession {
@@ -137,18 +137,12 @@ func (s *shareSession) resetLocked(cause error) {
 	s.pendingAck = nil
 	s.partitionsAtBroker = nil
 	s.backlogExpectedAt = time.Time{}
-	s.hasSuspects = false
-	s.mode = share.Plain // the mode of ordinary fetches, which do not single out suspects
-
-	// An isolation, in which the receiver runs suspects one at a time, must not wait for this session's lost fetch.
-	if s.r.isolation.fetcher == s {
-		s.r.isolation.fetcher = nil
-	}
-	s.r.advanceIsolationLocked()
+	s.mode = share.Plain // as in the broker's new session
+	s.forgetLastTryLocked()
 }
 
 // serve runs the session on one link, and returns nil after an orderly close. It closes the link, which makes the
-// broker release the remaining locks.
+// broker release or reserve the remaining locks.
 func (s *shareSession) serve(addr string) (err error) {
 	client := s.r.q.c
 	if _, known := client.cluster.View().Brokers[s.broker]; !known {
@@ -225,7 +219,7 @@ func (s *shareSession) idleLocked() bool {
 	longPolling := s.pendingFetch != nil && s.pendingFetch.wait == idleLongPollWait && !s.pendingFetch.interrupted
 	// Messages of other sessions count too: those that are ready for a handler, and those handed out to one.
 	hasWork := s.pendingAck != nil || len(s.leases)+len(s.member.ready)+s.r.handedOut != 0
-	needsTick := s.fetchingPausedLocked() || s.hasSuspects || s.r.isolation.active
+	needsTick := s.fetchingPausedLocked() || s.hasLastTry
 	return longPolling && !hasWork && !needsTick
 }
 
@@ -271,18 +265,15 @@ func (s *shareSession) tick() {
 	// Release the fetched messages that the handlers, at their present pace, will not take soon.
 	s.r.updatePaceLocked()
 	s.releaseSurplusLocked()
-	if s.hasSuspects || s.r.isolation.active {
-		s.r.advanceIsolationLocked()
-	}
 
 	// Forget the leases that no longer wait for a handler, and end the pauses of fetching.
 	s.member.ready = slices.DeleteFunc(s.member.ready, func(l *lease) bool { return l.state != leaseFetched })
 	s.pausedUntilTick = false
 	s.pausedForBusyHandlers = false
 
-	// An idle handler may be waiting for a higher priority, or for a suspect's turn. Those waits have time limits but
-	// no timers, so the handlers look again at each tick.
-	if len(s.member.ready) > 0 || s.r.handlersStalled || s.r.isolation.active {
+	// An idle handler may be waiting for a higher priority. That wait has a time limit but no timer, so the handlers
+	// look again at each tick.
+	if len(s.member.ready) > 0 || s.r.handlersStalled {
 		s.r.wakeHandlers.Broadcast()
 	}
 }

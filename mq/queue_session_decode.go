@@ -195,7 +195,7 @@ func (d *partitionDecoder) addLease(record *batch.Record) {
 	l.message.Partition = d.part.Index
 	l.message.Priority = l.member.priority
 	l.message.Deliveries = l.deliveries
-	l.message.Suspect = l.crashes > 0 // it was in flight when a receiver crashed
+	l.message.Suspect = l.crashes > 0
 }
 
 // skip adds a verdict on offsets that no handler gets, unless their range is empty.

@@ -1,7 +1,6 @@
 package mq
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -24,9 +23,6 @@ import (
 //
 // s.r is the receiver (one call of Receive or Messages), s.r.q its Queue, and s.r.q.c the Client. A receiver has one
 // group member for each priority (0 is the lowest), and a member has a session with each broker.
-//
-// A suspect is a message that was in flight during crashes. The receiver may isolate it: one session fetches only that
-// message, which then runs alone (queue_isolation.go).
 
 // handleResponse handles the call's response. It decodes the records before it takes the mutex.
 func (call *shareCall) handleResponse(body []byte, readErr error) {
@@ -121,21 +117,18 @@ func (s *shareSession) applyAckLocked(call *shareCall, acked *kmsg.ShareAcknowle
 	if acked.UnknownTags.Len() > 0 && len(refused) == 0 {
 		s.applyCancellationsLocked(wire.Tagged(&acked.UnknownTags, wire.CancelledTag))
 	}
-	if s.r.isolation.active {
-		s.r.advanceIsolationLocked()
-	}
 	return err
 }
 
 // applyNoticeLocked acts on a notice, in which a vivarium broker reports the delivery limit, a missing dead-letter
-// topic, and whether suspects wait. value is empty if the response has no notice.
+// topic, and whether a last try is ready. value is empty if the response has no notice.
 func (s *shareSession) applyNoticeLocked(value []byte) {
 	if len(value) == 0 {
 		return
 	}
 	n := share.ParseNotice(value)
 	s.sendsNotices = true
-	s.hasSuspects = s.hasSuspects || (n.Suspects && !s.r.q.cfg.IgnoreSuspects)
+	s.hasLastTry = s.hasLastTry || (n.Suspects && !s.r.q.cfg.IgnoreSuspects)
 	s.r.noteDeliveriesMax(int(n.DeliveriesMax))
 	if n.NoLetterTopic {
 		s.r.declareLettersAgain()
@@ -189,7 +182,6 @@ func (s *shareSession) confirmVerdictLocked(v *verdict, sentAt time.Time) {
 	v.finish(nil)
 	if l := v.renewedLease; l != nil && s.leases[l.leaseKey] == l {
 		l.lockedAt = sentAt
-		l.savedCompany = cmp.Or(v.Company, l.savedCompany) // whether the message runs alone, if the renewal has said so
 		l.renewalPending = false
 	}
 }
@@ -262,11 +254,13 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 		// The broker says for how long the session may collect accepts before it sends them.
 		s.acceptDelay = time.Duration(share.ParseNotice(result.notice).AcceptDelay) * time.Millisecond
 	}
+	if s.fetchesLastTry {
+		s.applyLastTryLocked(result)
+	}
 	s.member.ready = slices.Grow(s.member.ready, len(result.leases))
 	for i := range result.leases {
 		s.addLeaseLocked(&result.leases[i], call)
 	}
-	s.isolateAfterFetchLocked(result) // begins or goes on to run suspects alone
 
 	// 5. Decide when to fetch again.
 	s.paceAfterFetchLocked(call, len(result.leases), hadBacklog)
@@ -278,7 +272,7 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 // expectedBeforeFetch is s.backlogExpectedAt as it was before this response.
 func (s *shareSession) applyEmptyFetchLocked(call *shareCall, result *fetchResult, expectedBeforeFetch time.Time) {
 	if s.emptyCheckPendingLocked() && share.ParseNotice(result.notice).Reserved {
-		// A new leader reserves messages for their earlier holders. They may become free, so the session asks again.
+		// The leader reserves messages for their earlier holders. They may become free, so the session asks again.
 		s.pausedUntilTick = true
 		return
 	}
@@ -302,13 +296,13 @@ func (s *shareSession) applyEmptyFetchLocked(call *shareCall, result *fetchResul
 }
 
 // provesEmptyLocked reports whether a fetch without records shows that the broker has no message for the session. It
-// does not if the broker has left out a partition, if suspects wait, if the fetch asked only for a suspect or only for
+// does not if the broker has left out a partition, if a last try is ready, if the fetch asked only for that or only for
 // new messages, or if a vivarium broker has cut the fetch short because an acknowledgement came behind it.
 func (s *shareSession) provesEmptyLocked(call *shareCall, result *fetchResult) bool {
 	searchedAll := len(result.fetchErrs) == 0 && !result.throttledAtOpen && !s.partitionsChangedLocked()
-	noSuspects := !share.ParseNotice(result.notice).Suspects && s.r.isolation.fetcher != s
+	noLastTry := !share.ParseNotice(result.notice).Suspects && !s.fetchesLastTry
 	ranToEnd := !call.interrupted || !s.r.onVivarium
-	tookAnyKind := noSuspects && call.prefers != share.NewOnly
+	tookAnyKind := noLastTry && call.prefers != share.NewOnly
 	return searchedAll && tookAnyKind && ranToEnd
 }
 

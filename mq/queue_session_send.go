@@ -272,12 +272,19 @@ func acknowledgements(verdicts []verdict, remarks bool, yield func(share.Part, a
 func (s *shareSession) buildFetchLocked(records int, piggyback bool) *shareCall {
 	prefers, waitMax := s.preferenceLocked() // new messages, retries, or by default both InTurn
 	wait := min(s.fetchWaitLocked(piggyback), waitMax)
+	mode := s.chooseModeLocked()
+	if mode == share.Alone { // the broker has the message now, or not at all
+		records = 1
+		prefers = share.InTurn
+		wait = 0
+	}
+
 	req := s.newFetchRequestLocked()
 	req.MaxWaitMillis = int32(wait.Milliseconds())
 	req.MaxRecords = int32(records)
 	req.BatchSize = int32(records)
 
-	s.addModeLocked(req)
+	s.addModeLocked(req, mode)
 	if prefers != share.InTurn {
 		req.UnknownTags.Set(wire.PreferenceTag, []byte{byte(prefers)})
 	}
@@ -313,16 +320,12 @@ func (s *shareSession) newFetchRequestLocked() *kmsg.ShareFetchRequest {
 	return req
 }
 
-// addModeLocked tells the broker how to treat suspects, if that has changed. A suspect is a message that may have
-// crashed a receiver. While isolation is active, the receiver fetches and runs suspects alone (queue_isolation.go).
-func (s *shareSession) addModeLocked(req *kmsg.ShareFetchRequest) {
-	mode := s.modeLocked()
-	if mode == share.Alone {
-		s.r.isolation.fetcher = s // only one session at a time may fetch a suspect
-	}
+// addModeLocked tells the broker how to treat suspects, if that has changed.
+func (s *shareSession) addModeLocked(req *kmsg.ShareFetchRequest, mode share.Mode) {
 	if mode != s.mode && s.r.onVivarium {
 		s.mode = mode
-		req.UnknownTags.Set(wire.ModeTag, []byte{byte(mode), s.r.q.cfg.crashesMax()})
+		worker := share.Worker{JobQueue: s.r.q.cfg.jobQueue, Uptime: s.r.q.c.uptime().Milliseconds()}
+		req.UnknownTags.Set(wire.ModeTag, share.EncodeMode(mode, worker))
 	}
 }
 
@@ -381,9 +384,6 @@ func partitionEntry(topics *[]kmsg.ShareFetchRequestTopic, part share.Part) *kms
 // fetchWaitLocked returns how long the broker may hold the next fetch. With piggyback, that fetch carries verdicts.
 // A fetch is a long poll unless something waits for its response, such as a check whether the queue is empty.
 func (s *shareSession) fetchWaitLocked(piggyback bool) time.Duration {
-	if s.r.isolation.active { // see addModeLocked
-		return 0
-	}
 	// A receiver with slow handlers prefetches nothing, and its sessions fetch in turns.
 	otherSessionsWait := s.r.sessionCount > 1 && s.r.prefetchLimitLocked() == 0
 	if !s.r.onVivarium {

@@ -27,7 +27,7 @@ import (
 
 func TestQueueLockLost(t *testing.T) {
 	harness.WithQueues(t, 3, func(t *harness.QueueTest) {
-		q := t.Queue(mq.QueueConfig{})
+		q := t.Queue(mq.QueueConfig{IgnoreSuspects: true}) // such a receiver reclaims no lock
 		require.NoError(t, q.Send(t.Ctx, harness.Numbered(1)...))
 		var cause error
 		got := t.Receive(q, 5*time.Second, func(ctx context.Context, m *mq.Message) error {

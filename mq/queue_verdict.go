@@ -185,9 +185,7 @@ func (l *lease) givenUp(v *verdict) bool {
 //     during the wait, and lease.tickLocked then releases the message.
 func (l *lease) failLocked(v verdict, postponed bool) {
 	r := l.member.r
-	// The suspect is a message that runs alone, because it may have crashed a process before. A wait above 0 tells the
-	// broker that its handler has returned.
-	if postponed && l == r.isolation.suspect {
+	if postponed && l.crashes.Count() >= share.CrashesToWait { // a wait tells the broker that the handler has returned
 		v.Wait = max(v.Wait, 1)
 	}
 

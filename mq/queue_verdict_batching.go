@@ -15,7 +15,7 @@ import (
 //	is nearly empty  holds accepts back, but still fetches  acceptDelay has passed since it sent verdicts
 //
 // A failure or a call of Settle ends either wait. Neither applies if the user bounds the unsettled messages
-// (InFlightMax), or during an isolation, in which the receiver runs only one message that may have crashed a process.
+// (InFlightMax).
 type verdictBatching struct {
 	lingerTimer   *time.Timer   // nil unless the session lingers
 	acceptDelay   time.Duration // how long accepts may be held, as the broker said with the last messages
@@ -29,7 +29,7 @@ type verdictBatching struct {
 // The session lingers for no longer than took, which is how long the 99 would have waited behind the first request.
 func (s *shareSession) lingerLocked(took time.Duration) {
 	wait := s.r.pace.Gather(took.Microseconds()) // 0 unless the handlers are quicker than the fetch
-	neverLingers := s.r.q.cfg.InFlightMax > 0 || !s.r.onVivarium || s.r.isolation.active
+	neverLingers := s.r.q.cfg.InFlightMax > 0 || !s.r.onVivarium
 	if wait == 0 || neverLingers || settleWaitsFor(s.verdicts) {
 		return
 	}
@@ -67,7 +67,7 @@ func (s *shareSession) holdsAcceptsLocked() bool {
 	r := s.r
 	keepsUp := !s.expectsBacklog() && r.prefetchLimitLocked() > 0 // the limit is 0 for slow handlers
 	// A crash repeats the messages whose accepts were held, and these receivers must keep such repeats few.
-	limitsRepeats := r.q.cfg.InFlightMax > 0 || r.q.cfg.IgnoreSuspects || r.isolation.active
+	limitsRepeats := r.q.cfg.InFlightMax > 0 || r.q.cfg.IgnoreSuspects
 	if !keepsUp || limitsRepeats || r.stopped() {
 		return false
 	}

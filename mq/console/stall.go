@@ -261,7 +261,7 @@ func (p *position) queueStall(stuckFor time.Duration) *stall {
 		}
 		return why
 	case c.Retrying > 0 && (stuckFor >= stallTime || c.RetryMillis >= stallTime.Milliseconds()):
-		return stalled("retry pending", "In partition %d a message has failed, and comes again in %s.", p.Partition, formatDuration(time.Duration(c.RetryMillis)*time.Millisecond))
+		return stalled("retry pending", "In partition %d a message has failed or was in flight during crashes, and comes again in %s.", p.Partition, formatDuration(time.Duration(c.RetryMillis)*time.Millisecond))
 	case c.Dying > 0 && stuckFor >= stallTime: // Dying counts messages whose dead letter is not written yet
 		return stalled("dead letters stuck", "The leader of partition %d cannot write dead letters. Its log says why.", p.Partition)
 	}

@@ -2,10 +2,6 @@ package queue_test
 
 import (
 	"context"
-	"math/rand/v2"
-	"slices"
-	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -13,13 +9,11 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
-	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -178,100 +172,6 @@ func TestMembersThatDiedWithTheirCoordinatorFreeTheirSlots(t *testing.T) {
 		t.RestartBroker()
 		require.Equal(t, []string{"0/1"}, t.Receive(q, 3*time.Second, nil))
 	})
-}
-
-// slowCrashes is a process with several job queues, whose jobs take as long as their values say. A job whose ID begins
-// with "poison" then ends the process.
-type slowCrashes struct {
-	mu     sync.Mutex
-	disk   *vfs.Mem
-	starts map[string]int
-}
-
-// live sends messages to the queues, and runs until a crash. Without one it returns the IDs of the dead letters.
-func (p *slowCrashes) live(t *harness.QueueTest, sends map[string][]*mq.Message) (dead []string, crashed bool) {
-	disk := p.disk
-	t.Cluster = harness.StartCluster(t.Ctx, t.T, mq.ClusterConfig{Brokers: 1, Servers: 1, DataDir: "/data", FS: disk})
-	defer t.Cluster.Close()
-	var err error
-	t.Client, err = t.Cluster.Connect(t.Ctx)
-	require.NoError(t, err)
-	defer t.Client.Close()
-
-	life, end := context.WithTimeout(t.Ctx, 6*time.Minute)
-	defer end()
-	handle := func(_ context.Context, m *mq.Message) error {
-		p.mu.Lock()
-		p.starts[m.ID]++
-		p.mu.Unlock()
-		takes, _ := time.ParseDuration(string(m.Value))
-		if err := retry.Sleep(life, takes); err != nil || !strings.HasPrefix(m.ID, "poison") {
-			return err
-		}
-
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		if p.disk == disk {
-			p.disk = disk.CrashClone(rand.New(rand.NewPCG(1, 1)))
-			end()
-		}
-		return nil
-	}
-
-	var wg sync.WaitGroup
-	for _, name := range []string{"exports", "mail"} {
-		cfg := mq.JobQueue(name)
-		cfg.DeadLetters = "dead"
-		q := t.Queue(cfg)
-		wg.Go(func() { _ = q.Receive(life, handle) })
-		if len(sends[name]) > 0 {
-			require.NoError(t, q.Send(t.Ctx, sends[name]...))
-		}
-		_ = retry.Sleep(life, 7*time.Second) // so the suspects of exports go first
-	}
-	wg.Wait()
-	if p.disk != disk {
-		return nil, true
-	}
-	for _, r := range t.Records("dead") {
-		dead = append(dead, harness.HeaderText(r, share.HeaderID))
-	}
-	return dead, false
-}
-
-func TestOnlyCrashesAloneCondemnAJob(t *testing.T) {
-	job := func(id, takes string) *mq.Message { return &mq.Message{ID: id, Value: []byte(takes)} }
-	for name, c := range map[string]struct {
-		exports, mail []*mq.Message
-		dead          []string
-	}{
-		"a long job beside poison": {
-			[]*mq.Message{job("innocent", "90s")},
-			[]*mq.Message{job("poison1", "1s"), job("poison2", "1s"), job("poison3", "1s")},
-			[]string{"poison1", "poison2", "poison3"},
-		},
-		"late poison beside a busy queue": {
-			[]*mq.Message{job("poison", "3m")},
-			slices.Repeat([]*mq.Message{job("healthy", "11s")}, 150),
-			[]string{"poison"},
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			harness.InBubble(t, 3*time.Hour, func(ctx context.Context, tt *testing.T) {
-				t := &harness.QueueTest{T: tt, Ctx: ctx}
-				p := &slowCrashes{disk: vfs.NewMem(), starts: map[string]int{}}
-				dead, crashed := p.live(t, map[string][]*mq.Message{"exports": c.exports, "mail": c.mail})
-				for crashed {
-					dead, crashed = p.live(t, nil)
-					for _, id := range c.dead {
-						require.LessOrEqual(t, p.starts[id], 10, id)
-					}
-				}
-				t.Log("starts:", p.starts)
-				require.ElementsMatch(t, c.dead, dead)
-			})
-		})
-	}
 }
 
 // Broker 1 is alone in sync, so it goes on leading. But an unclean election could replace it without its knowledge.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 )
@@ -65,6 +66,41 @@ func TestRetriesAndNewJobsShareTheHandlersTime(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestLongNewJobsHoldUpNoOtherNewJob(t *testing.T) {
+	withService(t, jobQueues(8, "jobs"), func(s *service) {
+		s.send("jobs", "fails", 20, 30*time.Second)
+		s.live(2 * time.Minute)
+		s.send("jobs", "long", 5, time.Hour)
+		s.live(3 * time.Minute)
+		require.Len(s, s.startsOf("long4"), 1)
+
+		s.send("jobs", "quick", 100, 50*time.Millisecond)
+		s.live(time.Minute)
+		require.Equal(s, 100, s.countDone("quick"))
+	})
+}
+
+func TestLongRetriesHoldUpNoOtherRetry(t *testing.T) {
+	harness.WithLoggedQueues(t, 1, func(t *harness.QueueTest, _ *harness.Lines) {
+		q := t.Queue(mq.QueueConfig{Concurrency: 8})
+		require.NoError(t, q.Send(t.Ctx, harness.Numbered(2000)...))
+		const longRetries, shortRetry = 5, "5/2"
+		got := t.Receive(q, 3*time.Minute, func(ctx context.Context, m *mq.Message) error {
+			switch {
+			case m.Offset < longRetries && m.Deliveries == 1:
+				return mq.RetryAfter(time.Second, nil)
+			case m.Offset < longRetries:
+				return hang(ctx, m)
+			case m.Offset == longRetries && m.Deliveries == 1:
+				return mq.RetryAfter(2*time.Minute, nil)
+			}
+			return retry.Sleep(ctx, time.Second)
+		})
+		require.Contains(t, got, shortRetry)
+		require.Less(t, len(got), 2000, "new jobs were waiting all the time")
+	})
 }
 
 // The state is larger than a segment of its topic, and than the batches that other topics take.

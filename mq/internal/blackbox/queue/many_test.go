@@ -57,6 +57,8 @@ func TestFrozenReceiverTakesNothing(t *testing.T) {
 func TestSessionFailsAloneOnSharedConnection(t *testing.T) {
 	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
 		small, _ := t.Watched(mq.ClientConfig{ResponseBytesMax: 20_000})
+		longLock := mq.ConfigChange{Name: "share.record.lock.duration.ms", Value: "60000"}
+		require.NoError(t, t.Client.AlterGroupConfigs(t.Ctx, "q00", longLock))
 		all := small.StartMany(8)
 		for _, l := range all[1:] {
 			t.SendValue(l, "block")
@@ -64,8 +66,8 @@ func TestSessionFailsAloneOnSharedConnection(t *testing.T) {
 		large := strings.Repeat("x", 30_000)
 		t.SendValue(all[0], large)
 		require.ErrorIs(t, <-all[0].Done, mq.ErrProtocol)
-		got := t.ListenOn(mq.QueueConfig{Name: "q00", Topic: "q00"}).After(harness.LockDuration / 3)
-		require.Len(t, got, 1, "the lock has ended with the session")
+		got := t.ListenOn(mq.QueueConfig{Name: "q00", Topic: "q00"}).After(afterRestart)
+		require.Len(t, got, 1, "the lock has ended with the session and its reservation")
 		for _, l := range all[1:] {
 			require.Equal(t, []string{"block/1"}, l.After(0))
 			require.Empty(t, l.Done)

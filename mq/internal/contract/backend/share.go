@@ -110,16 +110,15 @@ type ShareRequest struct {
 	// Ended is nil, or an exchange whose response has been sent. Begin may reuse its memory.
 	Ended ShareExchange
 
-	// Mode says how a fetch treats the records that are suspected of crashing their receivers, and CrashesMax after how
-	// many crashes such a record is given up. The session remembers both. A later request changes them only if its Mode
-	// is not share.Plain.
-	Mode       share.Mode
-	CrashesMax uint8
+	// Mode and Worker say how a fetch treats suspects. The session remembers both. A later request changes them only if
+	// its Mode is not share.Plain.
+	Mode   share.Mode
+	Worker share.Worker
 	// Prefers chooses between retries and new records, for this request.
 	Prefers share.Preference
 
 	Claimant share.Claimant  // identifies the member across leaders; read only from a request that opens a session
-	Reclaims []share.Reclaim // asks for the locks that the member had from an earlier leader
+	Reclaims []share.Reclaim // asks for the locks that the member had from an earlier leader or session
 
 	// The remaining fields are results, which Begin and the exchange set.
 	Outcomes  []int32         // for each of Reclaims: the granting leader's epoch, ReclaimRefused or ReclaimLater

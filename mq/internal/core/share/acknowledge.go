@@ -50,9 +50,6 @@ type Remark struct {
 	Surplus bool
 	// Cancelled, on a renewal, confirms that the member knows of the record's cancellation.
 	Cancelled bool
-	// Company, on a renewal, says whether other handlers now run beside that of a record which is suspected of crashing
-	// receivers (suspects.go).
-	Company Company
 }
 
 // ReasonBytesMax bounds Remark.Reason.
@@ -115,13 +112,12 @@ func (p *Partition) Acknowledge(now int64, h Holder, acks []Ack) (change int64, 
 	return change, kerr.None, ""
 }
 
-// applyRenewal extends a lock, and applies the member's reports. It returns the change to wait for, or 0.
+// applyRenewal extends a lock, and applies the member's report. It returns the change to wait for, or 0.
 func (p *Partition) applyRenewal(now int64, e *entry, remark *Remark) (change int64) {
 	if remark.Cancelled {
 		delete(p.cancelledLocks, e.offset) // the member need not be told again
 	}
-	change = p.renewLock(now, e)
-	return max(change, p.noteCompany(e, remark.Company))
+	return p.renewLock(now, e)
 }
 
 func (e *entry) heldBy(h Holder) bool { return e.phase == locked && e.holder == h }
@@ -221,10 +217,10 @@ func (p *Partition) unlock(e *entry, fate Fate, due int64) {
 // records are then simply released. Otherwise the member may have crashed, or may still be handling them:
 //
 //   - A durable lock, which must hold for its whole time, stays until it expires.
-//   - If this leader is handing the partition over (window.retired), as when its broker stops, a lock stays if its
-//     member can reclaim it at the next leader (claimant).
+//   - A lock that the member can reclaim (claimant) becomes a reservation, as it does under a new leader. If this leader
+//     is handing the partition over (window.retired), it leaves that to the next one.
 //   - Any other delivery ends without a verdict, and the record is delivered again.
-func (p *Partition) Leave(h Holder, closed bool) {
+func (p *Partition) Leave(now int64, h Holder, closed bool) {
 	if p.settings.DurableLocks && !closed {
 		return
 	}
@@ -233,11 +229,13 @@ func (p *Partition) Leave(h Holder, closed bool) {
 		if !e.heldBy(h) {
 			continue
 		}
-		awaitsReclaim := e.claimant != 0 && p.window.retired
-		if closed {
+		switch {
+		case closed:
 			p.unlock(e, Open, noDue)
-		} else if !awaitsReclaim {
-			p.endWithoutVerdict(e)
+		case e.claimant == 0:
+			p.endWithoutVerdict(now, e)
+		case !p.window.retired:
+			p.reserveLocked(now, e)
 		}
 	}
 }

@@ -28,18 +28,10 @@ type Fetch struct {
 	Claimant Claimant // identifies the member to later leaders, so that it can reclaim its locks; may be 0
 	// Filter is the member's own. If it is nil, that of the Settings applies.
 	Filter *Filter
-	// Mode says what the fetch does with a suspect: a record that was in flight when processes crashed, and that our
-	// client runs alone to find out whether it is the cause (suspects.go).
-	//
-	//	Plain           takes it like any record, as Kafka's clients expect
-	//	Relaying        likewise, but the member, a gateway, is told which records are suspects
-	//	StopAtSuspect   ends before it, and sets Suspects
-	//	SkipSuspects    passes over it
-	//	Alone           takes one suspect, and nothing else
+	// Mode says what the fetch does with suspects. If it counts crashes, then Worker and Now decide which of them wait.
 	Mode Mode
-	// CrashesMax is after how many crashes, while a record ran alone, the fetch gives the record up; or NoCrashLimit.
-	// It is 0 for a member of an earlier release, which has no limit and never reports whether a record runs alone.
-	CrashesMax uint8
+	Worker
+	Now int64
 	// Prefers says whether the pass takes retries or other records. With InTurn the partition alternates.
 	Prefers Preference
 	// Records and Bytes are what the fetch may still take. Unless it is Strict it finishes the batch that it has begun
@@ -54,8 +46,10 @@ type Fetch struct {
 	// Change is the number of a write of the Partition's state. Unless it is 0, that write has to be saved before the
 	// member gets the records.
 	Change int64
-	// Suspects reports that a StopAtSuspect fetch has stopped at a suspect.
+	// Suspects reports that a StopAtSuspect fetch has stopped at a last try.
 	Suspects bool
+	// Held reports the suspects that have begun to wait, for the log.
+	Held Held
 	// Reclaimable reports that the member can ask a later leader for the locks that it has got.
 	Reclaimable bool
 	// Reserved reports that the last leader has crashed, and that records are held back for members to reclaim.
@@ -90,6 +84,7 @@ type Delivery struct {
 
 // NextReadOffset returns the offset that the next page of a fetch must include, or false if the fetch is complete.
 func (p *Partition) NextReadOffset(f *Fetch) (int64, bool) {
+	p.noteWorker(f)
 	f.Reserved = p.window.reservedUntil != 0
 	suspended := p.settings.Paused || p.Requeuing()
 	if f.complete || !p.hasCapacity(f) || suspended {
@@ -114,10 +109,7 @@ func (p *Partition) NextReadOffset(f *Fetch) (int64, bool) {
 	if offset, ok := p.firstFree(f); ok {
 		return offset, true
 	}
-	// The mode Alone wants only suspects. After a leader's crash, those include the unread records that it may have
-	// handed out, which end at suspectsEnd (suspect_window.go).
-	wantsUnread := f.Mode != Alone || p.firstUnread < p.window.suspectsEnd
-	return p.firstUnread, wantsUnread && !p.AtLimit()
+	return p.firstUnread, f.Mode != Alone && !p.AtLimit()
 }
 
 // Requeuing reports whether a release without a wait is being saved. Nothing is handed out meanwhile, so that the
@@ -134,6 +126,7 @@ func (p *Partition) hasCapacity(f *Fetch) bool {
 // Acquire uses the page that NextReadOffset has just asked for. Its cases are the rows of the table above.
 func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 	f.Got = f.Got[:0]
+	p.noteWorker(f)
 	if page.Only != nil && !p.readsRetries(f) { // page.Only: just the retries were decoded, but the need has changed
 		return
 	}
@@ -191,7 +184,7 @@ func (p *Partition) acquireListed(now int64, f *Fetch, page *Page, offsets []int
 			p.setFate(e, Done, noDue)
 			continue
 		}
-		if f.modeSkips(e) {
+		if p.skipsForCrashes(f, e) {
 			keep()
 			continue
 		}
@@ -203,14 +196,14 @@ func (p *Partition) acquireListed(now int64, f *Fetch, page *Page, offsets []int
 			}
 			continue
 		}
-		if p.crashedTooOften(f, e) {
+		if f.Mode.countsCrashes() && p.crashedTooOften(e) {
 			p.setFate(e, Exhausted, noDue)
 			continue
 		}
 
-		// The member may have this record. But the fetch ends before it if it is a suspect to stop at, does not fit,
+		// The member may have this record. But the fetch ends before it if it is a last try to stop at, does not fit,
 		// or must be the only record of its fetch.
-		f.Suspects = e.runsAlone() && f.Mode == StopAtSuspect
+		f.Suspects = f.Mode == StopAtSuspect && p.isLastTry(e)
 		f.complete = f.Suspects || !p.fits(f, r)
 		if f.complete {
 			break
@@ -341,8 +334,7 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers qu
 	f.Reclaimable = e.claimant != 0
 	e.since = now
 	e.mode = f.Mode
-	neverReportsAlone := f.CrashesMax == 0 // a newer member says itself when no other handler runs beside e
-	e.alone = f.Mode == Alone && neverReportsAlone
+	e.waitReported = false
 	p.provisional = Provisional{} // from now on, new settings do not apply to records that were read ahead
 	f.Change = max(f.Change, p.extendLock(now, e))
 	p.lockCount++

@@ -12,8 +12,10 @@ import (
 // phase waiting is not delivered before its due time, for one of three reasons:
 //
 //   - A handler has failed, and the record backs off before its retry. Only this wait may be cut short.
-//   - The entry is reserved: a member had locked it under the previous leader, and may still reclaim that lock.
+//   - The entry is reserved: its member has lost the lock with a leader or a connection, and may reclaim it.
 //   - The group saves its locks (DurableLocks), and a member may still hold one from the previous leader.
+//
+// A suspect that waits because of crashes is in the phase free, but is listed as retrying. Its wait may be cut short.
 
 // deliveryStats is what a Partition remembers of past deliveries, for administrators.
 type deliveryStats struct {
@@ -47,7 +49,7 @@ type Attempt struct {
 	At int64
 	// Deliveries counts the deliveries that have begun.
 	Deliveries int
-	// LastError is "" unless a delivery has failed.
+	// LastError is "" unless a delivery has failed. For a suspect that waits, it says for what.
 	LastError string
 }
 
@@ -64,18 +66,42 @@ func (p *Partition) Running(from int64, n int) (list []Attempt) {
 // Retrying returns the first n records from an offset on that wait for their next delivery.
 func (p *Partition) Retrying(from int64, n int) (list []Attempt) {
 	for i := p.entryIndex(from); i < len(p.entries) && len(list) < n; i++ {
-		if e := &p.entries[i]; e.phase == waiting && !e.reserved() && !e.cancelled {
-			list = append(list, Attempt{e.offset, p.dueOf(e), int(e.deliveries), p.stats.lastError(e.offset)})
+		e := &p.entries[i]
+		backsOff := e.phase == waiting && !e.reserved() && !e.cancelled
+		if backsOff || p.waitsForCrashes(e) {
+			list = append(list, p.nextAttempt(e))
 		}
 	}
 	return list
 }
 
-// RetryNow ends the backoff of the chosen records. It returns how many there were, and the number of the change (the
+// nextAttempt describes the delivery that an entry waits for.
+func (p *Partition) nextAttempt(e *entry) Attempt {
+	a := Attempt{e.offset, p.waitEnd(e), int(e.deliveries), p.stats.lastError(e.offset)}
+	if p.waitsForCrashes(e) {
+		a.LastError = p.crashWaitReason(e)
+	}
+	return a
+}
+
+// waitEnd returns when an entry's backoff, reservation or wait after crashes is over.
+func (p *Partition) waitEnd(e *entry) int64 {
+	if p.waitsForCrashes(e) {
+		return p.crashWaitEnd(e)
+	}
+	return p.dueOf(e)
+}
+
+// RetryNow ends the wait of the chosen records. It returns how many there were, and the number of the change (the
 // write to the Store) for which the caller must wait before it reports success.
 func (p *Partition) RetryNow(now int64, chosen func(offset int64) bool) (retried, change int64) {
 	for i := range p.entries {
 		e := &p.entries[i]
+		if p.waitsForCrashes(e) && chosen(e.offset) {
+			e.due = dueAtOnce
+			p.alsoToSave = append(p.alsoToSave, e.offset)
+			retried++
+		}
 		backsOff := e.phase == waiting && !e.reserved()
 		if backsOff && !p.mayHaveDurableLock(now, e) && chosen(e.offset) {
 			e.due = now

@@ -4,6 +4,12 @@ package share
 //
 // Taking turns is not fair enough: it would let one quick job through for each retry that fails slowly. So a receiver
 // measures its handlers' time, over all partitions and brokers, and prefers the kind of message that has had less.
+//
+// Time that a kind has had long ago, or that a few long jobs keep taking, must not hold up the rest of that kind. So
+// only the first ChargeMax of a delivery counts, and neither kind is ever further ahead than that.
+
+// ChargeMax is for how long a delivery counts as running. The caller then takes it out of the Balance.
+const ChargeMax = 10_000_000
 
 // Balance divides the time of a receiver's handlers equally between retries and new messages. Times are in
 // microseconds. It reads the clock only from the first retry until retries have run out.
@@ -31,10 +37,14 @@ func (b *Balance) Running(retry bool, n int) {
 func (b *Balance) Waited(retry bool, micros int64) {
 	b.advance(retry)
 	if retry {
-		b.lead += micros
+		b.addLead(micros)
 	} else if b.measuring {
-		b.lead -= micros
+		b.addLead(-micros)
 	}
+}
+
+func (b *Balance) addLead(micros int64) {
+	b.lead = min(max(b.lead+micros, -ChargeMax), ChargeMax)
 }
 
 // advance brings lead up to date. With begin it starts to measure, if it has not yet.
@@ -44,7 +54,7 @@ func (b *Balance) advance(begin bool) {
 	}
 	now := b.Now()
 	if b.measuring {
-		b.lead += int64(b.runningRetries-b.runningNew) * (now - b.at)
+		b.addLead(int64(b.runningRetries-b.runningNew) * (now - b.at))
 	}
 	b.at = now
 	b.measuring = true

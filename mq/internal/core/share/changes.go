@@ -45,7 +45,7 @@ func (p *Partition) Change() (State, int64) {
 	}
 
 	// A first delivery needs no write. Instead each change announces a window: how many further records may be handed
-	// out. After a crash those are "suspects": they may have been in flight, and may have caused the crash.
+	// out. After a crash those are suspects.
 	s.Window = p.window.announce(p.firstUnread) // sets p.window.sent
 	s.Reclaimable = p.window.sent.reclaimable   // members may ask the next leader for their locks in the window
 	s.ReservedUntil = p.window.reservedUntil    // until when the suspects wait for such members
@@ -111,11 +111,11 @@ func (p *Partition) savedForm(e *entry) Run {
 
 // addLockToRun makes a locked entry's run what the next leader should see if this one crashes:
 //
-//  1. If locks are durable, or the holder runs suspects one at a time ("isolates"), the delivery was interrupted.
+//  1. If locks are durable, or the holder's crashes are counted, the delivery was interrupted.
 //  2. Otherwise, if the holder is a gateway (Relaying), the record is a suspect.
 //  3. Otherwise the lock leaves no trace.
 func (p *Partition) addLockToRun(r *Run, e *entry) {
-	if p.settings.DurableLocks || e.mode.isolates() {
+	if p.settings.DurableLocks || e.mode.countsCrashes() {
 		r.Count = p.deliveriesIfInterrupted(e)
 		r.Crashes = p.crashesIfInterrupted(e)
 	} else if e.mode == Relaying {
@@ -147,6 +147,9 @@ func (p *Partition) Saved(now int64) (givenUp []GivenUp) {
 	}
 	if len(p.freeOffsets) > freeBefore {
 		slices.Sort(p.freeOffsets)
+	}
+	if len(p.freeOffsets) == 0 {
+		p.suspects.skipped = false
 	}
 	if p.goneCount > len(p.entries)/2 {
 		p.entries = slices.DeleteFunc(p.entries, func(e entry) bool { return e.phase == gone })

@@ -70,23 +70,23 @@ func appendState(b []byte, s *State) []byte {
 const (
 	flagSuspect  = 1 << 0 // the records may have crashed their receiver
 	flagBacklog  = 1 << 1 // later records of the run's key are unfinished too
-	crashesShift = 2      // bits 2 to 5 hold Crashes.InCompany: the crashes during which other records ran too
+	crashesShift = 2      // bits 2 to 5 hold the lower count of Crashes
 	flagClaimant = 1 << 6 // Run.Claimant, who may reclaim the lock, follows in the trailer
 	flagAsOf     = 1 << 7 // Run.AsOf, a reading of the clock that chose Due, follows in the trailer
 )
 
-// crashesOf returns the crash count in a run's flags. Earlier releases write no count and run every suspect alone, so
-// a count of 0 stands for CrashesToIsolate, the count from which a record runs alone.
+// crashesOf returns the crash count in a run's flags. Releases up to 9cc9fadb write no count, and their suspects
+// get the first wait.
 func crashesOf(flags byte) Crashes {
 	if flags&flagSuspect == 0 {
 		return 0
 	}
-	return cmp.Or(Crashes(flags>>crashesShift&crashCountMax), CrashesToIsolate)
+	return cmp.Or(Crashes(flags>>crashesShift&crashCountMax), CrashesToWait)
 }
 
 func (r Run) flags() (m byte) {
 	if r.Crashes > 0 {
-		m |= flagSuspect | r.Crashes.InCompany()<<crashesShift
+		m |= flagSuspect | r.Crashes.lower()<<crashesShift
 	}
 	if r.HasBacklog {
 		m |= flagBacklog
@@ -121,7 +121,7 @@ func appendTrailer(b []byte, s *State) []byte {
 	}
 	b = appendNumbers(b, numberOf(s.Reclaimable), s.ReservedUntil)
 	b = appendColumn(b, s.Runs, func(r *Run) int64 { return numberOf(r.Cancelled) })
-	b = appendColumn(b, s.Runs, func(r *Run) int64 { return int64(r.Crashes.Alone()) })
+	b = appendColumn(b, s.Runs, func(r *Run) int64 { return int64(r.Crashes.upper()) })
 	b = appendColumn(b, s.Runs, func(r *Run) int64 { return r.Renewal })
 	b = appendErrors(b, s.Runs) // the number of error texts, the texts, and a column with the number of each run's text
 	b = appendNumbers(b, s.Provisional.From, s.Provisional.Under)
@@ -158,7 +158,7 @@ func numberOf(flag bool) int64 {
 }
 
 // reader decodes the formats. UpTo(most) reads a number, and fails the reader if that exceeds most. An enumeration is
-// thus read up to its last constant: Expired for a Fate, Read for an Op, Unaccompanied for a Company.
+// thus read up to its last constant: Expired for a Fate, Read for an Op.
 type reader struct{ binread.Reader }
 
 func newReader(b []byte) *reader {
@@ -221,9 +221,9 @@ func (r *reader) trailer(s *State) {
 	s.ReservedUntil = r.optional(math.MaxInt64)
 
 	r.column(s.Runs, 1, func(run *Run, _ int64) { run.Cancelled = true })
-	r.column(s.Runs, crashCountMax, func(run *Run, alone int64) {
+	r.column(s.Runs, crashCountMax, func(run *Run, upper int64) {
 		r.Require(run.Crashes > 0)
-		run.Crashes += Crashes(alone) * crashAlone // Crashes packs two counts, and crashAlone is the unit of the upper one
+		run.Crashes += Crashes(upper) * crashUpper
 	})
 	r.column(s.Runs, math.MaxInt32, func(run *Run, renewal int64) { run.Renewal = renewal })
 	r.lastErrors(s.Runs)
@@ -327,8 +327,8 @@ func ParseResponse(b []byte) (Response, error) {
 // Encode returns what ParseRemark reads.
 func (m *Remark) Encode() []byte {
 	b := appendText(appendNumbers(newBuffer(), m.Wait, numberOf(m.Untouched)), m.Reason)
-	if m.Surplus || m.Cancelled || m.Company != 0 { // earlier releases ignore these
-		b = appendNumbers(b, numberOf(m.Surplus), numberOf(m.Cancelled), int64(m.Company))
+	if m.Surplus || m.Cancelled { // earlier releases ignore these
+		b = appendNumbers(b, numberOf(m.Surplus), numberOf(m.Cancelled))
 	}
 	return b
 }
@@ -339,8 +339,32 @@ func ParseRemark(b []byte) (Remark, error) {
 	m := Remark{Wait: r.UpTo(waitMax), Untouched: r.UpTo(1) == 1, Reason: r.text(ReasonBytesMax)}
 	m.Surplus = r.optional(1) == 1
 	m.Cancelled = r.optional(1) == 1
-	m.Company = Company(r.optional(int64(Unaccompanied)))
-	return m, r.Err()
+	return m, r.Err() // release 7e23e7a3 adds a number, which has no meaning here
+}
+
+// jobQueueOfRelease is the second byte of wire.ModeTag from a job queue of release 7e23e7a3.
+const jobQueueOfRelease = 3
+
+// EncodeMode returns the value of wire.ModeTag. Its second byte is 0, so that a broker of release 7e23e7a3 counts each
+// crash in the mode Alone as a delivery. Released brokers ignore the rest.
+func EncodeMode(mode Mode, w Worker) []byte {
+	return appendNumbers([]byte{byte(mode), 0}, numberOf(w.JobQueue), w.Uptime)
+}
+
+// ParseMode reads the value of wire.ModeTag. It returns Plain for a mode that it does not know. Released clients
+// report no Uptime.
+func ParseMode(b []byte) (Mode, Worker) {
+	r := &reader{binread.New(b, errFormat)}
+	mode := Mode(r.optional(int64(Relaying)))
+	w := Worker{JobQueue: r.optional(math.MaxUint8) == jobQueueOfRelease}
+	if r.optional(1) == 1 {
+		w.JobQueue = true
+	}
+	w.Uptime = r.optional(waitMax)
+	if r.Err() != nil {
+		return Plain, Worker{}
+	}
+	return mode, w
 }
 
 // WantsLargeStates is the byte in a request's wire.ShareStateTag by which a client says that it reads states of more

@@ -21,7 +21,7 @@ type Tally struct {
 }
 
 // Tally counts the records. It leaves out those below the start of the log that no member holds. A record whose
-// verdict is not saved yet, or which a new leader reserves for its former holder, counts as locked.
+// verdict is not saved yet, or which the leader reserves for its former holder, counts as locked.
 func (p *Partition) Tally(now, logStart int64) Tally {
 	// The backlogs hold further records that wait behind a busy key, and have no entries.
 	t := Tally{Blocked: p.backlogs.records, First: -1, Next: max(p.firstUnread, logStart), AtLimit: p.AtLimit()}
@@ -45,7 +45,7 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 			continue
 		case e.phase == blocked:
 			t.Blocked++
-		case e.phase == waiting && p.dueOf(e) > now:
+		case e.phase == waiting && p.dueOf(e) > now, p.waitsForCrashes(e):
 			t.Retrying++
 		default:
 			t.Ready++
@@ -78,24 +78,22 @@ type Counts struct {
 func (p *Partition) Counts(now int64) (c Counts, oldest Holder) {
 	c.Blocked = int(p.backlogs.records)
 	for i := range p.entries {
-		switch e := &p.entries[i]; e.phase {
-		case locked:
+		switch e := &p.entries[i]; {
+		case e.phase == locked:
 			c.Locked++
 			if c.Locked == 1 || now-e.since > c.LockMillis {
 				c.LockOffset = e.offset
 				c.LockMillis = now - e.since
 				oldest = e.holder
 			}
-		case waiting:
+		case e.phase == waiting || p.waitsForCrashes(e):
 			c.Retrying++
-			if c.Retrying == 1 || p.dueOf(e)-now < c.RetryMillis {
-				c.RetryMillis = p.dueOf(e) - now
+			if left := max(p.waitEnd(e)-now, 0); c.Retrying == 1 || left < c.RetryMillis {
+				c.RetryMillis = left
 			}
-		case blocked:
-			if !e.cancelled {
-				c.Blocked++
-			}
-		case dying:
+		case e.phase == blocked && !e.cancelled:
+			c.Blocked++
+		case e.phase == dying:
 			c.Dying++
 		}
 	}

@@ -19,8 +19,12 @@
 // take turns. And the later records of a busy key may have no entries, and stay in the log as the key's backlog. The
 // key's first entry is starved while the next of those records must still be read.
 //
-// Locks are in the leader's memory, and end with it. There are two exceptions: a member may reclaim its lock from the
-// next leader, and a group may ask for durable locks, which are saved before the record goes out.
+// Locks are in the leader's memory, and end with it or with the member's connection. There are two exceptions: a member
+// may reclaim its lock, and a group may ask for durable locks, which are saved before the record goes out.
+//
+// A suspect is a record that may have been in flight when its member or its leader crashed, and so may be the cause. It
+// stays one until a handler returns from it. After several crashes a suspect waits, and then has its last tries: the
+// deliveries in which another crash leads to giving it up.
 //
 // The Store keeps what Partitions save, as the state machine of __share_group_state (package coordinator). A new
 // leader's Partition begins by claiming its State. From then on the Store refuses the writes of the former leader.
@@ -33,8 +37,8 @@
 //	acquire.go      fetches; admission.go decides which records are for the group
 //	retries.go      the turns of records whose wait is over; balance.go divides a receiver's time
 //	acknowledge.go  verdicts
-//	suspects.go     what a crash may have had in flight, and when it runs alone; suspect_window.go bounds it
-//	reclaim.go      locks that outlive their leader; durable_locks.go has those that the next leader waits out
+//	suspects.go     how long suspects wait, and when they are given up; suspect_window.go finds them after a crash
+//	reclaim.go      locks that outlive their leader or connection; durable_locks.go has those that a leader waits out
 //	backlog.go      the records of busy keys, which have no entries
 //	letters.go      dead letters; batch_id.go has them written once; sources.go lists whose letters a topic holds
 //	headers.go      the headers that mean something to a queue; filter.go and duplicates.go go by them

@@ -33,7 +33,7 @@ func countGivenUp(counts []GivenUp, e *entry) []GivenUp {
 		reason = ReasonExpired
 	case e.fateToReport == Rejected: // the broker rejects a record that no filter wants any more
 		reason = ReasonUnwanted
-	case e.suspect(): // the record may have been in flight during a crash
+	case e.suspect():
 		reason = ReasonCrashed
 	}
 	for i := range counts {

@@ -5,8 +5,8 @@ package share
 type Notice struct {
 	// NoLetterTopic reports dead letters that wait because their topic is missing or refuses dead letters.
 	NoLetterTopic bool
-	// Suspects reports that a record waits which may have crashed its receiver. To get it, the member sends a fetch in
-	// the mode Alone, which takes that one record and nothing else.
+	// Suspects reports that a suspect is ready for a last try, which the member gets by a fetch in the mode Alone.
+	// Released brokers report every record that was in flight during two crashes.
 	Suspects bool
 	// DeliveriesMax is how often the group delivers a record before it gives up. It is sent if the share session has
 	// not been told it yet, or if the request reports a failed delivery. Otherwise it is 0.

@@ -54,8 +54,8 @@ const (
 
 // entry is a record that is not finished.
 //
-// A member that is running the record during a change of leader is its claimant. The new leader reserves the record for
-// a while, so that the claimant can reclaim its lock.
+// A member that is running the record during a change of leader, or when its connection breaks, is its claimant. The
+// leader reserves the record for a while, so that the claimant can reclaim its lock.
 //
 // A given-up record gets a batch id, which is saved before its dead letter is sent. If the next leader sends the letter
 // again, the id shows that to be a duplicate.
@@ -88,7 +88,7 @@ type entry struct {
 	deferredFate     Fate // Done or Expired, if decided while it was held or blocked; else Open; not saved
 	mode             Mode // locked: that of its fetch
 	crashes          Crashes
-	alone            bool // locked: nothing else runs in its member's process
+	waitReported     bool // a fetch has reported that it waits because of crashes; not saved
 	cancelled        bool // the record is not to be delivered again
 	retry            bool // locked: it was retryable
 	requeued         bool // a handler has released it without a wait; not saved
@@ -124,6 +124,7 @@ type Partition struct {
 	backlogs  backlogs      // for each busy key, the records that have no entries and wait only in the log
 	retries   retries       // the retryable entries
 	window    suspectWindow // tells the next leader which records may have been handed out since the last save
+	suspects  suspectRule   // decides how long suspects wait
 	selection selection     // applies the members' filters
 	stats     deliveryStats
 
@@ -155,6 +156,7 @@ func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 		reasons: map[int64]string{}, lastOfKey: map[uint64]int64{},
 	}
 	p.stats.dropped = s.Dropped
+	p.suspects = suspectRule{jobQueue: set.DeadLetters != "", clientStarted: now} // a guess until the first fetch
 	heads := p.loadEntries(now, s.Runs)
 
 	p.window = suspectWindow{saved: announcement{next: s.Next}, sent: announcement{next: s.Next}, suspectsEnd: s.SuspectsEnd}
@@ -163,6 +165,7 @@ func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 	for _, offset := range heads {
 		e := p.entryAt(offset)
 		p.reserveInherited(now, e) // for its claimant, if it has one
+		p.dateInheritedCrash(now, e)
 		p.enterPhase(now, e)
 	}
 
@@ -275,20 +278,20 @@ func (p *Partition) removeEntry(now int64, e *entry) {
 
 // enterOpenPhase is enterPhase for a record that is still to be delivered.
 func (p *Partition) enterOpenPhase(now int64, e *entry) {
-	// A delivery is saved and counted before it begins if the group has DurableLocks, or if the record is a suspect: it
-	// may have been in flight during a crash. So an earlier leader may have used up the last delivery.
+	// A delivery is saved and counted before it begins if the group has DurableLocks, or if the record is a suspect. So
+	// an earlier leader may have used up the last delivery.
 	countedInAdvance := p.settings.DurableLocks || e.suspect()
 	switch {
 	case e.claimant != 0 && p.dueOf(e) > now: // reserved for a member that may still be running it
 		e.phase = waiting
-		p.wakeForRetry(e)
+		p.wakeForWait(p.dueOf(e))
 	case e.cancelled && !p.mayBeRunning(now, e):
 		p.setFate(e, Done, noDue)
 	case e.deferredFate != Open:
 		p.setFate(e, e.deferredFate, noDue)
 	case p.dueOf(e) > now:
 		e.phase = waiting
-		p.wakeForRetry(e)
+		p.wakeForWait(p.dueOf(e))
 	case countedInAdvance && e.deliveries >= p.settings.DeliveriesMax:
 		p.setFate(e, Exhausted, noDue)
 	case e.due != noDue && !e.suspect() && e.claimant == 0: // the wait before an ordinary retry is over
@@ -355,9 +358,9 @@ func (p *Partition) WakeAt() int64 { return p.wakeAt }
 // entries, no retry wakes Tick for a second. The retries of that second come late, and share their reads and writes.
 const entriesPerMilli = 256
 
-// wakeForRetry schedules a Tick for a waiting entry's due time, or for the next allowed scan if that is later.
-func (p *Partition) wakeForRetry(e *entry) {
-	p.wakeAt = min(p.wakeAt, max(p.dueOf(e), p.nextScanAt+p.clockLevel))
+// wakeForWait schedules a Tick for the end of an entry's wait, or for the next allowed scan if that is later.
+func (p *Partition) wakeForWait(end int64) {
+	p.wakeAt = min(p.wakeAt, max(end, p.nextScanAt+p.clockLevel))
 }
 
 // Tick ends the locks and backoffs that are due.
@@ -373,13 +376,16 @@ func (p *Partition) Tick(now int64) {
 	for i := range p.entries {
 		switch e := &p.entries[i]; {
 		case e.phase == waiting && p.dueOf(e) > now:
-			p.wakeForRetry(e)
+			p.wakeForWait(p.dueOf(e))
 		case e.phase == waiting:
+			if e.claimant > anyClaimant { // its member has not come to reclaim it
+				p.stats.noteFailure(e.offset, reasonVanished)
+			}
 			p.enterPhase(now, e)
 		case e.phase == locked && e.due > now:
 			p.wakeAt = min(p.wakeAt, e.due)
 		case e.phase == locked:
-			p.endWithoutVerdict(e)
+			p.endWithoutVerdict(now, e)
 		}
 	}
 	slices.Sort(p.freeOffsets)

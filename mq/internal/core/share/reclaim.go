@@ -16,8 +16,10 @@ import (
 //     until the record is delivered again.
 //
 // If the record goes to another member instead, its entry is saved first, so that the old claimant cannot reclaim it.
+//
+// A leader cannot tell a member's death from a broken connection. So it reserves that member's records in the same way.
 
-// ReclaimWait is how long a new leader reserves records, in milliseconds, unless locks are shorter.
+// ReclaimWait is how long a leader reserves records, in milliseconds, unless locks are shorter.
 const ReclaimWait = 5000
 
 // Claimant identifies a member to all brokers. It is 0 for a member that reclaims no locks.
@@ -36,9 +38,8 @@ func ClaimantOf(member string) Claimant {
 
 // claimantOf returns the claimant of the records that a fetch locks, or 0 if their locks cannot be reclaimed.
 func (p *Partition) claimantOf(f *Fetch) Claimant {
-	// LongJobs: all brokers support reclaims. Renew: locks can be extended. isolates: the fetch is neither Plain nor
-	// Relaying.
-	if p.settings.LongJobs && p.settings.Renew && f.Mode.isolates() {
+	// LongJobs: all brokers support reclaims. Renew: locks can be extended.
+	if p.settings.LongJobs && p.settings.Renew && f.Mode.countsCrashes() {
 		return f.Claimant
 	}
 	return 0
@@ -83,6 +84,17 @@ func (p *Partition) reserveInherited(now int64, e *entry) {
 		e.due = p.reservationEnd(now)
 		p.saveEntry(e)
 	}
+}
+
+// reserveLocked makes of a locked entry what a new leader would load and reserve. Reclaim takes the crash back.
+func (p *Partition) reserveLocked(now int64, e *entry) {
+	p.interrupt(e)
+	delete(p.cancelledLocks, e.offset)
+	e.due = p.reservationEnd(now)
+	e.since = p.clockLevel
+	e.asOf = p.Date.asOf()
+	p.saveEntry(e)
+	p.enterPhase(now, e)
 }
 
 // ReclaimReadOffset reports whether the log must be read before the record at offset can be reclaimed, and from where.
@@ -153,13 +165,7 @@ func (p *Partition) Reclaim(now int64, h Holder, claimant Claimant, r Reclaim) (
 	}
 	e.holder = h
 	e.claimant = claimant
-	e.alone = false // until the member reports again that nothing else runs in its process
-	// A locked entry has the mode of its fetch, but a reclaim has no fetch. StopAtSuspect is the ordinary mode, and
-	// Alone is for a record that must run by itself because it is suspected of several crashes.
-	e.mode = StopAtSuspect
-	if e.runsAlone() {
-		e.mode = Alone
-	}
+	e.mode = StopAtSuspect // any mode that counts crashes
 
 	if e.cancelled {
 		p.noteCancelledLock(e)

@@ -76,7 +76,7 @@ func (r *retries) add(e *entry) {
 // records. Either way it sets f.RetriesLeft, for Passes.
 func (p *Partition) nextRetry(f *Fetch) (offset int64, ok bool) {
 	hasRetries := len(p.retries.round)+len(p.retries.nextRound) > 0
-	f.RetriesLeft = hasRetries && f.Mode != Alone // Alone takes only suspects of a crash
+	f.RetriesLeft = hasRetries && f.Mode != Alone // Alone takes only a last try
 	switch {
 	case !f.RetriesLeft:
 		return 0, false

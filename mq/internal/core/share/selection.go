@@ -98,7 +98,7 @@ func (p *Partition) firstFree(f *Fetch) (offset int64, ok bool) {
 }
 
 // firstWanted returns the first of some entries, given by ascending offsets, that lacks the bit of the fetch's filter
-// and suits the fetch's Mode. A Mode may ask for only the records that must run alone after a crash, or for none such.
+// and is not skipped because of crashes.
 func (p *Partition) firstWanted(f *Fetch, offsets []int64) (offset int64, ok bool) {
 	if len(offsets) == 0 {
 		return 0, false
@@ -110,7 +110,7 @@ func (p *Partition) firstWanted(f *Fetch, offsets []int64) (offset int64, ok boo
 		if p.entries[i].offset != offset {
 			i = p.entryIndex(offset)
 		}
-		if e := &p.entries[i]; e.excludingFilters&bit == 0 && !f.modeSkips(e) {
+		if e := &p.entries[i]; e.excludingFilters&bit == 0 && !p.skipsForCrashes(f, e) {
 			return offset, true
 		}
 		guess = i + 1
@@ -120,7 +120,7 @@ func (p *Partition) firstWanted(f *Fetch, offsets []int64) (offset int64, ok boo
 
 // Selective reports whether some record has been left for another member. Then each waiting fetch has to be woken for
 // a record, since the first may not take it.
-func (p *Partition) Selective() bool { return p.selection.anyExcluded }
+func (p *Partition) Selective() bool { return p.selection.anyExcluded || p.suspects.skipped }
 
 // anyReceiverWants reports whether any receiver wants a record, and with which guarantees, such as order by key.
 // receiverConfigs has the filter and guarantees of each receiver, even for a grace period after it has left. A record

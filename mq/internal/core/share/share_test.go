@@ -64,12 +64,32 @@ func TestStoredFormat(t *testing.T) {
 
 func TestStoredFormatOfColumns(t *testing.T) {
 	v := recordValue{1, 2, 3, State{Next: 9, Recall: 9, Provisional: Provisional{From: 8, Under: 1}}}
-	v.state.Runs = []Run{{LastError: "no"}, {First: 1, Last: 1, Crashes: 2 + crashAlone, Renewal: 5, LastError: "no"}}
+	v.state.Runs = []Run{{LastError: "no"}, {First: 1, Last: 1, Crashes: 2 + crashUpper, Renewal: 5, LastError: "no"}}
 	const beforeColumns = "7631" + "010203" + "090002" + "000000000000" + "000000000000" + "000000" + "0009" + "000000"
 	require.Equal(t, beforeColumns+"00"+"010101"+"010105"+"01026e6f"+"0200010001"+"0801", hex.EncodeToString(encodeValue(&v)))
 	parsed, err := parseValue(encodeValue(&v))
 	require.NoError(t, err)
 	require.Equal(t, v, parsed)
+}
+
+func TestModeOfEachRelease(t *testing.T) {
+	for value, want := range map[string]Worker{
+		"\x01":                 {},               // 9cc9fadb
+		"\x01\x10":             {},               // 7e23e7a3
+		"\x01\x03":             {JobQueue: true}, // likewise
+		"\x01\x00\x01\xac\x02": {JobQueue: true, Uptime: 300},
+	} {
+		mode, worker := ParseMode([]byte(value))
+		require.Equal(t, StopAtSuspect, mode)
+		require.Equal(t, want, worker)
+	}
+	require.Equal(t, "\x01\x00\x01\xac\x02", string(EncodeMode(StopAtSuspect, Worker{JobQueue: true, Uptime: 300})))
+	mode, _ := ParseMode([]byte{byte(Relaying + 1)})
+	require.Equal(t, Plain, mode)
+
+	remark, err := ParseRemark([]byte(format + "\x00\x00\x00\x00\x01\x02")) // 7e23e7a3 reports that a job runs alone
+	require.NoError(t, err)
+	require.Equal(t, Remark{Cancelled: true}, remark)
 }
 
 func TestManyDifferentErrorsAreShortened(t *testing.T) {
@@ -109,7 +129,7 @@ func TestLargestStateFitsABatch(t *testing.T) {
 func FuzzParse(f *testing.F) {
 	f.Add((&Call{Op: Save, Group: "g", State: sample}).Encode())
 	f.Add((&Response{Code: -1, State: sample, Progress: []Progress{{Start: 1}}}).Encode())
-	f.Add((&Call{State: State{Next: 1, Runs: []Run{{Crashes: 2 + crashAlone, Renewal: 5, LastError: "no"}}}}).Encode())
+	f.Add((&Call{State: State{Next: 1, Runs: []Run{{Crashes: 2 + crashUpper, Renewal: 5, LastError: "no"}}}}).Encode())
 	f.Add((&Remark{Wait: 5, Reason: "no"}).Encode())
 	f.Add([]byte(`{"subjects":["a.*.>"],"headers":{"k":"v"}}`))
 	f.Add(EncodeReclaims([]Reclaim{{Offset: 5, Lock: Lock{LeaderEpoch: 2, Count: 1}}}))
@@ -129,6 +149,7 @@ func FuzzParse(f *testing.F) {
 		}
 		_, _ = ParseResponse(b)
 		_, _ = ParseRemark(b)
+		ParseMode(b)
 		if reclaims, err := ParseReclaims(b); err == nil {
 			again, _ := ParseReclaims(EncodeReclaims(reclaims))
 			require.Equal(t, reclaims, again)
@@ -199,7 +220,7 @@ func TestFailingRecordsComeInSmallerCompany(t *testing.T) {
 		f := Fetch{Records: 1, Bytes: 1}
 		p.Acquire(0, &f, g)
 		require.Len(t, f.Got, want)
-		p.Leave(0, true)
+		p.Leave(0, 0, true)
 		p.Change()
 		p.Saved(0)
 	}
@@ -314,7 +335,7 @@ func TestStoreAdministration(t *testing.T) {
 }
 
 func TestCrashCountsAreStoredBesideTheMarkOfEarlierReleases(t *testing.T) {
-	require.EqualValues(t, CrashesToIsolate, crashesOf(flagSuspect))
+	require.EqualValues(t, CrashesToWait, crashesOf(flagSuspect))
 	require.EqualValues(t, 0b1101, Run{Crashes: 3}.flags())
 	for crashes := range Crashes(crashCountMax + 1) {
 		require.Equal(t, crashes, crashesOf(Run{Crashes: crashes, HasBacklog: true}.flags()))

@@ -19,9 +19,8 @@ import (
 //
 //   - Reclaims (Claimant, Reclaimable, ReservedUntil). A member locks the records that it is handed. After a change of
 //     leader it may ask for the same locks again, so the new leader reserves those records for a few seconds.
-//   - Suspects (Crashes, Window, SuspectsEnd). A record that was in flight during a crash may have caused that crash.
-//     The leader does not save each fetch. With Next 12 and Window 50 it may hand out the records 12-61 without a save,
-//     and after a crash the next leader suspects them all.
+//   - Suspects (Crashes, Window, SuspectsEnd). The leader does not save each fetch. With Next 12 and Window 50 it may
+//     hand out the records 12-61 without a save, and after a crash the next leader suspects them all.
 //   - Backlogs (HasBacklog, Backlogged). In a group that keeps order by key, very many records may wait behind one busy
 //     key. They stay only in the log, and are the exception to the rule that Runs lists all unfinished records.
 

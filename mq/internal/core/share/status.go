@@ -71,13 +71,13 @@ func (p *Partition) StatusOf(now int64, t Target) (Status, Attempt) {
 		a.At = e.since
 		a.Deliveries++ // the entry counts only the deliveries that have ended
 	} else if status == StatusRetrying {
-		a.At = p.dueOf(e)
+		a = p.nextAttempt(e)
 	}
 	return status, a
 }
 
 func (p *Partition) statusOfEntry(now int64, e *entry) Status {
-	// A new leader reserves the record for a known member, which may still be running the job.
+	// The leader reserves the record for a known member, which may still be running the job.
 	awaitsItsHolder := e.reserved() && e.claimant != anyClaimant
 	switch {
 	case e.phase == gone:
@@ -90,7 +90,7 @@ func (p *Partition) statusOfEntry(now int64, e *entry) Status {
 		return StatusRunning
 	case e.phase == blocked:
 		return StatusBlocked
-	case e.phase == waiting && !e.reserved() && p.dueOf(e) > now:
+	case e.phase == waiting && !e.reserved() && p.dueOf(e) > now, p.waitsForCrashes(e):
 		return StatusRetrying
 	}
 	return StatusReady

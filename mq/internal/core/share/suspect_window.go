@@ -1,9 +1,9 @@
 package share
 
-// A record that was in flight during a crash may have caused the crash, and is called a suspect (suspects.go). So a new
-// leader must know which records the last one had handed out. A write of the state, called a change, would be too slow
-// for each fetch. Instead each change lists the locked records, and announces a window: how many more records the
-// leader may hand out. If the stored state has Next 100 and Window 20, the window covers two sets of records:
+// To count a crash against the records in flight, a new leader must know which records the last one had handed out. A
+// write of the state, called a change, would be too slow for each fetch. Instead each change lists the locked records,
+// and announces a window: how many more records the leader may hand out. If the stored state has Next 100 and Window
+// 20, the window covers two sets of records:
 //
 //   - the first 20 that were unread: the offsets 100 to 119;
 //   - the lowest 20 free entries. An entry is a record that is read but not finished, and is free if any member may
@@ -72,9 +72,9 @@ func (p *Partition) prepareForCrash(f *Fetch, e *entry, leftFree int) (change in
 
 	// Two kinds of deliveries always wait for a change:
 	//   - a retry, or an entry that still has an earlier delivery's claimant, because Recover passes over those;
-	//   - a suspect whose member isolates it, that is, runs it alone, because that needs an exact count of crashes.
+	//   - a suspect whose member's crashes are counted, because Recover counts only a first crash.
 	outsideWindow := e.phase == retryable || e.claimant != 0
-	if outsideWindow || (e.suspect() && f.Mode.isolates()) {
+	if outsideWindow || (e.suspect() && f.Mode.countsCrashes()) {
 		return p.ForceChange()
 	}
 

@@ -1,118 +1,215 @@
 package share
 
-import "slices"
+import (
+	"fmt"
+	"slices"
+)
 
-// A message that crashes its process must be given up, but not the messages that ran beside it. After a crash nobody
-// knows which one was the cause, and mostly none was. So each record counts the crashes, of its receiver or its leader,
-// during which it may have been in flight. A record with a count is a "suspect". A handler's return resets the count.
+// A record that keeps ending its process must be given up, but not the records that ran beside it, nor those of a
+// process that dies for reasons of its own. The evidence is that the process lives while the record does not run, and
+// dies when it does. So a suspect waits before it runs again, and no other record waits for it:
 //
-//	crashes  the next delivery                        if a crash cuts that delivery short
-//	0        needs no write                           it does not count as a delivery
-//	1        is saved first, and runs beside others   likewise
-//	more     is saved first, and runs alone           it counts, unless another handler ran after all
+//	crashes   for a job queue, it waits     for any other queue, it waits
+//	1         not at all                    not at all
+//	2         5 s                           5 s, for a last try
+//	3         30 s                          likewise, until its deliveries are used up
+//	4         2 minutes
+//	5         10 minutes, for a last try
+//	6         30 minutes, for a last try
+//	7         it is given up
 //
-// To run a suspect alone, a receiver takes these steps:
+// A wait counts from the crash, so that a suspect does not end one old worker after another. It also counts from the
+// start of the member's client, so that a process in a crash loop never gets the suspect.
 //
-//  1. Its fetch in the mode StopAtSuspect stops at the suspect, and reports it.
-//  2. It lets its handlers finish.
-//  3. It fetches the suspect in the mode Alone.
-//  4. It reports that the suspect is Unaccompanied, and starts it when that is saved.
-//  5. If other work can wait no longer, it reports that the suspect is Accompanied, and starts that work afterwards.
+// A client runs one last try at a time, beside all its other work. Otherwise a long record would be given up together
+// with the one that keeps ending their process. A fetch in the mode StopAtSuspect reports a last try, and one in the
+// mode Alone takes it.
 //
 // suspect_window.go explains how a new leader learns which records were in flight.
 
+// crashWaits has a job queue's wait for each count of crashes. The last one also serves higher counts.
+var crashWaits = [...]int64{2: CrashWaitMin, 3: 30 * second, 4: 2 * minute, 5: 10 * minute, 6: 30 * minute}
+
 const (
-	// CrashesToIsolate is the crash count from which a record runs alone.
-	CrashesToIsolate = 2
-	// crashCountMax is where crash counts stop.
-	crashCountMax = 15
-	// NoCrashLimit is a Fetch.CrashesMax that no record reaches.
-	NoCrashLimit = crashCountMax + 1
+	second = 1000
+	minute = 60 * second
+
+	// CrashWaitMin is the shortest wait of a suspect, in milliseconds.
+	CrashWaitMin = 5 * second
+	// CrashesToWait is the count of crashes from which a record waits.
+	CrashesToWait = 2
+	// jobCrashesToLastTry is the count from which a job queue's delivery is a last try.
+	jobCrashesToLastTry = 5
+	// jobCrashesMax is the crash at which a job queue with dead letters gives a record up.
+	jobCrashesMax = len(crashWaits)
 )
 
-// Crashes packs a record's two crash counts: InCompany in the low four bits, and Alone in the high four. Either kind of
-// crash raises the value, so the whole can be compared with CrashesToIsolate.
+// Crashes counts the crashes during which a record may have been in flight. It is stored and sent as two counts of four
+// bits. Release 7e23e7a3 raises the upper one when a record has run by itself, and gives the record up at 3. This
+// release raises the lower one, and sets the upper one to 3 at the last crash. Either way a crash raises the value.
 type Crashes uint8
 
-// crashAlone is what a crash adds to the Crashes of a record that ran alone.
-const crashAlone Crashes = crashCountMax + 1
-
-// InCompany counts the crashes that another record may have caused.
-func (c Crashes) InCompany() uint8 { return uint8(c % crashAlone) }
-
-// Alone counts the crashes while the record ran alone.
-func (c Crashes) Alone() uint8 { return uint8(c / crashAlone) }
-
-// next returns the counts after another crash.
-func (c Crashes) next(alone bool) Crashes {
-	if alone && c.Alone() < crashCountMax {
-		return c + crashAlone
-	}
-	if !alone && c.InCompany() < crashCountMax {
-		return c + 1
-	}
-	return c
-}
-
-// Company is a member's report on whether other handlers run beside a record that it has fetched in the mode Alone. 0
-// is no report. The numbers are part of the protocol.
-type Company uint8
-
-// A record counts as Accompanied when it is delivered, and when its lock is reclaimed.
 const (
-	Accompanied Company = iota + 1
-	Unaccompanied
+	// crashCountMax is where each of the two counts stops.
+	crashCountMax = 15
+	// crashUpper is the unit of the upper count.
+	crashUpper Crashes = crashCountMax + 1
+	// crashesFatal is the lowest value at which a job queue gives a record up.
+	crashesFatal = 3 * crashUpper
 )
 
-// noteCompany applies a report on a locked entry, and returns the change that saves it, or 0.
-func (p *Partition) noteCompany(e *entry, company Company) (change int64) {
-	if company == 0 || e.mode != Alone {
-		return 0
-	}
-	e.alone = company == Unaccompanied
-	return p.saveEntry(e)
-}
+func (c Crashes) lower() uint8 { return uint8(c % crashUpper) }
+func (c Crashes) upper() uint8 { return uint8(c / crashUpper) }
 
-// Mode says how a fetch treats the suspects that must run alone. The numbers are part of the protocol.
+// Count returns the number of crashes.
+func (c Crashes) Count() int { return int(c.lower() + c.upper()) }
+
+// Mode says how a fetch treats suspects. The numbers are part of the protocol.
 type Mode uint8
 
 const (
 	// Plain is the mode of clients that do not know of suspects. As in Kafka, they get suspects like any record, and a
 	// delivery that ends with the connection counts.
 	Plain Mode = iota
-	// StopAtSuspect stops at a suspect and reports it.
+	// StopAtSuspect stops at a last try whose wait is over, and reports it.
 	StopAtSuspect
-	// SkipSuspects skips suspects. A receiver uses it while it knows of suspects but cannot run them yet.
+	// SkipSuspects skips last tries. A receiver uses it while it knows of one, but cannot run it yet.
 	SkipSuspects
-	// Alone takes one suspect, and nothing else.
+	// Alone takes one last try, and nothing else.
 	Alone
 	// Relaying is for gateways, which only forward records. It is like Plain, but the member is told which records are
 	// suspects, and any change of leader makes suspects of the records that the member holds.
 	Relaying
 )
 
-// isolates reports whether the member runs suspects alone.
-func (m Mode) isolates() bool { return m != Plain && m != Relaying }
+// countsCrashes reports whether the member's crashes are counted, and its suspects wait.
+func (m Mode) countsCrashes() bool { return m != Plain && m != Relaying }
 
-// ReasonCrashed is the LetterReason of a suspect that has used up its deliveries, or has reached Fetch.CrashesMax.
-const ReasonCrashed = "the receiver ended or lost its lock while the message ran alone"
-
-func (e *entry) suspect() bool   { return e.crashes > 0 }
-func (e *entry) runsAlone() bool { return e.crashes >= CrashesToIsolate }
-
-// crashedTooOften reports whether a fetch gives a record up instead of running it again. The limit applies only to a
-// queue with dead letters, because any other would lose the record.
-func (p *Partition) crashedTooOften(f *Fetch, e *entry) bool {
-	limited := f.CrashesMax > 0 && p.settings.DeadLetters != ""
-	return limited && e.crashes.Alone() >= f.CrashesMax
+// Worker is what a member reports of itself with its Mode.
+type Worker struct {
+	JobQueue bool  // its configuration is that of a job queue
+	Uptime   int64 // for how many milliseconds its client has run
 }
 
-// modeSkips reports whether a fetch leaves a free entry to others because of its mode.
-func (f *Fetch) modeSkips(e *entry) bool {
-	if e.runsAlone() {
+// ReasonCrashed is the LetterReason of a suspect that has crashed too often, or has used up its deliveries.
+const ReasonCrashed = "the receiver kept ending or losing its lock while the message ran"
+
+// dueAtOnce is a special entry.due, for a suspect whose wait an administrator has ended. As a time it is long past.
+const dueAtOnce = 2
+
+// suspectRule is what a Partition has learned from the last fetch that counts crashes.
+type suspectRule struct {
+	jobQueue      bool
+	clientStarted int64
+	// skipped is set when a fetch has left a suspect free, until no entry is free. Another fetch may take that suspect.
+	skipped bool
+}
+
+// Held describes the suspects that a fetch is the first to find waiting.
+type Held struct {
+	Records int
+	First   int64  // the lowest offset
+	Reason  string // of that record
+}
+
+func (e *entry) suspect() bool { return e.crashes > 0 }
+
+// noteWorker lets the member of a fetch decide which rule applies.
+func (p *Partition) noteWorker(f *Fetch) {
+	if f.Mode.countsCrashes() {
+		p.suspects.jobQueue = f.JobQueue
+		p.suspects.clientStarted = f.Now - f.Uptime
+	}
+}
+
+// isLastTry reports whether an entry's present or next delivery is a last try.
+func (p *Partition) isLastTry(e *entry) bool {
+	if p.suspects.jobQueue {
+		return e.crashes.Count() >= jobCrashesToLastTry
+	}
+	return e.crashes.Count() >= CrashesToWait
+}
+
+// limitsCrashes reports whether jobCrashesMax applies. A queue without dead letters would lose the record.
+func (p *Partition) limitsCrashes() bool { return p.suspects.jobQueue && p.settings.DeadLetters != "" }
+
+// crashedTooOften reports whether a record is to be given up instead of running again.
+func (p *Partition) crashedTooOften(e *entry) bool {
+	return e.crashes >= crashesFatal && p.limitsCrashes()
+}
+
+// waitsForCrashes reports whether a suspect is free, but goes only to a member for which its wait is over.
+func (p *Partition) waitsForCrashes(e *entry) bool {
+	return e.phase == free && e.crashes.Count() >= CrashesToWait && e.due != dueAtOnce && !p.crashedTooOften(e)
+}
+
+// crashWait returns a suspect's wait. It is up to a quarter longer than the table says, depending on the offset. So the
+// records of one crash come back apart, and the quick ones are done before the next.
+func (p *Partition) crashWait(e *entry) int64 {
+	wait := int64(CrashWaitMin)
+	if p.suspects.jobQueue {
+		wait = crashWaits[min(e.crashes.Count(), len(crashWaits)-1)]
+	}
+	const steps, stride = 64, 25 // neighbours land far apart
+	return wait + wait/4*(e.offset%steps*stride%steps)/steps
+}
+
+// dateInheritedCrash lets a suspect's wait begin if the last leader has not lived to store that.
+func (p *Partition) dateInheritedCrash(now int64, e *entry) {
+	if e.crashes.Count() >= CrashesToWait && e.due == noDue && e.fate == Open {
+		e.due = now
+		p.saveEntry(e)
+	}
+}
+
+// crashWaitEnd returns when a suspect's wait is over. In a free suspect, due is when its last lock or reservation has
+// ended, or noDue if a member has given it back.
+func (p *Partition) crashWaitEnd(e *entry) int64 {
+	return max(p.dueOf(e), p.suspects.clientStarted) + p.crashWait(e)
+}
+
+// crashWaitReason tells users what a suspect waits for.
+func (p *Partition) crashWaitReason(e *entry) string {
+	reason := fmt.Sprintf("it was in flight during %d crashes, and waits until a receiver has run for %d s since the last",
+		e.crashes.Count(), p.crashWait(e)/second)
+	if p.isLastTry(e) {
+		reason += "; a client runs one such message at a time"
+	}
+	return reason
+}
+
+// skipsForCrashes reports whether a fetch leaves a free entry to a later fetch, because of the entry's crashes or the
+// fetch's mode.
+func (p *Partition) skipsForCrashes(f *Fetch, e *entry) bool {
+	if e.crashes.Count() < CrashesToWait || !f.Mode.countsCrashes() {
+		return f.Mode == Alone
+	}
+	if p.crashedTooOften(e) { // the fetch gives it up
+		return false
+	}
+
+	p.suspects.skipped = true
+	if end := p.crashWaitEnd(e); p.waitsForCrashes(e) && end > f.Now {
+		p.wakeForWait(end)
+		p.reportWait(f, e)
+		return true
+	}
+	if p.isLastTry(e) {
 		return f.Mode == SkipSuspects
 	}
 	return f.Mode == Alone
+}
+
+// reportWait adds a waiting suspect to f.Held, once for each wait.
+func (p *Partition) reportWait(f *Fetch, e *entry) {
+	if e.waitReported {
+		return
+	}
+	e.waitReported = true
+	if f.Held.Records == 0 {
+		f.Held = Held{First: e.offset, Reason: p.crashWaitReason(e)}
+	}
+	f.Held.Records++
 }
 
 // Retire stops handing out records, because the broker is stopping or no longer leads. No record has caused that, so
@@ -129,21 +226,33 @@ func (p *Partition) Retire() (change int64) {
 }
 
 // blames reports whether a locked entry would be charged with a crash if its delivery ended now without a verdict.
-func (p *Partition) blames(e *entry) bool { return e.mode.isolates() && !p.window.retired }
+func (p *Partition) blames(e *entry) bool { return e.mode.countsCrashes() && !p.window.retired }
+
+// nextCrashIsFatal reports whether a locked entry would reach jobCrashesMax.
+func (p *Partition) nextCrashIsFatal(e *entry) bool {
+	return p.limitsCrashes() && e.crashes.Count() >= jobCrashesMax-1
+}
 
 // crashesIfInterrupted returns the crash count of a locked entry after its delivery has ended without a verdict.
 func (p *Partition) crashesIfInterrupted(e *entry) Crashes {
-	if !p.blames(e) {
+	switch {
+	case !p.blames(e):
+		return e.crashes
+	case p.nextCrashIsFatal(e):
+		return max(e.crashes, crashesFatal+Crashes(e.crashes.lower()))
+	case e.crashes.lower() == crashCountMax:
 		return e.crashes
 	}
-	return e.crashes.next(e.alone)
+	return e.crashes + 1
 }
 
 // deliveriesIfInterrupted returns the delivery count of a locked entry after its delivery has ended without a verdict.
+// A last try counts. Where jobCrashesMax applies, only the very last one does, so that a low DeliveriesMax does not cut
+// the waits short.
 func (p *Partition) deliveriesIfInterrupted(e *entry) int16 {
 	counted := min(e.deliveries, countMax-1) + 1
-	crashedAlone := e.alone && p.blames(e)
-	if crashedAlone || !e.mode.isolates() {
+	tryCounts := p.nextCrashIsFatal(e) || (p.isLastTry(e) && !p.limitsCrashes())
+	if (tryCounts && p.blames(e)) || !e.mode.countsCrashes() {
 		return counted
 	}
 	if p.settings.DurableLocks { // it counts, but a record is not given up for what may be another's crash
@@ -152,13 +261,25 @@ func (p *Partition) deliveriesIfInterrupted(e *entry) int16 {
 	return e.deliveries
 }
 
-// endWithoutVerdict ends a delivery whose receiver has vanished, or whose lock has run out.
-func (p *Partition) endWithoutVerdict(e *entry) {
-	p.stats.noteFailure(e.offset, "the receiver ended or lost its lock")
+// reasonVanished is the last error of a record whose delivery has ended without a verdict.
+const reasonVanished = "the receiver ended or lost its lock"
+
+// interrupt takes the lock from an entry whose delivery has ended without a verdict, and counts that.
+func (p *Partition) interrupt(e *entry) {
 	e.deliveries = p.deliveriesIfInterrupted(e)
 	e.crashes = p.crashesIfInterrupted(e)
 	p.lockCount--
-	p.setFate(e, Open, noDue)
+}
+
+// endWithoutVerdict ends a delivery whose receiver has vanished, or whose lock has run out.
+func (p *Partition) endWithoutVerdict(now int64, e *entry) {
+	p.stats.noteFailure(e.offset, reasonVanished)
+	p.interrupt(e)
+	due := int64(noDue)
+	if e.mode.countsCrashes() && e.crashes.Count() >= CrashesToWait {
+		due = now // see crashWaitEnd
+	}
+	p.setFate(e, Open, due)
 }
 
 // HeldLock describes a lock to a broker that is about to stop.

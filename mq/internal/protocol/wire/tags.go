@@ -107,8 +107,7 @@ const (
 	// NoticeTag holds a share.Notice in a response. A broker sends it if the ShareFetch has the tag, and in any
 	// response when it has something to report.
 	NoticeTag = 10_040
-	// ModeTag has the share.Mode of this fetch and of the session's later ones in its first byte. A second byte is
-	// their share.Fetch.CrashesMax.
+	// ModeTag has the share.Mode and share.Worker of this fetch and of the session's later ones (share.EncodeMode).
 	ModeTag = 10_050
 	// SuspectTag marks acquired records that are suspected of crashing their consumers. It holds their share.Crashes in
 	// one byte. Earlier releases always send 1.

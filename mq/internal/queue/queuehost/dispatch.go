@@ -307,11 +307,12 @@ func (p *partition) sleepsThrough(f *share.Fetch) bool {
 	skipped := p.dispatcher.skippedSoFar(p)
 
 	set := p.lock()
-	defer p.mu.Unlock()
+	defer p.unlock()
 	serving := p.stateConfirmedLocked() && !p.ended.Load()
 	if set.KeyPattern == "" || !serving || skipped.to-skipped.from > unsavedMax {
 		return false
 	}
+	f.Now = p.nowLocked()
 	offset, wants := p.mu.core.NextReadOffset(f) // wants: the fetch can take more records
 	stillAsleep := skipped != (skippedRange{})
 	nothingEarlier := wants && offset >= skipped.from // a due retry, for example, would lie below

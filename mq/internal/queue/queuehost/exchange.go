@@ -68,7 +68,7 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 	// A request that names no mode keeps that of its session.
 	if r.Epoch == backend.ShareOpen || r.Mode != share.Plain {
 		sess.mode.Store(int32(r.Mode))
-		sess.crashesMax.Store(int32(r.CrashesMax))
+		sess.noteWorker(r.Worker)
 	}
 	r.Mode = share.Mode(sess.mode.Load())
 	r.Paused = &sess.paused     // where the caller notes until when a quota pauses the session
@@ -157,8 +157,8 @@ func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
 	progress := fetchProgress{recordsLeft: x.Records, bytesLeft: bytesMax}
 
 	// A pass over the partitions takes either new records or retries, which are released records whose wait is over.
-	// If it gets nothing, Passes tries the other kind. Notice.Suspects ends the fetch: the next record may have crashed
-	// a receiver, and the member must fetch it alone.
+	// If it gets nothing, Passes tries the other kind. Notice.Suspects ends the fetch: the next record is a last try,
+	// which the member must fetch by itself.
 	x.Prefers.Passes(func(prefers share.Preference) (got, retriesLeft bool) {
 		for n := 0; n < len(x.parts) && progress.hasBudget() && !x.Notice.Suspects; n++ {
 			x.fetchFrom((first+n)%len(x.parts), prefers, &progress)
@@ -196,10 +196,11 @@ func (x *exchange) fetchFrom(i int, prefers share.Preference, progress *fetchPro
 	out := packer{rangeRecords: x.Batch} // collects the response's records and acquired ranges
 	f := share.Fetch{
 		Holder: x.session.holder, Claimant: share.Claimant(x.session.claimant.Load()),
-		Filter: x.session.filter.Load(), Mode: x.Mode, Prefers: prefers,
-		Records: progress.recordsLeft, Bytes: progress.bytesLeft, Strict: x.Strict, CrashesMax: uint8(x.session.crashesMax.Load()),
+		Filter: x.session.filter.Load(), Mode: x.Mode, Worker: x.session.workerNow(), Prefers: prefers,
+		Records: progress.recordsLeft, Bytes: progress.bytesLeft, Strict: x.Strict,
 	}
 	sure, code := p.fetch(&f, &out, x.Waiter)
+	p.logHeld(f.Held)
 	progress.recordsLeft = f.Records
 	progress.bytesLeft -= len(out.records)
 	progress.unsure = progress.unsure || !sure

@@ -73,8 +73,11 @@ func TestOnlyItsOwnConnectionDropsASession(t *testing.T) {
 		m := t.startJob()
 		second := t.member("q", "second")
 		t.s.Drop(second, "q", m.id)
+		elapse(share.ReclaimWait * time.Millisecond)
 		require.Empty(t, second.fetch(1))
 		t.s.Drop(m, "q", m.id)
+		require.Empty(t, second.fetch(1), "the member may come back")
+		elapse(share.ReclaimWait * time.Millisecond)
 		require.Equal(t, "a", second.fetch(1))
 	})
 }

@@ -25,7 +25,7 @@ import (
 //     a time. An acknowledgement that is made while change 7 is in flight gets the number 8, and its response waits
 //     until change 8 is saved (saveOutcome).
 //  4. When the leader epoch ends, it tries to save that the end was orderly. Otherwise the next leader treats the
-//     records in flight as suspects: records that may have caused a crash.
+//     records in flight as suspects.
 
 type partitionKey struct {
 	group string
@@ -127,6 +127,7 @@ func (p *partition) unlock() {
 	}
 
 	p.hasCancelledLocks.Store(c.HasCancelledLocks())
+	p.waitQueue.setSelective(c.Selective()) // the first waiting fetch may leave a record that another would take
 	hasWrites := c.Unsaved() || p.mu.mustResend
 	hasWrites = hasWrites || (!p.mu.writingLetters && c.HasLetters())
 	if hasWrites || c.WakeAt() < p.mu.wakeAt || len(p.mu.sessions) == 0 {
@@ -173,7 +174,7 @@ func (p *partition) leave(h share.Holder, closed bool, mode share.Mode) (change 
 	if p.mu.core == nil {
 		return 0
 	}
-	p.mu.core.Leave(h, closed)
+	p.mu.core.Leave(p.nowLocked(), h, closed)
 	if mode == share.Plain { // a member of another client library, whose deliveries never make suspects
 		return 0
 	}
@@ -252,6 +253,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 			return false, kerr.None
 		}
 
+		f.Now = p.nowLocked()
 		offset, wants := p.mu.core.NextReadOffset(f)
 		if !wants {
 			return p.endFetchAndUnlock(w), kerr.None
@@ -262,11 +264,9 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 		pg := p.pageLocked(offset, set.Committed, justRead) // Committed: the group is read_committed
 		justRead = nil
 		if pg != nil {
-			p.mu.core.Acquire(p.nowLocked(), f, &pg.Page)
+			p.mu.core.Acquire(f.Now, f, &pg.Page)
 			// The slower the saves, the longer the member may hold back its accepts, so that they share one save.
 			f.AcceptDelay = p.mu.core.AcceptDelay(p.mu.saveTook.Microseconds())
-			// If the members' filters differ, a record must wake all waiting fetches, since the first may not take it.
-			p.waitQueue.setSelective(p.mu.core.Selective())
 			p.unlock()
 
 			p.notifySweeper() // the sweeper deletes finished records, and the group may have advanced
@@ -308,12 +308,21 @@ func (p *partition) endFetchAndUnlock(w *backend.Waiter) (sure bool) {
 		p.mu.saveWaiters = append(p.mu.saveWaiters, w)
 	}
 	reportDue := p.limitReportDueLocked()
-	p.mu.Unlock()
+	p.unlock()
 
 	if reportDue {
 		p.reportLimits() // the group has reached its limit of locks or of unfinished records
 	}
 	return !requeuing
+}
+
+// logHeld logs the suspects that a fetch has found waiting.
+func (p *partition) logHeld(held share.Held) {
+	if held.Records > 0 {
+		p.s.cfg.Logger.Warn("messages wait because of crashes, and the others go on", "queue", p.group, "topic", p.topicName(),
+			"partition", p.Index, "messages", held.Records, "first offset", held.First, "reason", held.Reason,
+			"cure", "keep the process running; Queue.Retrying lists them, and Queue.RetryNow ends a wait")
+	}
 }
 
 // topicName returns the name of the partition's topic, or "" if the image does not have it.

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
@@ -24,7 +25,7 @@ import (
 
 type sessionKey struct{ group, member string }
 
-// session is a member's share session. It ends with its connection, and its locks end with it.
+// session is a member's share session. It ends with its connection.
 type session struct {
 	sessionKey
 	holder   share.Holder
@@ -39,9 +40,9 @@ type session struct {
 	// asks of its queue. blockedFetch is the last fetch that waits for that config.
 	catchingUp        atomic.Bool
 	blockedFetch      atomic.Pointer[backend.Waiter]
-	mode              atomic.Int32  // a share.Mode: how fetches treat records that may have caused a crash
+	mode              atomic.Int32 // a share.Mode: how fetches treat suspects
+	worker            atomic.Pointer[worker]
 	claimant          atomic.Uint32 // a share.Claimant: the id by which the member reclaims locks from a new leader
-	crashesMax        atomic.Int32  // after how many such crashes a record is given up
 	sentDeliveriesMax atomic.Int32  // the delivery limit that the member was last sent
 	paused            atomic.Int64  // until when a quota pauses the session; see backend.ShareRequest.Paused
 	// Service.mu guards conn and epoch, which is the epoch of the next request.
@@ -57,6 +58,30 @@ type session struct {
 		// since the member may still hold locks there.
 		joined map[share.Part]*partition
 	}
+}
+
+// worker is the member's share.Worker, with a start in place of its uptime.
+type worker struct {
+	jobQueue bool
+	started  time.Time
+}
+
+// noteWorker stores what a member has reported. A released client reports no uptime, so its session's age stands in.
+func (m *session) noteWorker(reported share.Worker) {
+	w := &worker{reported.JobQueue, time.Now().Add(-time.Duration(reported.Uptime) * time.Millisecond)}
+	if known := m.worker.Load(); known != nil && known.started.Before(w.started) {
+		w.started = known.started
+	}
+	m.worker.Store(w)
+}
+
+// workerNow returns the member's share.Worker as of now.
+func (m *session) workerNow() share.Worker {
+	w := m.worker.Load()
+	if w == nil {
+		return share.Worker{}
+	}
+	return share.Worker{JobQueue: w.jobQueue, Uptime: time.Since(w.started).Milliseconds()}
 }
 
 // sessionFor returns a request's session, and advances its epoch. A member that reopens its session keeps its locks.

@@ -13,7 +13,7 @@ import (
 type waitQueue struct {
 	mu      sync.Mutex
 	waiters []*backend.Waiter
-	// selective makes Wake wake all, because the members have different filters.
+	// selective makes Wake wake all, because the members differ in their filters, or in which suspects they may take.
 	selective atomic.Bool
 }
 

@@ -22,11 +22,13 @@ const (
 	reminder  kind = "reminder"  // is delayed until the cure
 	stuck     kind = "stuck"     // has the key whose jobs fail until the cure
 	crashing  kind = "crashing"  // ends its process
+	report    kind = "report"    // runs for reportRun, on workerHost
 	long      kind = "long"      // runs for longRun, on outsideHost
 )
 
 const (
 	slowFailure = 10 * time.Second
+	reportRun   = 25 * time.Second
 	longRun     = 3 * time.Minute
 )
 
@@ -112,6 +114,9 @@ func (l *ledger) run(ctx context.Context, p *process, k kind) error {
 	}
 	if k == long {
 		return retry.Sleep(ctx, longRun)
+	}
+	if k == report {
+		return retry.Sleep(ctx, reportRun)
 	}
 
 	untilCure := time.Until(l.cure)

@@ -19,8 +19,8 @@ import (
 
 var hosts = []string{"a", "b", "c"}
 
-// outsideHost is where the clients run that belong to no node.
-const outsideHost = "outside"
+// The hosts of clients that belong to no node. Those on workerHost crash.
+const outsideHost, workerHost = "outside", "worker"
 
 // service is three processes, each with a node and workers. Only the test's goroutine uses it.
 type service struct {
@@ -103,7 +103,7 @@ func (s *service) kill(i int) {
 	if p == nil {
 		return
 	}
-	everybody := append([]string{outsideHost}, hosts...)
+	everybody := append([]string{outsideHost, workerHost}, hosts...)
 	for _, other := range everybody {
 		s.network.Partition(hosts[i], other)
 	}
@@ -124,9 +124,25 @@ func (s *service) killAll() {
 	}
 }
 
-// connect returns a client on outsideHost.
-func (s *service) connect() *mq.Client {
-	client, err := mq.OpenWith(s.Context(), "kafka://a,b,c", mq.ClientConfig{Network: s.network.Host(outsideHost), Logger: s.log})
+// breakConnections breaks the connections of a host's clients.
+func (s *service) breakConnections(host string) {
+	for _, node := range hosts {
+		s.network.Reset(host, node)
+	}
+}
+
+// killWorker ends a process on workerHost so that no node hears its last words.
+func (s *service) killWorker(p *process) {
+	s.network.Isolate(workerHost, hosts...)
+	s.breakConnections(workerHost)
+	p.end()
+	_ = p.client.Close()
+	s.network.Heal()
+}
+
+// connect returns a client on a host without a node.
+func (s *service) connect(host string) *mq.Client {
+	client, err := mq.OpenWith(s.Context(), "kafka://a,b,c", mq.ClientConfig{Network: s.network.Host(host), Logger: s.log})
 	require.NoError(s, err)
 	s.Cleanup(func() { _ = client.Close() })
 	return client

@@ -40,7 +40,8 @@ type week struct {
 	ledger *ledger
 }
 
-// Jobs fail, wait, crash and run long, while nodes are killed, deployed and restored. The healthy jobs go on (R27).
+// Jobs fail, wait, crash and run long, while nodes are killed, deployed and restored, workers keep dying, and connections
+// break. The healthy jobs go on (R27).
 func TestBadWeek(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it runs three nodes for half an hour of virtual time")
@@ -76,7 +77,9 @@ func (w *week) run() {
 	w.start()
 	w.sendBadJobs()
 
-	troubles := []func(){w.deploy, w.deploy, w.killOne, w.killOne, w.moveLeaders, w.sendCrashingJob}
+	troubles := [][]func(){
+		{w.deploy}, {w.deploy, w.crashLoop}, {w.killOne, w.hotReloads}, {w.killOne}, {w.flapConnections, w.moveLeaders}, {w.sendCrashingJob},
+	}
 	w.rng.Shuffle(len(troubles), func(i, j int) { troubles[i], troubles[j] = troubles[j], troubles[i] })
 	restoreDay := w.rng.IntN(len(troubles))
 	for day, trouble := range troubles {
@@ -140,9 +143,9 @@ func (w *week) sendBadJobs() {
 	w.send(client, "accounts", w.ledger.newJobs(stuck, manyJobs))
 }
 
-// workThrough sends healthy jobs and runs long ones, while a trouble happens.
-func (w *week) workThrough(trouble func()) {
-	outside := &process{client: w.connect(), life: w.Context()}
+// workThrough sends healthy jobs and runs long ones, while troubles happen.
+func (w *week) workThrough(troubles []func()) {
+	outside := &process{client: w.connect(outsideHost), life: w.Context()}
 	go w.work(outside, "exports")
 	w.send(outside.client, "exports", w.ledger.newJobs(long, 3))
 
@@ -160,7 +163,9 @@ func (w *week) workThrough(trouble func()) {
 	})
 
 	testwait.Sleep(time.Duration(10_000+w.rng.IntN(30_000)) * time.Millisecond)
-	trouble()
+	for _, trouble := range troubles {
+		trouble()
+	}
 	for _, j := range w.awaitDone(long, 2*longRun) {
 		require.Equal(w, 1, j.starts, "%+v", j)
 	}
@@ -198,6 +203,38 @@ func (w *week) killOne() {
 	w.start()
 }
 
+func (w *week) flapConnections() {
+	for range 8 {
+		w.breakConnections(outsideHost)
+		testwait.Sleep(time.Duration(1000+w.rng.IntN(8000)) * time.Millisecond)
+	}
+}
+
+func (w *week) crashLoop()  { w.keepKillingWorker(12, 3300*time.Millisecond) }
+func (w *week) hotReloads() { w.keepKillingWorker(5, 20*time.Second) }
+
+// keepKillingWorker runs a worker that never lives long enough for a report, and then one that finishes all reports.
+func (w *week) keepKillingWorker(kills int, life time.Duration) {
+	start := func() *process {
+		p := &process{client: w.connect(workerHost)}
+		p.life, p.end = context.WithCancel(w.Context())
+		go w.work(p, "reports")
+		go w.work(p, "mail")
+		return p
+	}
+	w.send(w.processes[0].client, "reports", w.ledger.newJobs(report, 4))
+	for range kills {
+		p := start()
+		testwait.Sleep(life)
+		w.killWorker(p)
+	}
+
+	p := start()
+	defer p.end()
+	w.awaitDone(report, 5*time.Minute)
+	require.NoError(w, p.client.Shutdown(w.Context()))
+}
+
 func (w *week) moveLeaders() {
 	client := w.processes[0].client
 	for _, topic := range []string{"mail", "accounts", "exports"} {
@@ -222,10 +259,26 @@ func (w *week) sendCrashingJob() {
 			if w.deadLetters() > 0 {
 				return
 			}
+			w.endLongWait(w.ledger.ofKind(crashing)[0].id)
 		}
-		require.LessOrEqual(w, w.ledger.ofKind(crashing)[0].starts, 10)
+		require.LessOrEqual(w, w.ledger.ofKind(crashing)[0].starts, 7)
 		require.True(w, time.Now().Before(deadline), "the job has no dead letter")
 	}
+}
+
+// endLongWait spares the test the minutes that a job in the queue mail waits because of crashes.
+func (w *week) endLongWait(id string) {
+	w.withQueue(w.processes[0].client, "mail", func(q *mq.Queue) error {
+		for m, err := range q.Find(w.Context(), id) {
+			if err == nil && m.State == mq.StateRetrying && time.Until(m.DeliverAt) > time.Minute {
+				_, err = q.RetryNow(w.Context(), m.Ref)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
 }
 
 func (w *week) deadLetters() (n int64) {

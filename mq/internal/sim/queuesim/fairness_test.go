@@ -98,6 +98,23 @@ func TestRuleEveryDeliverableJobsWaitIsBounded(t *testing.T) {
 	}
 }
 
+func TestRuleOneLongDeliveryPaysAnyDebt(t *testing.T) {
+	for _, retriesLead := range []bool{false, true} {
+		now := int64(0)
+		b := share.Balance{Now: func() int64 { return now }}
+		b.Running(true, 0) // begins to measure
+		charge := func(retry bool, handlers int) {
+			b.Running(retry, handlers)
+			now += share.ChargeMax
+			b.Running(retry, -handlers)
+		}
+		charge(retriesLead, 100)
+		require.NotEqual(t, share.InTurn, b.Preference())
+		charge(!retriesLead, 1)
+		require.Equal(t, share.InTurn, b.Preference())
+	}
+}
+
 func TestRuleARequeuedRecordGoesBeforeRetries(t *testing.T) {
 	b := newBench(share.Settings{}, share.State{Next: 2, Recall: 2, Runs: []share.Run{{}, {First: 1, Last: 1, Count: 1, Due: 5}}})
 	b.add(2, "")

@@ -80,6 +80,7 @@ type leader struct {
 
 type recordLock struct {
 	holder      share.Holder // 0: given back
+	began       int64
 	until       int64
 	knownUntil  int64 // until, as far as the member knows
 	count       int16
@@ -109,6 +110,7 @@ func newQueue(w *world, receive func(func())) *queue {
 	q.elect()
 	w.every(15*time.Millisecond, q.produce)
 	w.every(200*time.Millisecond, q.sweep)
+	w.every(100*time.Millisecond, q.retrySuspects)
 	w.every(5*time.Millisecond, func() {
 		for _, l := range q.leaders {
 			q.tickLeader(l)
@@ -271,6 +273,8 @@ func (q *queue) fetch(l *leader, h share.Holder) {
 		q.leave(l, h, closed)
 	}
 	f := share.Fetch{Holder: h, Filter: q.filters[h], Mode: q.mode(), Records: 1 + q.rng.IntN(8), Bytes: 1 << 20, Strict: sim.Chance(q.rng, 0.5)}
+	f.Now = q.now()
+	f.Uptime = q.uptime()
 	f.Prefers = []share.Preference{share.InTurn, share.InTurn, share.RetriesFirst, share.NewFirst}[q.rng.IntN(4)]
 	var offsets []int64
 	for from, ok := l.partition.NextReadOffset(&f); ok && from < int64(len(q.log)) && l.epoch == q.epoch; from, ok = l.partition.NextReadOffset(&f) {
@@ -315,8 +319,8 @@ func (q *queue) delivered(l *leader, by *share.Fetch, d share.Delivery) *recordL
 		f.previousOfKey.finishSaved = true
 		q.engine.Mark("behind its key")
 	}
-	l.locks[d.Offset] = &recordLock{holder: h, until: now + lockMillis, knownUntil: now + lockMillis, count: d.Count, epoch: l.epoch, mode: by.Mode, crashes: d.Crashes}
-	q.checkSuspectRunsAlone(d, l.locks[d.Offset])
+	l.locks[d.Offset] = &recordLock{holder: h, began: now, until: now + lockMillis, knownUntil: now + lockMillis, count: d.Count, epoch: l.epoch, mode: by.Mode, crashes: d.Crashes}
+	q.checkSuspect(by, d, l.locks[d.Offset])
 	return l.locks[d.Offset]
 }
 

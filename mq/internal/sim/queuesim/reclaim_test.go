@@ -84,7 +84,7 @@ func (s *succession) startLeader() {
 func (s *succession) replaceLeader() {
 	if sim.Chance(s.rng, 0.5) {
 		s.leader.Retire()
-		s.leader.Leave(1, false)
+		s.leader.Leave(s.now, 1, false)
 		s.saveAll()
 	}
 	s.jobs = slices.DeleteFunc(s.jobs, func(j *runningJob) bool { return !j.begun || sim.Chance(s.rng, 0.1) })
@@ -108,6 +108,22 @@ func (s *succession) replaceLeader() {
 	s.saveAll()
 }
 
+// breakConnection ends a member's session with a leader that goes on. The member reclaims its jobs in time.
+func (s *succession) breakConnection() {
+	member := share.Holder(1 + s.rng.IntN(3))
+	s.leader.Leave(s.now, member, false)
+	s.now += s.rng.Int64N(share.ReclaimWait)
+	s.leader.Tick(s.now)
+	for _, j := range s.jobs {
+		if j.member == member {
+			s.save()
+			s.fetch()
+			s.reclaim(j)
+		}
+	}
+	s.saveAll()
+}
+
 func (s *succession) reclaim(j *runningJob) {
 	for from, needed := s.leader.ReclaimReadOffset(j.Offset); needed; from, needed = s.leader.ReclaimReadOffset(j.Offset) {
 		s.leader.ReadForReclaim(s.now, j.Offset, s.log.page(s.rng, from))
@@ -123,6 +139,8 @@ func (s *succession) fetch() {
 	member := share.Holder(1 + s.rng.IntN(3))
 	f := share.Fetch{Holder: member, Claimant: claimantOf(member), Records: 1 + s.rng.IntN(3), Bytes: 1 << 20, Strict: true}
 	f.Mode = []share.Mode{share.SkipSuspects, share.SkipSuspects, share.Alone}[s.rng.IntN(3)]
+	f.Now = s.now
+	f.Uptime = s.now
 	f.Prefers = share.Preference(s.rng.IntN(int(share.NewOnly)))
 	for from, ok := s.leader.NextReadOffset(&f); ok && from < int64(len(s.log)); from, ok = s.leader.NextReadOffset(&f) {
 		s.leader.Acquire(s.now, &f, s.log.page(s.rng, from))
@@ -206,6 +224,9 @@ func TestRuleRunningJobsOutliveTheirLeaders(t *testing.T) {
 				}
 				if sim.Chance(s.rng, 0.04) {
 					s.replaceLeader()
+				}
+				if sim.Chance(s.rng, 0.02) {
+					s.breakConnection()
 				}
 			}
 

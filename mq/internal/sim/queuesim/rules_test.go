@@ -47,6 +47,7 @@ func (b *bench) take(f *share.Fetch) (got []share.Delivery) {
 	f.Holder = 1
 	f.Bytes = 1 << 20
 	f.Strict = true
+	f.Now = b.now
 	for from, ok := b.p.NextReadOffset(f); ok && from < int64(len(b.log)); from, ok = b.p.NextReadOffset(f) {
 		b.p.Acquire(b.now, f, b.log.page(b.r, from))
 		got = append(got, f.Got...)
@@ -259,29 +260,4 @@ func TestRuleLateCopiesOfAClaimAndAChangeRewindNothing(t *testing.T) {
 			require.EqualValues(t, 20, serve(share.Call{Op: share.Read}).State.Next, name)
 		}
 	}
-}
-
-func TestRuleOnlyTheRecordThatKeepsCrashingIsGivenUp(t *testing.T) {
-	b := newBench(share.Settings{DeadLetters: "dead", Renew: true}, share.State{})
-	b.add(4, "")
-	var running []int
-	for !b.p.HasLetters() {
-		require.Less(t, len(running), 10, "the record is never given up")
-		got := b.take(&share.Fetch{Mode: share.StopAtSuspect, Records: 4, CrashesMax: 3})
-		if len(got) == 0 {
-			got = b.take(&share.Fetch{Mode: share.Alone, Records: 4, CrashesMax: 3})
-		}
-		if got[0].Offset == 0 {
-			running = append(running, len(got))
-			b.renew(0, share.Remark{Company: share.Unaccompanied})
-			if len(running) == 4 { // this crash does not count
-				b.renew(0, share.Remark{Company: share.Accompanied})
-			}
-			b.p.Leave(1, false)
-		}
-		b.accept()
-	}
-	require.Equal(t, []int{4, 4, 1, 1, 1, 1}, running)
-	letters, _ := b.p.Letters(4)
-	require.Equal(t, []share.Letter{{Fate: share.Exhausted, Count: 3, Reason: share.ReasonCrashed}}, letters)
 }

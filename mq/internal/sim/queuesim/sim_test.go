@@ -32,7 +32,7 @@ func TestSim(t *testing.T) {
 			"confirmed",
 			"requeued", "adopted", "staged aborted", "turn left", "waited for urgent", "answered", "unheard", "dropped", "late answer",
 			"thinned", "purged", "purge spared", "cancelled", "hidden",
-			"alone", "alone after a leader", "retired", "backlog",
+			"suspect waited", "alone", "alone after a leader", "retired", "backlog",
 			"for one member", "receiver config waits", "receiver config lapsed", "keys restored", "skewed", "window not extended", "swept",
 		},
 	}.Test(t)
@@ -83,7 +83,7 @@ func run(e *sim.Engine) error {
 	}
 	nemesis.Stop()
 	w.faultsEnded = true
-	// Suspects run one at a time, so a slow receiver can need several periods for its backlog.
+	// Last tries are fetched one at a time, so a slow receiver can need several periods for its backlog.
 	for end := faultPhase + healPhase; end == faultPhase+healPhase || (end <= faultPhase+5*healPhase && slices.ContainsFunc(w.queues, (*queue).busy)); end += healPhase {
 		if err := e.RunUntil(end, check); err != nil {
 			return err

@@ -3,13 +3,13 @@ package queuesim
 import (
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// A record is a suspect if it was in flight when its member or leader crashed. After two crashes it is delivered alone,
-// so that a further one can be blamed on it. This file checks that, and that no record is given up for the crashes of
-// others.
+// This file checks that suspects are found, that they wait, that a last try is fetched alone, and that no record is given
+// up for the crashes of others.
 
 // suspicion is what an observer knows about a record's deliveries to members that know suspects.
 type suspicion struct {
@@ -18,6 +18,7 @@ type suspicion struct {
 	inFlight         int
 	lastAloneCount   int16 // the count of the last delivery that has begun alone, unless it was given back
 	blamedDeliveries int16 // deliveries that may count against the record
+	retriedNow       bool  // an administrator has tried to end a wait of the record
 }
 
 // ended notes a verdict.
@@ -36,6 +37,28 @@ func (q *queue) mode() share.Mode {
 		return share.Plain
 	}
 	return []share.Mode{share.StopAtSuspect, share.StopAtSuspect, share.SkipSuspects, share.Alone}[q.rng.IntN(4)]
+}
+
+// uptime is that of a member in a crash loop, or of an old one.
+func (q *queue) uptime() int64 {
+	if q.drawFault(0.2) {
+		return share.CrashWaitMin - 1
+	}
+	return q.now()
+}
+
+// retrySuspects ends the waits of most suspects, which would otherwise outlast the faults.
+func (q *queue) retrySuspects() {
+	p := q.leaders[0].partition
+	if p == nil || q.faultsEnded {
+		return
+	}
+	for _, a := range p.Retrying(0, len(q.log)) {
+		if strings.Contains(a.LastError, "crashes") && a.Offset%4 > 0 {
+			q.facts[a.Offset].retriedNow = true
+			p.RetryNow(q.now(), func(offset int64) bool { return offset == a.Offset })
+		}
+	}
 }
 
 // countIfInterrupted returns how many deliveries count once one has ended without a verdict.
@@ -64,7 +87,7 @@ func (q *queue) expireLocks(l *leader) {
 
 // leave ends a member's session.
 func (q *queue) leave(l *leader, h share.Holder, closed bool) {
-	l.partition.Leave(h, closed)
+	l.partition.Leave(q.now(), h, closed)
 	l.partition.CloseWindow()
 	for offset, k := range l.locks {
 		switch {
@@ -106,14 +129,19 @@ func (q *queue) checkChange(l *leader, change *share.State) {
 	}
 }
 
-// checkSuspectRunsAlone checks a new delivery against the one before it.
-func (q *queue) checkSuspectRunsAlone(d share.Delivery, k *recordLock) {
+// checkSuspect checks a new delivery against the one before it.
+func (q *queue) checkSuspect(by *share.Fetch, d share.Delivery, k *recordLock) {
 	f := q.facts[d.Offset]
 	q.assert(f.inFlight == 0 || d.Crashes > 0, "%d was in flight, and is no suspect", d.Offset)
-	q.assert(f.inFlight < share.CrashesToIsolate || k.mode == share.Alone, "%d was in flight twice, and comes again in company", d.Offset)
-	q.assert(k.mode != share.Alone || f.delivered > 1, "%d runs alone, and was never locked", d.Offset)
+	if f.inFlight >= share.CrashesToWait && !f.retriedNow {
+		q.assert(by.Uptime >= share.CrashWaitMin, "%d was in flight twice, and goes to a member that has just started", d.Offset)
+		q.assert(q.now() >= f.last.began+share.CrashWaitMin, "%d was in flight twice, and has not waited", d.Offset)
+		q.engine.Mark("suspect waited")
+	}
+	q.assert(f.inFlight < share.CrashesToWait || k.mode == share.Alone, "%d has a last try, and is not fetched alone", d.Offset)
+	q.assert(k.mode != share.Alone || f.delivered >= share.CrashesToWait, "%d has a last try too early", d.Offset)
 	q.assert(d.Count > f.lastAloneCount, "%d has the count %d again after it ran alone", d.Offset, d.Count)
-	if f.inFlight >= share.CrashesToIsolate && f.last.epoch != k.epoch {
+	if f.inFlight >= share.CrashesToWait && f.last.epoch != k.epoch {
 		q.engine.Mark("alone after a leader")
 	}
 	f.last = k
