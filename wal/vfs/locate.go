@@ -2,6 +2,7 @@ package vfs
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -40,10 +41,18 @@ func locate(fsys FS, name string) (*located, bool) {
 // ErrLocked is returned by Lock and LockShared when a conflicting lock is held.
 var ErrLocked = errors.New("locked by another holder")
 
+// lockedError returns the error about a held lock. holder, which may be empty, follows the text of ErrLocked.
+func lockedError(name, holder string) error {
+	const cure = "stop the process or close the instance that holds it, or use another directory; do not delete the file"
+	return &fs.PathError{Op: "lock", Path: name, Err: fmt.Errorf("%w%s: %s", ErrLocked, holder, cure)}
+}
+
 // Lock takes an exclusive lock named by a file, which it creates. It fails with
 // an error that Is ErrLocked when this or another process holds it. The lock
 // ends with Close, with the process, and on Mem with a crash. On a file system that
 // neither is nor wraps one of this package, the error Is errors.ErrUnsupported.
+//
+// A file named "lock", in upper or lower case, stands for its directory: that lock holds even if the file is deleted.
 func Lock(fsys FS, name string) (io.Closer, error) { return lock(fsys, name, false) }
 
 // LockShared takes a shared lock, which conflicts only with an exclusive one. It creates nothing: for a missing file it

@@ -328,7 +328,7 @@ func (m *Mem) lock(name string, shared bool) (io.Closer, error) {
 	defer m.mu.Unlock()
 	switch n := m.locks[key]; {
 	case n < 0 || (n > 0 && !shared):
-		return nil, &fs.PathError{Op: "lock", Path: name, Err: ErrLocked}
+		return nil, lockedError(name, "")
 	case shared:
 		m.locks[key]++
 	default:

@@ -104,7 +104,7 @@ func lockFile(name string, shared bool) (io.Closer, error) {
 	if err != nil {
 		const sharingViolation = syscall.Errno(32)
 		if err == sharingViolation {
-			err = ErrLocked
+			return nil, lockedError(name, "")
 		}
 		return nil, &fs.PathError{Op: "lock", Path: name, Err: err}
 	}
