@@ -17,7 +17,7 @@ type Flusher struct {
 		work    sync.Cond
 		queue   logQueue
 		workers int
-		idle    int
+		idle    int // workers that wait, and that enqueue has not woken
 		closed  bool
 		// newLogs holds the logs that await their first flush. Separate workers serve them.
 		newLogs                         logQueue
@@ -83,6 +83,7 @@ func (f *Flusher) enqueue(l *Log) bool {
 	f.mu.queue.push(l)
 	switch {
 	case f.mu.idle > 0:
+		f.mu.idle-- // here, since the next log may come before the worker runs
 		f.mu.work.Signal()
 	case f.mu.workers < f.parallelism:
 		f.mu.workers++
@@ -97,7 +98,6 @@ func (f *Flusher) run() {
 		for f.mu.queue.head == nil && !f.mu.closed {
 			f.mu.idle++
 			f.mu.work.Wait()
-			f.mu.idle--
 		}
 		l := f.mu.queue.pop()
 		if l == nil {

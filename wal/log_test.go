@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"runtime"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -372,4 +374,43 @@ func TestReadersAtTheSameKey(t *testing.T) {
 		}
 		require.NoError(t, l.TruncateAfter(2))
 	}
+}
+
+// Two logs are queued before the one idle worker has woken. The second must not wait for the first's sync.
+func TestWokenWorkerIsNotIdle(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that the worker does not run between the two
+	synctest.Test(t, func(t *testing.T) {
+		fl := NewFlusher(2)
+		defer fl.Close()
+		var hanging atomic.Bool
+		var syncs atomic.Int32
+		release := make(chan struct{})
+		disk := vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
+			if op.Kind == vfs.OpSync && hanging.Load() {
+				syncs.Add(1)
+				<-release
+			}
+			return nil
+		})
+
+		var logs []*Log
+		for _, dir := range []string{"a", "b"} {
+			l, err := Open(dir, Config{FS: disk, Flusher: fl, NoLock: true})
+			require.NoError(t, err)
+			defer l.Close()
+			require.NoError(t, l.Append(recs(0, 10, 1)...))
+			l.SyncAsync(func(uint64, error) {})
+			synctest.Wait()
+			require.NoError(t, l.Append(recs(0, 10, 2)...))
+			logs = append(logs, l)
+		}
+
+		defer close(release)
+		hanging.Store(true)
+		for _, l := range logs {
+			l.SyncAsync(func(uint64, error) {})
+		}
+		synctest.Wait()
+		require.EqualValues(t, 2, syncs.Load())
+	})
 }
