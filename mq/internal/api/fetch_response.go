@@ -176,6 +176,9 @@ func (w *fetchWriter) partition(part *fetchPart, free int, mayExceedLimit bool) 
 			r.MaxBytes = 0
 		}
 		w.b, res = part.p.Read(w.b, r)
+		if r.Follower < 0 {
+			w.dropEmptyBatches(recordsAt, res.Regions)
+		}
 	}
 	if len(res.Producers) > 0 && w.producerBytes >= producerBytesMax { // the follower retries after a pause
 		w.b = w.b[:recordsAt]
@@ -196,6 +199,31 @@ func (w *fetchWriter) partition(part *fetchPart, free int, mayExceedLimit bool) 
 	}
 	w.partitionTags(part, &res)
 	return n, needsAction || res.DivergingEpoch >= 0
+}
+
+// dropEmptyBatches removes the batches without records from w.b[recordsAt:], and moves the regions along. It keeps the
+// last batch, which takes the consumer past the others. Compaction and thinning leave several such batches for each
+// producer, where Apache Kafka leaves one, and kafka-go panics at two in a row.
+func (w *fetchWriter) dropEmptyBatches(recordsAt int, regions []backend.FileRegion) {
+	kept := recordsAt // the end of the batches that stay
+	for at := recordsAt; at < len(w.b); {
+		size, empty := batch.Measure(w.b[at:])
+		end := at + size
+		if empty && end < len(w.b) {
+			at = end
+			continue
+		}
+
+		if kept < at {
+			copy(w.b[kept:], w.b[at:end])
+		}
+		for ; len(regions) > 0 && regions[0].At < end; regions = regions[1:] {
+			regions[0].At -= at - kept
+		}
+		kept += size
+		at = end
+	}
+	w.b = w.b[:kept]
 }
 
 // failedRead returns a result with an error code and unknown offsets.

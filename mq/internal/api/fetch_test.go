@@ -13,6 +13,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
@@ -211,4 +212,44 @@ func TestFetchResponseBoundsProducers(t *testing.T) {
 	}
 	require.EqualValues(t, kerr.ThrottlingQuotaExceeded, parts[2].ErrorCode)
 	require.Zero(t, parts[2].UnknownTags.Len())
+}
+
+// storedLog is a partition that returns its batches whatever is asked, with the records of each as a region.
+type storedLog struct {
+	fakePartition
+	batches [][]byte
+}
+
+func (p *storedLog) Read(dst []byte, _ *backend.Read) ([]byte, backend.ReadResult) {
+	res := backend.ReadResult{DivergingEpoch: -1}
+	for _, b := range p.batches {
+		if len(b) > batch.HeaderLen {
+			res.Regions = append(res.Regions, backend.FileRegion{At: len(dst) + batch.HeaderLen, Len: len(b) - batch.HeaderLen})
+		}
+		dst = append(dst, b...)
+	}
+	return dst, res
+}
+
+func TestConsumersGetOnlyTheLastEmptyBatch(t *testing.T) {
+	for stored, served := range map[string]string{"": "", "-": "-", "---": "-", "--a--b": "ab", "a--bc--": "abc-"} {
+		logOf := func(kinds string) *storedLog {
+			log := new(storedLog)
+			for _, kind := range kinds {
+				var b batch.Builder
+				if kind != '-' {
+					require.NoError(t, b.Append(1, nil, []byte{byte(kind)}, nil))
+				}
+				log.batches = append(log.batches, b.Build(batch.NewSpec()))
+			}
+			return log
+		}
+		for follower, kinds := range map[int32]string{-1: served, 2: stored} {
+			w := fetchWriter{version: 11}
+			n, _ := w.partition(&fetchPart{p: logOf(stored), read: backend.Read{Follower: follower}}, 1<<20, true)
+			want, res := logOf(kinds).Read(slices.Clone(w.b[:len(w.b)-n]), nil)
+			require.Equal(t, want, w.b, stored)
+			require.Equal(t, res.Regions, w.res.Regions, stored)
+		}
+	}
 }

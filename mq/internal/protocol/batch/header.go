@@ -257,6 +257,19 @@ func End(b []byte) int64 {
 	return end
 }
 
+// Measure returns the size of the first batch in b, and whether that batch has no records. It reads only the
+// header. If b does not begin with a whole batch, all of b counts as one with records.
+func Measure(b []byte) (size int, empty bool) {
+	if len(b) < HeaderLen {
+		return len(b), false
+	}
+	size = prefixLen + int(binary.BigEndian.Uint32(b[lengthAt:]))
+	if size < HeaderLen || size > len(b) {
+		return len(b), false
+	}
+	return size, binary.BigEndian.Uint32(b[countAt:]) == 0
+}
+
 // Check parses the header of the batch b, which must be exactly one whole batch,
 // and verifies its CRC.
 func Check(b []byte) (Header, error) {
