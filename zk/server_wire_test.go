@@ -364,3 +364,22 @@ func heap() uint64 {
 	runtime.ReadMemStats(&m)
 	return m.HeapAlloc
 }
+
+func TestRefusedMultiReadArmsNoWatch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1, Server: zk.Config{OutputBytesMax: 256 << 10}})
+		e.Put("/big", string(make([]byte, 200<<10)))
+		w := newSession(t, e, 1)
+		get := jute.Op{Type: jute.OpGetData, Path: "/big", Watch: true}
+		for _, test := range []struct {
+			ops     []jute.Op
+			code    jute.Code
+			watches int
+		}{{[]jute.Op{get, get}, jute.CodeBadArguments, 0}, {[]jute.Op{get}, jute.CodeOK, 1}} {
+			w.raw(request(1, jute.OpMultiRead, &jute.MultiRequest{Read: true, Ops: test.ops}))
+			h, _ := w.reply()
+			require.Equal(t, test.code, h.Err)
+			require.EqualValues(t, test.watches, e.Server(1).Stats().Watches)
+		}
+	})
+}

@@ -331,8 +331,23 @@ func (r *readOp) multiRead(body *jute.Reader) jute.Code {
 	if body.Err() != nil {
 		return jute.CodeMarshallingError
 	}
-	for i := range q.Ops {
-		r.readOne(&q.Ops[i])
+
+	// A reply that cannot be sent arms no watch, since its read is refused or repeated. So the watches are armed in a
+	// second pass. That builds the reply again, and no longer, because a refused watch makes a result an error.
+	bodyAt := len(r.out)
+	code := r.readEach(q.Ops, false)
+	watching := slices.ContainsFunc(q.Ops, func(op jute.Op) bool { return op.Watch })
+	if code != jute.CodeOK || !watching || !r.reserveOutput() {
+		return code
+	}
+	r.out = r.out[:bodyAt]
+	return r.readEach(q.Ops, true)
+}
+
+// readEach appends the body of a multiRead's reply.
+func (r *readOp) readEach(ops []jute.Op, armWatches bool) jute.Code {
+	for i := range ops {
+		r.readOne(&ops[i], armWatches)
 		if r.exceededLimit() != nil {
 			return jute.CodeBadArguments
 		}
@@ -341,13 +356,14 @@ func (r *readOp) multiRead(body *jute.Reader) jute.Code {
 	return jute.CodeOK
 }
 
-func (r *readOp) readOne(op *jute.Op) {
+func (r *readOp) readOne(op *jute.Op, armWatch bool) {
 	n, code := r.find(op.Path, jute.PermRead)
 	kind := watch.Data
 	if op.Type == jute.OpGetChildren {
 		kind = watch.Child
 	}
-	if code == jute.CodeOK && op.Watch && !r.armOrWarn(op.Path, kind) {
+	watching := armWatch && op.Watch
+	if code == jute.CodeOK && watching && !r.armOrWarn(op.Path, kind) {
 		code = jute.CodeQuotaExceeded
 	}
 	switch {

@@ -77,13 +77,16 @@ func (c *conn) countReplyLocked(n int) {
 	}
 }
 
-func (c *conn) resetStats() {
-	c.stats.received.Store(0)
-	c.stats.bytesReceived.Store(0)
+// resetStats sets the connection's counters to zero, and adds the traffic that they have counted to into.
+func (c *conn) resetStats(into *connTotals) {
+	into.received += c.stats.received.Swap(0)
+	into.bytesReceived += c.stats.bytesReceived.Swap(0)
 	c.stats.reads.reset()
 	c.stats.writes.reset()
 	c.output.Lock()
 	defer c.output.Unlock()
+	into.sent += c.output.framesSent
+	into.bytesSent += c.output.bytesSent
 	c.output.framesSent = 0
 	c.output.bytesSent = 0
 }
@@ -150,7 +153,7 @@ func (t *connTotals) add(c *conn) {
 type openConns struct {
 	mu   sync.Mutex
 	open map[*conn]struct{}
-	gone connTotals // the traffic of the connections that have ended
+	gone connTotals // the traffic of the connections that have ended, and of the others before resetEach
 }
 
 // enter notes a new connection.
@@ -240,14 +243,16 @@ func (o *openConns) infos() (all []report.ConnInfo) {
 	return all
 }
 
-// resetEach sets the counters of the open connections to zero.
+// resetEach sets the counters of the open connections to zero. The totals stay.
 func (o *openConns) resetEach() {
-	for _, c := range o.connections() {
-		c.resetStats()
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for c := range o.open {
+		c.resetStats(&o.gone)
 	}
 }
 
-// resetTotals is resetEach, and also forgets the traffic of the connections that have ended.
+// resetTotals is resetEach, and also sets the totals to zero.
 func (o *openConns) resetTotals() {
 	o.resetEach()
 	o.mu.Lock()
