@@ -60,12 +60,16 @@ func (r *removalRetry) stop() {
 
 // dropAll deletes all data that is due. It logs failures, and reports whether there was none.
 func (del *deleter) dropAll(img *metadata.Image, session *zksession.Session) (done bool) {
-	err := errors.Join(del.dropTombstoned(img, session), del.dropDeletedWhileOffline(), del.dropStrays(img, session))
-	if err != nil && session.Context().Err() == nil {
-		del.log.Warn("the data of a deleted topic or a reassigned partition cannot be deleted yet: the broker keeps trying", "err", err,
-			"cure", logdir.DiskCure)
+	deletedErr := errors.Join(del.dropTombstoned(img, session), del.dropDeletedWhileOffline())
+	straysErr := del.dropStrays(img, session)
+	if deletedErr != nil && session.Context().Err() == nil {
+		del.log.Warn("the data of a deleted topic cannot be deleted yet: the broker keeps trying", "err", deletedErr, "cure", logdir.DiskCure)
 	}
-	return err == nil
+	if straysErr != nil && session.Context().Err() == nil {
+		del.log.Warn("a topic's folder cannot be checked for reassigned partitions, or cleared of them: the broker keeps trying",
+			"err", straysErr, "cure", logdir.DiskCure)
+	}
+	return deletedErr == nil && straysErr == nil
 }
 
 // dropDeletedWhileOffline deletes topics from the directories that have returned. It returns the last failure.
@@ -104,10 +108,13 @@ func (del *deleter) queueStrayCheck(topic string) { del.toCheck.Add(topic) }
 // the assignment from ZooKeeper. An assignment after that read is harmless: it begins a new leader epoch, in which this
 // broker has fetched nothing.
 func (del *deleter) dropStraysOf(d *logdir.Dir, t *metadata.Topic, session *zksession.Session) error {
-	unopened, listErr := d.PartitionsOf(t.ID)
+	unopened, err := d.PartitionsOf(t.ID)
+	if err != nil {
+		return err
+	}
 	unopened = slices.DeleteFunc(unopened, func(key logdir.Key) bool { return del.replicas.byKey(key) != nil })
 	if len(unopened) == 0 {
-		return listErr
+		return nil
 	}
 
 	current, err := session.ReadTopic(t.Name)
@@ -129,9 +136,9 @@ func (del *deleter) dropStraysOf(d *logdir.Dir, t *metadata.Topic, session *zkse
 	}
 
 	if len(del.replicas.ofTopic(t.Name)) == 0 {
-		_ = d.RemoveTopicIfEmpty(t.ID) // an empty folder does no harm
+		err = d.RemoveTopicIfEmpty(t.ID)
 	}
-	return d.SyncRemovals() // must be durable: a later deletion of the topic would not clean up here
+	return errors.Join(err, d.SyncRemovals()) // must be durable: a later deletion of the topic would not clean up here
 }
 
 // dropTombstoned deletes the data of deleted topics, and confirms each deletion once it is durable (R12): the broker is

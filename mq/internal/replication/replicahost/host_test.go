@@ -3,13 +3,16 @@ package replicahost
 import (
 	"context"
 	"errors"
+	"io/fs"
 	"math/rand/v2"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
@@ -21,6 +24,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -193,5 +197,26 @@ func TestRetentionOfNothing(t *testing.T) {
 			synctest.Wait()
 			require.NotZero(t, h.OfTopic(name)[0].log.LogStart(), name)
 		}
+	})
+}
+
+func TestUnreadableFolderOfALiveTopicIsLogged(t *testing.T) {
+	var unreadable atomic.Bool
+	disk := vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
+		if op.Kind == vfs.OpReadDir && unreadable.Load() {
+			return fs.ErrPermission
+		}
+		return nil
+	})
+	log := new(testlog.Buffer)
+	withHost(t, brokercfg.Config{FS: disk, DataDir: "data", Logger: log.Logger()}, func(t *testing.T, h testHost) {
+		del := deleter{env: h.env, replicas: newRegistry()}
+		del.queueStrayCheck("t")
+		log.Take()
+		unreadable.Store(true)
+		defer unreadable.Store(false)
+		require.False(t, del.dropAll(h.view.Image(), h.view.Session()))
+		require.Regexp(t, "folder cannot be checked.*topic t: .*permission", log.String())
+		require.NotContains(t, log.String(), "deleted topic")
 	})
 }
