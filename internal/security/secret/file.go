@@ -12,6 +12,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/internal/base/properties"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
 const (
@@ -112,10 +113,10 @@ func keepsModes(dir string) bool {
 	return err != nil || isPrivate(info)
 }
 
-// create writes the file whole or not at all. If two processes create it at once, the first secret stays.
+// create writes the file durably, and whole or not at all. If two processes create it at once, the first secret stays.
 func create(name string) error {
 	dir := filepath.Dir(name)
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := vfs.MakeDir(vfs.OS, dir); err != nil {
 		return err
 	}
 	temporary, err := os.CreateTemp(dir, filepath.Base(name)+"-*.tmp")
@@ -130,8 +131,11 @@ func create(name string) error {
 	}
 
 	err = os.Link(temporary.Name(), name)
-	if err == nil || errors.Is(err, fs.ErrExist) {
-		return nil
+	if err != nil && !errors.Is(err, fs.ErrExist) {
+		err = os.Rename(temporary.Name(), name) // the file system has no hard links
+		if err != nil {
+			return err
+		}
 	}
-	return os.Rename(temporary.Name(), name) // the file system has no hard links
+	return vfs.SyncDir(vfs.OS, dir)
 }
