@@ -1,13 +1,13 @@
 package periodic
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -80,7 +80,7 @@ func Run(ctx context.Context, client *mq.Client, queue *mq.Queue, cfg Config) er
 
 	r := &runner{
 		cfg: cfg, schedule: s, queue: queue, store: store{client, topicPrefix + cfg.Name}, started: time.Now(),
-		log:            cmp.Or(cfg.Logger, slog.Default()).With("schedule", cfg.Name),
+		log:            loglimit.OrDefault(cfg.Logger).With("schedule", cfg.Name),
 		jobDescription: jobOf(queue.Config().Topic, &cfg.Message),
 	}
 	r.warnOfConfig()

@@ -24,7 +24,7 @@ type sessionRunner struct {
 }
 
 func newSessionRunner(connect func(context.Context) (*zk.Client, error), log *slog.Logger, path string) *sessionRunner {
-	return &sessionRunner{connect: connect, log: cmp.Or(log, slog.Default()).With("path", path)}
+	return &sessionRunner{connect: connect, log: loglimit.OrDefault(log).With("path", path)}
 }
 
 var sessionBackoff = retry.Backoff{First: 10 * time.Millisecond, Max: time.Second}

@@ -91,3 +91,16 @@ func TestOmittedLineKeepsItsValues(t *testing.T) {
 		require.Equal(t, 1, out.Count("isr=[1] omitted=1"))
 	})
 }
+
+func TestDefaultFollowsSetDefault(t *testing.T) {
+	first := testlog.Default(t)
+	log := OrDefault(nil).With("broker", 1).WithGroup("disk")
+	second := testlog.Default(t)
+	log.Info("harmless")
+	log.Error("full", "free", 0)
+	require.Regexp(t, `^time=\S+ level=ERROR msg=full broker=1 disk.free=0\n$`, second.String())
+
+	slog.SetDefault(log)
+	log.Warn("no recursion")
+	require.Equal(t, 1, first.Count("no recursion"))
+}

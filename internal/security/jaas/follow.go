@@ -1,7 +1,6 @@
 package jaas
 
 import (
-	"cmp"
 	"log/slog"
 	"maps"
 	"os"
@@ -9,6 +8,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/abspath"
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 )
 
 // followPeriod is how long Follow trusts what it has read.
@@ -27,7 +27,7 @@ func Follow(path string, loaded map[string]string, read func(path string) (map[s
 		return nil
 	}
 
-	f := &follower{path: abspath.Of(path), loaded: maps.Clone(loaded), read: read, log: cmp.Or(log, slog.Default())}
+	f := &follower{path: abspath.Of(path), loaded: maps.Clone(loaded), read: read, log: loglimit.OrDefault(log)}
 	f.mu.users = f.loaded
 	return f.password
 }

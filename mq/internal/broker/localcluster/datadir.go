@@ -4,12 +4,12 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"log/slog"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/internal/storage/opendir"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
@@ -50,7 +50,7 @@ func (c *Cluster) checkOpenDir() error {
 	}
 	externalEnsemble := c.cfg.Ensemble != nil || len(c.cfg.Zookeeper.Servers) > 0
 	if externalEnsemble { // an ensemble that the cluster starts logs this warning itself
-		opendir.Warn(c.cfg.FS, c.cfg.DataDir, cmp.Or(c.cfg.Logger, slog.Default()))
+		opendir.Warn(c.cfg.FS, c.cfg.DataDir, loglimit.OrDefault(c.cfg.Logger))
 	}
 	return nil
 }
@@ -68,7 +68,7 @@ func (c *Cluster) warnOfOtherBrokers() {
 		return !ofOtherBroker
 	})
 	if len(names) > 0 {
-		cmp.Or(c.cfg.Logger, slog.Default()).Warn("the data is of more brokers than are started, and their replicas stay offline",
+		loglimit.OrDefault(c.cfg.Logger).Warn("the data is of more brokers than are started, and their replicas stay offline",
 			"brokers", c.cfg.Brokers, "directories", strings.Join(names, ", "), "cure", "raise ClusterConfig.Brokers")
 	}
 }
