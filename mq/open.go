@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/address"
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -65,6 +66,9 @@ func OpenWith(ctx context.Context, addr string, cfg ClientConfig) (*Client, erro
 
 	if len(parsed.Seeds) > 0 {
 		return openRemote(ctx, parsed, cfg)
+	}
+	if err := parsed.CheckSpelling(loglimit.OrDefault(cfg.Logger)); err != nil {
+		return nil, fmt.Errorf("mq: open: %w", err)
 	}
 	if parsed.Node != nil {
 		return openNode(ctx, parsed, cfg)

@@ -85,6 +85,9 @@ func openConnector(ctx context.Context, text string, cfg ClientConfig) (*Connect
 	if len(addr.Seeds) > 0 {
 		return openRemote(addr, cfg)
 	}
+	if err := addr.CheckSpelling(loglimit.OrDefault(cfg.Logger)); err != nil {
+		return nil, err
+	}
 
 	cfg.Servers = []string{memberInMemory}
 	if err := new(cfg).setDefaults(); err != nil { // validates a copy

@@ -33,6 +33,8 @@ var (
 type Address struct {
 	// Dir is the directory of a file: or node: address.
 	Dir string
+	// meant is the address that was probably meant, if Dir looks mistyped; see CheckSpelling.
+	meant string
 	// Node is set for a node: address.
 	Node *Node
 	// SecretFile may be set with Node or with Seeds.
@@ -89,6 +91,9 @@ func (s Syntax) Parse(text string) (a Address, err error) {
 	}
 	if err != nil {
 		return Address{}, fmt.Errorf("%w; %s", err, s.forms)
+	}
+	if a.Dir != "" {
+		a.meant = probablyMeant(scheme, rest)
 	}
 	return a, nil
 }

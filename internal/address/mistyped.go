@@ -1,0 +1,59 @@
+package address
+
+import (
+	"fmt"
+	"log/slog"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// Almost any text is a valid path. So a blank, a quote or a comment that has slipped into an address would start an
+// empty bus in a new directory, usually outside the volume. Such a directory is refused, unless it has data already.
+
+// strayCharacters are those that are seldom meant as the first or last of a path.
+const strayCharacters = " \t\r\n\u00a0\"'`‘’“”"
+
+var (
+	commentPattern = lazy.Regexp{Expr: `(?s)\s#.*`}
+	// memoryPattern matches SQLite's name for a database in memory, and ours behind another scheme.
+	memoryPattern = lazy.Regexp{Expr: `(?i)^(:memory:|mem:)$`}
+	schemePattern = lazy.Regexp{Expr: `(?i)^(file|node):`}
+)
+
+// probablyMeant returns the address that the writer of a file: or node: address has probably meant, without its
+// options. It returns "" if the directory looks intended. rest is what follows the scheme.
+func probablyMeant(scheme, rest string) string {
+	written, _, _ := strings.Cut(rest, "?")
+	written = strings.TrimRight(written, " \t\r\n") // readNode ignores these
+
+	dir := strings.Trim(commentPattern.Get().ReplaceAllString(written, ""), strayCharacters)
+	switch {
+	case memoryPattern.Get().MatchString(dir):
+		return "mem:"
+	case schemePattern.Get().MatchString(dir):
+		return dir
+	case dir == written:
+		return ""
+	case dir == "":
+		return scheme + "DIR"
+	}
+	return scheme + dir
+}
+
+// CheckSpelling returns an error if the address's directory looks mistyped. If that directory has data, it only warns.
+func (a Address) CheckSpelling(log *slog.Logger) error {
+	if a.meant == "" {
+		return nil
+	}
+	brokers, servers := clusterdir.Members(clusterdir.Names(vfs.OS, a.Dir))
+	if brokers+servers == 0 {
+		return fmt.Errorf("the directory %q looks mistyped, and has no data: write %s, "+
+			"or if the name is intended, a URL with escapes, as in file:///my%%20%%23data", a.Dir, a.meant)
+	}
+	log.Warn("the name of the data directory looks mistyped, and is used as it is written", "directory", vfs.Abs(vfs.OS, a.Dir),
+		"cure", "stop the program, move the data if it is in the wrong place, and write "+a.meant)
+	return nil
+}
