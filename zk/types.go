@@ -1,6 +1,7 @@
 package zk
 
 import (
+	"crypto/fips140"
 	"crypto/sha1" //nolint:gosec // the digest scheme of ZooKeeper is SHA-1
 	"encoding/base64"
 	"fmt"
@@ -87,8 +88,12 @@ func WorldACL(perms Perm) ACL { return ACL{perms, ID{"world", "anyone"}} }
 // has by SASL or a certificate; the server writes them out.
 func AuthACL(perms Perm) ACL { return ACL{perms, ID{"auth", ""}} }
 
-// DigestACL grants perms to clients that add DigestAuth(user, password).
+// DigestACL grants perms to clients that add DigestAuth(user, password). It hashes by SHA-1, which
+// GODEBUG=fips140=only forbids: the result is then an entry that servers refuse with ErrInvalidACL, so use AuthACL.
 func DigestACL(perms Perm, user, password string) ACL {
+	if fips140.Enforced() {
+		return ACL{perms, ID{"digest", ""}}
+	}
 	sum := sha1.Sum([]byte(user + ":" + password)) //nolint:gosec // as above
 	return ACL{perms, ID{"digest", user + ":" + base64.StdEncoding.EncodeToString(sum[:])}}
 }

@@ -1,6 +1,7 @@
 package digestmd5
 
 import (
+	"crypto/fips140"
 	"crypto/md5"
 	"crypto/subtle"
 	"encoding/hex"
@@ -34,6 +35,9 @@ const (
 
 // ErrRefused is returned for a wrong user name, password or proof, and for a malformed token.
 var ErrRefused = errors.New("DIGEST-MD5: refused")
+
+// ErrFIPS is the error in a process that may not use MD5. There, Respond returns it, and NewKey and Verify panic.
+var ErrFIPS = errors.New("GODEBUG=fips140=only forbids the MD5 of DIGEST-MD5: use client certificates in place of SASL")
 
 func refused(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrRefused, fmt.Sprintf(format, args...))
@@ -136,6 +140,9 @@ func Verify(nonce string, response []byte, users map[string]Key) (user string, p
 // Respond returns the client's response to a challenge. cnonce is the client's nonce, with the same requirements as
 // that of Challenge. Pass proof to CheckProof together with the server's next token.
 func Respond(challenge []byte, user, password, cnonce string) (response []byte, proof string, err error) {
+	if fips140.Enforced() {
+		return nil, "", ErrFIPS
+	}
 	fields, err := parse(challenge, ChallengeBytesMax, "realm", "nonce", "qop", "charset", "algorithm")
 	if err != nil {
 		return nil, "", err

@@ -2,6 +2,7 @@ package keystore
 
 import (
 	"crypto"
+	"crypto/fips140"
 	"crypto/x509"
 	"encoding/binary"
 	"encoding/pem"
@@ -83,7 +84,15 @@ func read(data []byte, password string, iterations int) (*Store, error) {
 	return readStore(data, passwords{store: password, key: password}, iterations)
 }
 
-func readStore(data []byte, p passwords, iterations int) (*Store, error) {
+func readStore(data []byte, p passwords, iterations int) (_ *Store, err error) {
+	if fips140.Enforced() { // SHA-1 then panics, and any part of a store may name it
+		defer func() {
+			if cause := recover(); cause != nil {
+				err = fmt.Errorf("under GODEBUG=fips140=only the store cannot be read (%v): convert it to unencrypted PEM", cause)
+			}
+		}()
+	}
+
 	kind, err := TypeOf(data)
 	if err != nil {
 		return nil, err

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/security/digestid"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
-	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 var errNotAuthorized = errors.New("not authorized: an Authorization header of the form \"digest user:password\" is needed, of the super user or of one whom the ACL of / gives all permissions by name")
@@ -59,7 +59,10 @@ func (s *State) mayReadEverything(authorization string) bool {
 	if !ok || !strings.EqualFold(scheme, "digest") || !strings.Contains(credential, ":") {
 		return false
 	}
-	id := servercfg.DigestID(s.cfg.DigestAlgorithm, []byte(strings.TrimSpace(credential)))
+	id, err := digestid.Of(s.cfg.DigestAlgorithm, []byte(strings.TrimSpace(credential)))
+	if err != nil {
+		return false
+	}
 	if s.cfg.SuperDigest != "" && subtle.ConstantTimeCompare([]byte(id), []byte(s.cfg.SuperDigest)) == 1 {
 		return true
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/security/digestid"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/stats"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
@@ -80,7 +81,9 @@ func TestAdminCommandsWithoutALeader(t *testing.T) {
 
 func TestSnapshotObeysDisableDigest(t *testing.T) {
 	for disabled, want := range map[bool]int{false: http.StatusServiceUnavailable, true: http.StatusUnauthorized} {
-		cfg := servercfg.Config{DigestAlgorithm: "SHA1", SuperDigest: servercfg.DigestID("SHA1", []byte("super:pw")), DisableDigest: disabled}
+		super, err := digestid.Of("SHA1", []byte("super:pw"))
+		require.NoError(t, err)
+		cfg := servercfg.Config{DigestAlgorithm: "SHA1", SuperDigest: super, DisableDigest: disabled}
 		request, response := httptest.NewRequest(http.MethodGet, "/commands/snapshot", nil), httptest.NewRecorder()
 		request.Header.Set("Authorization", "digest super:pw")
 		looking(cfg).AdminHandler().ServeHTTP(response, request)

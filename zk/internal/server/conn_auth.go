@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/usererr"
+	"github.com/vivarium-go/vivarium/internal/security/digestid"
 	"github.com/vivarium-go/vivarium/internal/security/digestmd5"
 	"github.com/vivarium-go/vivarium/internal/security/secret"
 	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
@@ -136,7 +138,10 @@ func (c *conn) authenticate(scheme string, credential []byte) ([]jute.ID, error)
 		if cfg.DisableDigest {
 			return nil, fmt.Errorf("%w: digest is disabled", errAuthRefused)
 		}
-		id := servercfg.DigestID(cfg.DigestAlgorithm, credential)
+		id, err := digestid.Of(cfg.DigestAlgorithm, credential)
+		if err != nil {
+			return nil, fmt.Errorf("%w: %w", errAuthRefused, err)
+		}
 		ids := []jute.ID{{Scheme: scheme, ID: id}}
 		if cfg.SuperDigest != "" && subtle.ConstantTimeCompare([]byte(id), []byte(cfg.SuperDigest)) == 1 {
 			ids = append(ids, jute.ID{Scheme: tree.SchemeSuper})
@@ -165,7 +170,7 @@ func (c *conn) authenticate(scheme string, credential []byte) ([]jute.ID, error)
 	}
 	names, err := own.Authenticate(servercfg.AuthPeer{Addr: c.net.RemoteAddr(), TLS: c.tls}, credential)
 	if err != nil {
-		return nil, fmt.Errorf("%w: scheme %q: %w", errAuthRefused, scheme, err)
+		return nil, fmt.Errorf("%w: scheme %q: %w", errAuthRefused, scheme, usererr.Guard(err))
 	}
 	ids := make([]jute.ID, 0, len(names))
 	for _, name := range names {

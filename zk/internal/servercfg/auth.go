@@ -1,13 +1,8 @@
 package servercfg
 
 import (
-	"crypto"
-	_ "crypto/sha1"
-	_ "crypto/sha256"
-	_ "crypto/sha3"
-	_ "crypto/sha512"
+	"crypto/fips140"
 	"crypto/tls"
-	"encoding/base64"
 	"errors"
 	"fmt"
 	"net"
@@ -15,6 +10,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/vivarium-go/vivarium/internal/security/digestid"
 	"github.com/vivarium-go/vivarium/internal/security/digestmd5"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
@@ -40,20 +36,6 @@ var builtinSchemes = []string{"", "world", "auth", "digest", "ip", "x509", Schem
 // SchemeEnsemble is the scheme of credentials that name the ensemble a client expects.
 const SchemeEnsemble = "ensemble"
 
-// digestAlgorithms are the names of hash functions as zoo.cfg and Java spell them.
-var digestAlgorithms = map[string]crypto.Hash{
-	"SHA1": crypto.SHA1, "SHA-1": crypto.SHA1, "SHA-256": crypto.SHA256, "SHA-384": crypto.SHA384, "SHA-512": crypto.SHA512,
-	"SHA3-256": crypto.SHA3_256, "SHA3-512": crypto.SHA3_512,
-}
-
-// DigestID returns the digest scheme's id for user:password.
-func DigestID(algorithm string, credential []byte) string {
-	h := digestAlgorithms[algorithm].New()
-	_, _ = h.Write(credential) // a hash does not fail
-	user, _, _ := strings.Cut(string(credential), ":")
-	return user + ":" + base64.StdEncoding.EncodeToString(h.Sum(nil))
-}
-
 // validateAuth reports errors in the settings for authentication and authorization.
 func (c *Config) validateAuth(fail func(format string, args ...any)) {
 	for name := range c.AuthSchemes {
@@ -66,14 +48,32 @@ func (c *Config) validateAuth(fail func(format string, args ...any)) {
 	if c.SuperDigest != "" && malformed {
 		fail("SuperDigest is not of the form user:digest") // not quoted: it may be a password
 	}
-	if h, known := digestAlgorithms[c.DigestAlgorithm]; !known || !h.Available() {
+	if !digestid.Known(c.DigestAlgorithm) {
 		fail("DigestAlgorithm %q is not known", c.DigestAlgorithm)
 	}
 	c.validateSASL(fail)
+	c.validateFIPS(fail)
 	for _, e := range c.Clients {
 		if err := validateTLS(e.TLS); err != nil {
 			fail("client address %q: %w", e.Address, err)
 		}
+	}
+}
+
+// fipsKeyBytesMin is the shortest key that HMAC takes under GODEBUG=fips140=only.
+const fipsKeyBytesMin = 14
+
+// validateFIPS reports the settings that would make Go's cryptography panic under GODEBUG=fips140=only.
+func (c *Config) validateFIPS(fail func(format string, args ...any)) {
+	if !fips140.Enforced() {
+		return
+	}
+	if c.HasSASL() {
+		fail("SASLUsers or SASLPassword: %w", digestmd5.ErrFIPS)
+	}
+	isShort := func(secret []byte) bool { return len(secret) > 0 && len(secret) < fipsKeyBytesMin }
+	if isShort(c.PeerSecret) || isShort(c.PeerJoinSecret) {
+		fail("PeerSecret or PeerJoinSecret (on nodes: the brokers' login) is short: GODEBUG=fips140=only needs %d bytes or more", fipsKeyBytesMin)
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
+	"github.com/vivarium-go/vivarium/internal/security/digestid"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/membership"
@@ -137,7 +138,7 @@ const (
 func (c Config) WithDefaults() (Config, error) {
 	snapshotsChosen := c.SnapCount != 0 || c.SnapBytes != 0 || c.PurgeInterval != 0
 	negativeErrs := c.setNumbers() // fills in the numeric defaults
-	c.DigestAlgorithm = cmp.Or(c.DigestAlgorithm, "SHA1")
+	c.DigestAlgorithm = cmp.Or(c.DigestAlgorithm, digestid.DefaultAlgorithm)
 
 	if c.Peers == nil {
 		c.Peers = tcp{}

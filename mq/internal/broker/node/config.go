@@ -2,6 +2,7 @@ package node
 
 import (
 	"cmp"
+	"crypto/fips140"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -122,7 +123,14 @@ func (c *Config) fillIn(hosts []nodeHost, password string) error {
 	s.Clients = append([]zk.Endpoint{{Network: private, Address: brokercfg.OwnServer}}, s.Clients...)
 	s.Peers = c.Network
 	s.PeerTLS = cmp.Or(s.PeerTLS, c.TLS)
-	s.SuperDigest = zk.DigestACL(zk.PermAll, "node", password).ID.ID
+	if s.DigestAlgorithm == "" && fips140.Enforced() { // that mode forbids the default, SHA-1
+		s.DigestAlgorithm = "SHA-256"
+	}
+	superDigest, err := digestOf(s, zk.DigestAuth("node", password))
+	if err != nil {
+		return err
+	}
+	s.SuperDigest = superDigest
 	s.AllowInsecure = c.AllowInsecure
 	s.Logger = c.Logger
 	if s.TickTime == 0 {

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -8,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/security/digestid"
 	"github.com/vivarium-go/vivarium/internal/security/jaas"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/znodeacl"
 	"github.com/vivarium-go/vivarium/zk"
@@ -68,11 +70,11 @@ func (c *Config) requireBrokerLogin() error {
 // identitiesOf returns the identities that the server gives to a client with this credential.
 func identitiesOf(auth zk.Auth, server *zk.Config) (ids []zk.ID, err error) {
 	if auth.Scheme == "digest" {
-		user, password, ok := strings.Cut(string(auth.Data), ":")
-		if !ok {
+		if !strings.Contains(string(auth.Data), ":") {
 			return nil, errors.New("want USER:PASSWORD, as zk.DigestAuth makes it")
 		}
-		return []zk.ID{zk.DigestACL(0, user, password).ID}, nil
+		id, err := digestOf(server, auth)
+		return []zk.ID{{Scheme: auth.Scheme, ID: id}}, err
 	}
 	authenticate := server.AuthSchemes[auth.Scheme].Authenticate
 	if authenticate == nil {
@@ -84,4 +86,9 @@ func identitiesOf(auth zk.Auth, server *zk.Config) (ids []zk.ID, err error) {
 		ids = append(ids, zk.ID{Scheme: auth.Scheme, ID: name})
 	}
 	return ids, err
+}
+
+// digestOf returns the identity that the server gives to a credential of the digest scheme.
+func digestOf(server *zk.Config, auth zk.Auth) (string, error) {
+	return digestid.Of(cmp.Or(server.DigestAlgorithm, digestid.DefaultAlgorithm), auth.Data)
 }
