@@ -38,7 +38,7 @@ func renewalPeriod(retention time.Duration) time.Duration {
 	return min(max(retention/renewalsPerRetention, renewalMin), renewalMax)
 }
 
-// retentionOrAssumed returns for how long the coordinator keeps an offset or a TransactionalID that is not renewed.
+// retentionOrAssumed returns for how long the coordinator keeps an offset that is not renewed.
 func (k *groupClient) retentionOrAssumed() time.Duration {
 	return cmp.Or(time.Duration(k.retention.Load()), retentionAssumed)
 }

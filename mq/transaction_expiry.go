@@ -1,10 +1,18 @@
 package mq
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // A coordinator forgets a TransactionalID that has been idle for long, and then refuses its producer's records. So a
-// producer that has been idle first repeats InitProducerID with its id and epoch (KIP-360), which fences no successor.
-// It does so at a transaction's first record or offset, since a transaction may wait for its input for weeks.
+// producer that has been idle first repeats InitProducerID with its id and epoch (KIP-360). It does so at a
+// transaction's first record or offset, since a transaction may wait for its input for weeks.
+//
+// A renewal must be rare: on Apache Kafka, that of a replaced producer aborts its successor's open transaction.
+
+// txnIDExpirationAssumed stands in for an expiration that the coordinator does not report. It is Apache Kafka's default.
+const txnIDExpirationAssumed = 7 * 24 * time.Hour
 
 // renewID renews the TransactionalID if it may have expired. Only a transaction's first call has an effect, and
 // concurrent calls wait for it. A failure fails the transaction.
@@ -41,7 +49,8 @@ func (t *transactor) mayHaveExpired() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	idle := max(time.Since(t.mu.usedAt), time.Since(t.mu.usedAt.Round(0)))
-	return idle >= t.coordinator.retentionOrAssumed()/2
+	expiration := cmp.Or(time.Duration(t.coordinator.retention.Load()), txnIDExpirationAssumed)
+	return idle >= expiration/2
 }
 
 // noteUse records the start of a request that has kept the TransactionalID from expiring.

@@ -607,3 +607,15 @@ func TestCloseInterruptsRenewal(t *testing.T) {
 		require.EqualValues(t, 1, offsets[tp].Offset)
 	})
 }
+
+// Apache Kafka does not say when it forgets an id, and there a renewal by a replaced producer aborts its successor.
+func TestIdleProducerRenewsOnlyAfterDays(t *testing.T) {
+	bothProtocols(t, func(t *testing.T, f *fakeCluster) {
+		p := txnProducer(t, f.connect())
+		for i, idle := range []time.Duration{0, 83 * time.Hour, 85 * time.Hour} {
+			p.transactor.noteUse(time.Now().Add(-idle))
+			require.NoError(t, transact(t.Context(), p, "a"))
+			require.Equal(t, max(i, 1), f.requests("InitProducerID"), idle)
+		}
+	})
+}
