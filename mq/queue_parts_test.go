@@ -105,3 +105,36 @@ func TestFetchBeyondTheBoundKeepsItsFirstMessages(t *testing.T) {
 		require.Equal(t, fetched, keptOn(false), "Apache Kafka would count a release as a delivery")
 	})
 }
+
+// After a copy to Apache Kafka, a letter's offset may hold another job.
+func TestRedriveOnApacheSendsTheLettersJob(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		f.topic("t", 1)
+		client := f.connect()
+		p, err := client.NewProducer(ProducerConfig{})
+		require.NoError(t, err)
+		id := func(id string) Header { return Header{share.HeaderID, []byte(id)} }
+		key, value := []byte("bob"), []byte("export")
+		require.NoError(t, p.SendSync(t.Context(), &Record{Topic: "t", Key: key, Value: value, Headers: []Header{id("source")}}))
+
+		q := &Queue{c: client, topics: []string{"t"}}
+		for name, test := range map[string]struct {
+			letter Record
+			wantID string
+		}{
+			"its own source":     {Record{Key: key, Value: value}, "source"},
+			"without payload":    {Record{}, "source"},
+			"another key":        {Record{Key: []byte("ann"), Value: value}, ""},
+			"no value":           {Record{Key: key}, ""},
+			"ours, with an ID":   {Record{Key: key, Value: value, Headers: []Header{id("letter")}}, "letter"},
+			"ours, with a cause": {Record{Key: key, Value: value, Headers: []Header{{share.LetterReason, []byte("down")}}}, ""},
+		} {
+			letter := test.letter
+			new(share.Letter).Headers("q", "t", 0, func(key, value string) { letter.Headers = append(letter.Headers, Header{key, []byte(value)}) })
+			r, err := q.resendRecord(t.Context(), &letter, false)
+			require.NoError(t, err)
+			require.Equal(t, test.wantID, headerText(r, share.HeaderID), name)
+		}
+	})
+}

@@ -388,13 +388,19 @@ func (q *Queue) resendRecord(ctx context.Context, letter *Record, letterHasHeade
 	topic := headerText(letter, share.LetterTopic)
 	if !slices.Contains(q.topics, topic) { // a priority that the queue no longer has
 		topic = q.cfg.Topic
-	} else if !letterHasHeaders {
+	} else if !letterHasHeaders && !isFromVivarium(letter) {
 		if letter, err = q.original(ctx, topic, letter); err != nil {
 			return nil, err
 		}
 	}
 	headers := append(ownHeaders(letter), Header{share.HeaderQueue, []byte(q.cfg.Name)}, Header{share.HeaderQueueTopic, []byte(topic)})
 	return &Record{Topic: topic, Partition: -1, Key: letter.Key, Value: letter.Value, Headers: headers}, nil
+}
+
+// isFromVivarium reports whether a letter on Apache Kafka shows that it was copied from our brokers: Apache Kafka
+// writes neither a reason nor the message's headers. Such a letter is complete, and its offset is another cluster's.
+func isFromVivarium(letter *Record) bool {
+	return headerText(letter, share.LetterReason) != "" || len(ownHeaders(letter)) > 0
 }
 
 // original returns a letter's source record, or the letter if the source is gone. Apache Kafka copies no headers.
@@ -422,8 +428,9 @@ func (q *Queue) original(ctx context.Context, topic string, letter *Record) (*Re
 		}
 
 		// The source is gone if the log skips its offset, or has another record there.
-		valueDiffers := letter.Value != nil && !bytes.Equal(r.Value, letter.Value)
-		if r.Offset != at || valueDiffers {
+		hasPayload := letter.Key != nil || letter.Value != nil // a group may be set to leave both out
+		samePayload := bytes.Equal(r.Key, letter.Key) && bytes.Equal(r.Value, letter.Value)
+		if r.Offset != at || (hasPayload && !samePayload) {
 			return letter, nil
 		}
 		return r, nil
