@@ -173,6 +173,7 @@ type Consumer struct {
 	warnedOfUncommitted atomic.Bool                       // the log has said that a transaction reads uncommitted records
 	yieldingPartition   atomic.Pointer[consumerPartition] // whose records are being yielded
 	yieldingTopicID     [16]byte                          // of those records; only the iterating goroutine uses it
+	turn                turnTimer                         // ends the turn of their chunk
 	bodyEnded           chan struct{}                     // capacity 1: a chunk's last loop body or a transaction has ended
 	readyToYield        chan struct{}                     // capacity 1: there is something to yield
 	metadataUpdated     chan struct{}                     // capacity 1: the topics' partitions may have changed
@@ -187,9 +188,11 @@ type Consumer struct {
 		revokedWithReset  map[TopicPartition]*consumerPartition // revoked before their start offset was committed
 		firstSeenTopics   map[string]firstSeenTopic             // the configured topics that the consumer has seen
 		leaderless        retry.Lasting                         // for how long some partition has had no leader
-		bodyWatch         bodyWatch                             // notices a loop body that does not return
+		bodyWatch         bodyWatch                             // notices a loop body that does not return, or records that no loop takes
 		fetchers          map[int32]*consumerFetcher
-		chunks            []*consumerChunk   // fetched and not yet yielded, in order of arrival
+		chunks            []*consumerChunk   // fetched and not yet yielded, in the order of their turns
+		chunksFetched     int64              // numbers the chunks
+		spaceFreedAt      time.Time          // when dropping chunks has last made space in a full buffer
 		bufferedBytes     int                // bytes of chunks, those of the one being yielded included
 		errs              []error            // to be yielded
 		deniedAt          time.Time          // when an authorization error was last reported
@@ -313,8 +316,8 @@ func (c *Consumer) Rewind(r *Record) error {
 
 // Shutdown makes a last automatic commit if AutoCommitInterval is set or Handle runs, leaves the group, and closes. ctx
 // bounds the commit and the leaving. A running handler of Handle gets half of ctx's time to finish, or a second if ctx
-// has no deadline; Shutdown does not wait for the body of a loop. From OnAssigned, OnRevoked, OnLost or an Assignor it
-// only commits; the consumer leaves and closes once that callback has returned.
+// has no deadline, and then its context ends. Shutdown does not wait for the body of a loop. From OnAssigned,
+// OnRevoked, OnLost or an Assignor it only commits; the consumer leaves and closes once that callback has returned.
 func (c *Consumer) Shutdown(ctx context.Context) error {
 	c.mu.Lock()
 	if c.mu.closed {
@@ -335,6 +338,7 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 	c.beginClose()
 	c.awaitHandler(ctx)
 	err := c.commitLast(ctx)
+	c.endHandlers(c.Assignment())
 	c.cancel()
 	// The rest waits for the goroutines that run the callbacks. If a callback has called Shutdown, that would deadlock,
 	// so closing.run then does the rest in the background.

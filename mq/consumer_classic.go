@@ -62,7 +62,7 @@ func (g *consumerGroup) joinAndAssign(ctx context.Context) error {
 		return &OpError{Op: "join", Subject: "group " + g.consumer.cfg.Group, Detail: g.refusalDetail(ctx, err), Err: err}
 	}
 
-	stop := g.startHeartbeats(ctx)
+	stop := g.startHeartbeats(ctx, func() {})
 	defer stop()
 	if err := g.consumer.assign(ctx, partitions, nil, nil); err != nil { // starts at the committed offsets
 		return err
@@ -79,19 +79,29 @@ func (g *consumerGroup) revokeAll(ctx context.Context) {
 	// running() is a clock that leaves out the pauses of a process which also runs a broker.
 	ctx, cancel := g.consumer.client.running().WithTimeout(ctx, g.consumer.cfg.RebalanceTimeout/2)
 	defer cancel()
-	stop := g.startHeartbeats(ctx)
+	partitions := g.consumer.Assignment()
+	stop := g.startHeartbeats(ctx, func() { g.consumer.endHandlers(partitions) })
 	defer stop()
-	g.consumer.unassign(ctx, g.consumer.Assignment(), partitionsRevoked)
+	g.consumer.unassign(ctx, partitions, partitionsRevoked)
 }
 
 // startHeartbeats sends heartbeats until stop is called, so that the session survives while the consumer waits for the
-// program's code. It ignores their errors, which keepSession or the next join will see.
-func (g *consumerGroup) startHeartbeats(ctx context.Context) (stop func()) {
+// program's code. If the session ends anyway, it only calls onLost: keepSession or the next join will see the error.
+func (g *consumerGroup) startHeartbeats(ctx context.Context, onLost func()) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
+		clock := g.consumer.client.running()
+		lastHeartbeatAt := clock.Now()
 		for g.consumer.client.sleep(ctx, g.consumer.cfg.HeartbeatInterval) == nil {
-			_ = g.heartbeat(ctx)
+			err := g.heartbeat(ctx)
+			removed := errors.Is(err, ErrUnknownMemberID) || errors.Is(err, ErrFencedInstanceID)
+			switch {
+			case err == nil, errors.Is(err, ErrRebalanceInProgress):
+				lastHeartbeatAt = clock.Now()
+			case removed, clock.Since(lastHeartbeatAt) > g.consumer.cfg.SessionTimeout:
+				onLost()
+			}
 		}
 	})
 	return func() {

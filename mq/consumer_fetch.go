@@ -209,9 +209,11 @@ func (f *consumerFetcher) plan() fetchPlan {
 		}
 	}
 
-	// A broker fills its response in the order of the request, so the partitions with less buffered go first.
+	// A broker fills its response in the order of the request, so the partitions with less buffered go first, and of
+	// those the ones that have waited longest.
 	slices.SortFunc(plan.items, func(a, b fetchItem) int {
-		return cmp.Or(cmp.Compare(a.pp.bufferedChunks, b.pp.bufferedChunks), compareTopicPartitions(a.pp.tp, b.pp.tp))
+		return cmp.Or(cmp.Compare(a.pp.bufferedChunks, b.pp.bufferedChunks), cmp.Compare(a.pp.lastChunk, b.pp.lastChunk),
+			compareTopicPartitions(a.pp.tp, b.pp.tp))
 	})
 	f.buildRequestLocked(plan, now)
 	sortByPartition(plan.items)
@@ -232,7 +234,7 @@ func (f *consumerFetcher) buildRequestLocked(plan fetchPlan, now time.Time) {
 	*req = kmsg.FetchRequest{Topics: req.Topics[:0]}
 	req.Default()
 	req.MinBytes = int32(c.cfg.FetchBytesMin)
-	req.MaxBytes = int32(c.cfg.FetchBytesMax)
+	req.MaxBytes = int32(c.fetchBytesMaxLocked(now))
 	req.IsolationLevel = int8(c.cfg.Isolation)
 	req.SessionEpoch = -1 // no fetch session
 	req.Rack = c.rackLocked(plan.items, now)
@@ -244,7 +246,7 @@ func (f *consumerFetcher) buildRequestLocked(plan fetchPlan, now time.Time) {
 		req.MaxWaitMillis = min(req.MaxWaitMillis, int32(max(plan.retryAfter/time.Millisecond, 1)))
 	}
 
-	topics := make(map[topicRef]int) // the index in req.Topics
+	var lastTopic topicRef
 	for _, it := range plan.items {
 		rp := kmsg.NewFetchRequestTopicPartition()
 		rp.Partition = it.pp.tp.Partition
@@ -252,16 +254,15 @@ func (f *consumerFetcher) buildRequestLocked(plan fetchPlan, now time.Time) {
 		rp.CurrentLeaderEpoch = it.pp.leaderEpoch
 		rp.PartitionMaxBytes = int32(c.cfg.PartitionBytesMax)
 		topic := topicRef{it.pp.tp.Topic, it.pp.topicID}
-		i, ok := topics[topic]
-		if !ok {
+		if len(req.Topics) == 0 || topic != lastTopic { // to keep the plan's order, a request may name a topic again
 			t := wire.Extend(&req.Topics)
 			t.Topic = it.pp.tp.Topic
 			t.Partitions = t.Partitions[:0]
 			t.TopicID = it.pp.topicID
-			i = len(req.Topics) - 1
-			topics[topic] = i
+			lastTopic = topic
 		}
-		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
+		t := &req.Topics[len(req.Topics)-1]
+		t.Partitions = append(t.Partitions, rp)
 	}
 }
 
@@ -444,7 +445,10 @@ func (f *consumerFetcher) queueChunkLocked(pp *consumerPartition, part *kmsg.Fet
 	chunk.size = len(chunk.bytes)
 	c.mu.bufferedBytes += chunk.size
 	c.mu.chunks = append(c.mu.chunks, chunk)
-	wake.Up(f.wake) // there may be more
+	c.mu.chunksFetched++
+	pp.lastChunk = c.mu.chunksFetched
+	c.startBodyWatchLocked() // so that it is logged if no loop takes the chunk
+	wake.Up(f.wake)          // there may be more
 	wake.Up(c.readyToYield)
 }
 

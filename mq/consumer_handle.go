@@ -48,6 +48,10 @@ const (
 // partition pauses and the others continue. With a Group, handled and dead-lettered records are committed every second,
 // before a partition goes to another member, and when Handle returns.
 //
+// The handler's context also ends, with the cause ErrNotAssigned, when the consumer loses the record's partition: the
+// group has removed this member, the consumer closes, or a rebalance has waited half of RebalanceTimeout for the
+// handler. A failure then uses up no delivery, and the next owner gets the record.
+//
 // Handle returns the first error that Records yields, the error of a record that is given up and cannot be
 // dead-lettered, or the error of the last commit. It may be called again afterwards.
 func (c *Consumer) Handle(ctx context.Context, cfg HandleConfig, handle func(ctx context.Context, r *Record) error) error {
@@ -216,12 +220,13 @@ func (h *recordHandler) callHandler(ctx context.Context, r *Record, delivery int
 	hooked := func(ctx context.Context, r *Record) error {
 		return h.consumer.withinHandleHook(ctx, r, delivery, handler)
 	}
-	return callRecovering(ctx, client, hooked, r)
+	return callRecovering(h.consumer.handlerContext(ctx), client, hooked, r)
 }
 
-// retryOrGiveUp acts on a handler's failure. Postpone, or a failure after ctx has ended, does not use up a delivery.
+// retryOrGiveUp acts on a handler's failure. Postpone, or a failure after the handler's context has ended, does not use
+// up a delivery.
 func (h *recordHandler) retryOrGiveUp(ctx context.Context, r *Record, state retryState, failure error) error {
-	usesDelivery := !postponed(failure) && ctx.Err() == nil
+	usesDelivery := !postponed(failure) && h.consumer.handlerContext(ctx).Err() == nil
 	if usesDelivery {
 		state.deliveries++
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // This file logs what holds up a consumer although no request fails: a partition without a leader, an open transaction,
-// a slow join, a handler that does not return, and a missing topic.
+// a slow join, a handler that does not return, a member that nobody reads, and a missing topic.
 //
 // For the first two, a retry.Lasting measures how long the state has lasted, and says when to log it. Assigning its
 // zero value resets it.
@@ -68,18 +68,24 @@ const bodyCheckPeriod = 30 * time.Second
 
 // bodyWatch notices a handler, or the body of a loop over the consumer's records, that does not return. While the body
 // runs, its partition's position stays one past the offset of its record. The watch samples that position, so it costs
-// a record nothing, and its timer runs only while records come. Consumer.mu guards it.
+// a record nothing, and its timer runs only while records come. It also notices chunks that no loop takes.
+// Consumer.mu guards it.
 type bodyWatch struct {
 	timer    *time.Timer // nil while it does not run
 	position int64       // at the last check; -1 if a chunk has begun since then
 	repeats  int         // how many checks in a row have found that position again
+	unread   int         // how many checks in a row have found chunks waiting, and none taken
 }
 
 // watchBodyLocked is called before the consumer yields a chunk, which is a run of one partition's records.
 func (c *Consumer) watchBodyLocked() {
-	w := &c.mu.bodyWatch
-	w.position = -1
-	if w.timer == nil {
+	c.mu.bodyWatch.position = -1
+	c.mu.bodyWatch.unread = 0
+	c.startBodyWatchLocked()
+}
+
+func (c *Consumer) startBodyWatchLocked() {
+	if w := &c.mu.bodyWatch; w.timer == nil && !c.mu.closed {
 		w.timer = time.AfterFunc(bodyCheckPeriod, c.checkBody)
 	}
 }
@@ -95,11 +101,17 @@ func (c *Consumer) checkBody() {
 	defer c.mu.Unlock()
 	w := &c.mu.bodyWatch
 	pp := c.yieldingPartition.Load()
-	if pp == nil || c.mu.closed {
-		w.timer = nil
+	isMember := c.group != nil && len(c.cfg.Topics) > 0 // only a member keeps records from others
+	recordsWait := isMember && len(c.mu.chunks) > 0
+	if c.mu.closed || (pp == nil && !recordsWait) {
+		*w = bodyWatch{}
 		return
 	}
 	w.timer.Reset(bodyCheckPeriod)
+	if pp == nil {
+		c.noteUnreadLocked()
+		return
+	}
 
 	if position := pp.position.Load(); position != w.position || position < 0 { // a negative position names no record
 		w.position = position
@@ -113,6 +125,17 @@ func (c *Consumer) checkBody() {
 			"group", c.cfg.Group, "partition", pp.tp.String(), "offset", w.position-1, "for", time.Duration(w.repeats)*bodyCheckPeriod,
 			"cure", "give its calls a timeout, or run long work from a job queue")
 	}
+}
+
+// noteUnreadLocked counts a check that has found chunks and no loop body, and logs once a minute.
+func (c *Consumer) noteUnreadLocked() {
+	w := &c.mu.bodyWatch
+	if w.unread > 0 && w.unread%2 == 0 {
+		c.client.cfg.Logger.Warn("mq consumer: nobody reads a member of a group, which keeps its partitions, so their records wait",
+			"group", c.cfg.Group, "partitions", len(c.mu.partitions), "for", time.Duration(w.unread)*bodyCheckPeriod,
+			"cure", "call Handle or Records, or close the consumer")
+	}
+	w.unread++
 }
 
 const (

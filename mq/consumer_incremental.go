@@ -342,6 +342,7 @@ func (m *incrementalMember) interruptStep() {
 func (m *incrementalMember) losePartitions(ctx context.Context) {
 	m.setMembership(noGeneration, "")
 	m.consumer.stopYielding(m.consumer.Assignment()) // at once: the step may be in a callback
+	m.consumer.endHandlers(m.consumer.Assignment())
 	m.interruptStep()
 	m.loseAll(ctx)
 	clear(m.owned)

@@ -1,6 +1,7 @@
 package mq
 
 import (
+	"context"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -38,11 +39,14 @@ type consumerPartition struct {
 	consumedOffset atomic.Int64 // negative: nothing to commit
 	yieldedEpoch   atomic.Int32 // leader epoch of the last record that was yielded; unknownEpoch after a seek
 
+	handlers partitionContext
+
 	// Fetching (consumer_fetch.go).
 	fetchOffset    int64 // OffsetEarliest or OffsetLatest until the leader has resolved it
 	fetchedEpoch   int32 // leader epoch of the record before fetchOffset, or unknownEpoch
 	seekCount      int   // a response is dropped if this count has changed since its request
 	bufferedChunks int   // fetched and not yet yielded
+	lastChunk      int64 // the number of its last chunk, by Consumer.mu.chunksFetched; 0: none since the last seek
 	leader         int32 // -1: none known
 	leaderEpoch    int32
 	follower       readReplica // the follower to fetch from in place of the leader (KIP-392), if any
@@ -108,6 +112,7 @@ func (c *Consumer) applySeekLocked(pp *consumerPartition, offset int64) {
 	if noneYielded || furtherBack {
 		pp.txnRewindOffset = offset
 	}
+	pp.lastChunk = 0 // a retry is fetched first
 	c.repositionLocked(pp, offset, unknownEpoch)
 	c.setConsumedLocked(pp, offset)
 	c.wakeFetcherLocked(pp)
@@ -229,4 +234,43 @@ func (c *Consumer) updateLeaderLocked(v *transport.View, pp *consumerPartition) 
 		c.wakeFetcherLocked(pp)
 	}
 	return true
+}
+
+// partitionContext is the context of a partition's handlers. It ends when another member may have the partition.
+type partitionContext struct {
+	parent, ctx context.Context // nil before the first handler
+	cancel      context.CancelCauseFunc
+	ended       bool
+}
+
+// handlerContext returns a child of parent that ends when the consumer gives up the partition that it is yielding.
+// parent must end with its loop, which releases the child.
+func (c *Consumer) handlerContext(parent context.Context) context.Context {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	h := &c.yieldingPartition.Load().handlers
+	if h.parent != parent {
+		h.parent = parent
+		h.ctx, h.cancel = context.WithCancelCause(parent)
+	}
+	if h.ended {
+		h.cancel(ErrNotAssigned)
+	}
+	return h.ctx
+}
+
+// endHandlers ends the contexts of the partitions' handlers, which must not run on beside those of the next owner.
+func (c *Consumer) endHandlers(partitions []TopicPartition) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, tp := range partitions {
+		pp := c.mu.partitions[tp]
+		if pp == nil {
+			continue
+		}
+		pp.handlers.ended = true
+		if pp.handlers.cancel != nil {
+			pp.handlers.cancel(ErrNotAssigned)
+		}
+	}
 }

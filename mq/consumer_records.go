@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
@@ -45,6 +44,7 @@ type consumerChunk struct {
 	bytes     []byte // whole batches
 	size      int    // as counted in Consumer.mu.bufferedBytes
 	aborted   []abortedTxn
+	inTurn    bool // Consumer.turn runs for it; only the iterating goroutine uses this
 }
 
 // outOfDateLocked reports whether the partition has been sought or revoked since the chunk was fetched.
@@ -146,7 +146,7 @@ func (c *Consumer) nextChunk(ctx context.Context, end loopEnd) (*consumerChunk, 
 	}
 }
 
-// takeChunkLocked removes the oldest valid chunk from the queue, and marks its partition as being yielded. It returns
+// takeChunkLocked removes the first valid chunk from the queue, and marks its partition as being yielded. It returns
 // nil if there is none.
 func (c *Consumer) takeChunkLocked() *consumerChunk {
 	// The consumer is enlisted while a transaction reads from it. A revocation waits for that transaction's end, which
@@ -165,6 +165,7 @@ func (c *Consumer) takeChunkLocked() *consumerChunk {
 		}
 		chunk.pp.repositioned.Store(false) // this chunk was fetched after the last seek
 		c.yieldingPartition.Store(chunk.pp)
+		c.turn.length = max(roundPeriod/time.Duration(1+len(c.mu.chunks)), turnMin)
 		c.watchBodyLocked() // so that a loop body that hangs is logged
 		c.yieldingTopicID = chunk.pp.topicID
 		c.txn.hasRecords = c.txn.enlisted // true only in a transaction; nextChunk then no longer waits for more
@@ -193,7 +194,7 @@ func (c *Consumer) prefetchFullLocked() bool { return c.mu.bufferedBytes >= c.cf
 
 // yieldChunk yields the chunk's records. It returns false if the loop was left or ctx has ended.
 func (c *Consumer) yieldChunk(ctx context.Context, chunk *consumerChunk, yield func(*Record, error) bool) (more bool) {
-	y := chunkYielder{consumer: c, pp: chunk.pp, ctx: ctx, yield: yield}
+	y := chunkYielder{consumer: c, chunk: chunk, pp: chunk.pp, ctx: ctx, yield: yield}
 	finished := false
 	defer func() { // also when the body panics
 		c.mu.Lock()
@@ -202,9 +203,10 @@ func (c *Consumer) yieldChunk(ctx context.Context, chunk *consumerChunk, yield f
 			chunk.pp.failures = 0 // only now, since a successful fetch may bring corrupt bytes again
 		}
 		if finished || chunk.outOfDateLocked() {
+			c.turn.stop()
 			c.releaseLocked(chunk)
 		} else {
-			c.mu.chunks = slices.Insert(c.mu.chunks, 0, chunk) // the rest of it is for the next loop
+			c.requeueLocked(chunk) // the rest of it is for the next loop, or for its next turn
 		}
 		c.mu.Unlock()
 		wake.Up(c.bodyEnded)
@@ -236,7 +238,7 @@ func (c *Consumer) yieldChunk(ctx context.Context, chunk *consumerChunk, yield f
 // These errors tell yieldChunk why a batch has ended early. The caller's loop never sees them.
 var (
 	errLoopLeft         = errors.New("loop left")         // by break or return
-	errChunkInterrupted = errors.New("chunk interrupted") // by a seek, a revocation or the end of ctx
+	errChunkInterrupted = errors.New("chunk interrupted") // by a seek, a revocation, or the end of ctx or of its turn
 )
 
 // yieldCorrupt reports bytes that cannot be read, up to the offset next, and fetches them again after a while.
@@ -263,6 +265,7 @@ func unreadable(tp TopicPartition, offset, next int64, cause error) error {
 // chunkYielder yields the records of a chunk, a batch at a time.
 type chunkYielder struct {
 	consumer *Consumer
+	chunk    *consumerChunk
 	pp       *consumerPartition
 	ctx      context.Context
 	yield    func(*Record, error) bool
@@ -374,6 +377,7 @@ func (y *chunkYielder) yieldRecord(rec *Record) error {
 		return errChunkInterrupted
 	}
 
+	y.consumer.turn.begin(y.chunk)
 	if !y.yield(rec, nil) {
 		y.consumer.mu.Lock()
 		if !pp.repositioned.Load() {
@@ -386,6 +390,9 @@ func (y *chunkYielder) yieldRecord(rec *Record) error {
 
 	if !pp.repositioned.Load() {
 		pp.consumedOffset.CompareAndSwap(consumed, rec.Offset+1) // unless a Seek came between
+	}
+	if y.consumer.turn.over.Load() {
+		return errChunkInterrupted
 	}
 	return nil
 }

@@ -193,7 +193,9 @@ func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, re
 			"run long work from a job queue")
 		c.awaitBody(ctx)
 		stopWarning()
-
+	}
+	c.endHandlers(partitions)
+	if reason == partitionsRevoked {
 		if err := c.commitLast(ctx); err != nil && !isRebalanceError(err) && !errors.Is(err, context.Canceled) {
 			c.queueError(err)
 		}

@@ -80,6 +80,11 @@ var heldUpCases = map[string]func(s *heldUpStage){
 		s.send(s.producer(mq.ProducerConfig{}))
 		s.handle(mq.ConsumerConfig{}, s.hang)
 	},
+	"nobody reads a member.*group=g": func(s *heldUpStage) {
+		s.send(s.producer(mq.ProducerConfig{}))
+		_, err := s.client.NewConsumer(mq.ConsumerConfig{Group: "g", Topics: []string{"t"}})
+		require.NoError(s, err)
+	},
 	"behind an open transaction.*t/0": func(s *heldUpStage) {
 		p := s.producer(mq.ProducerConfig{TransactionalID: "p"})
 		s.work.Go(func() {

@@ -1,0 +1,165 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// fillTopic creates a topic with some records of 100 bytes in each partition.
+func fillTopic(t *harness.QueueTest, topic string, partitions, records int) {
+	require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: topic, Partitions: partitions}))
+	producer := harness.Must(t.Client.NewProducer(mq.ProducerConfig{Partitioner: mq.ManualPartitioner}))
+	for partition := range int32(partitions) {
+		var all []*mq.Record
+		for range records {
+			all = append(all, &mq.Record{Topic: topic, Partition: partition, Value: make([]byte, 100)})
+		}
+		require.NoError(t, producer.SendSync(t.Ctx, all...))
+	}
+}
+
+// Each partition's backlog takes 50 s. The first 20 s must see all partitions, a retry, and a quiet topic's record.
+func TestPartitionsTakeTurns(t *testing.T) {
+	for name, cfg := range map[string]mq.ConsumerConfig{
+		"all are buffered":   {},
+		"the buffer is full": {PrefetchBytesMax: 100_000, PartitionBytesMax: 60_000, FetchBytesMax: 60_000},
+	} {
+		t.Run(name, func(t *testing.T) {
+			harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+				const partitions, records = 6, 500
+				fillTopic(t, "busy", partitions, records)
+				fillTopic(t, "quiet", 1, 0)
+				producer := harness.Must(t.Client.NewProducer(mq.ProducerConfig{}))
+				cfg.Topics = []string{"busy", "quiet"}
+				consumer := harness.Must(t.Client.NewConsumer(cfg))
+
+				next := map[mq.TopicPartition]int64{}
+				calls := 0
+				handleFor := func(span, each time.Duration) {
+					ctx, cancel := context.WithTimeout(t.Ctx, span)
+					defer cancel()
+					require.NoError(t, consumer.Handle(ctx, mq.HandleConfig{}, func(_ context.Context, r *mq.Record) error {
+						calls++
+						if calls == 1 {
+							return errors.New("busy")
+						}
+						if calls == 50 {
+							require.NoError(t, producer.SendSync(t.Ctx, &mq.Record{Topic: "quiet"}))
+						}
+						tp := mq.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+						if r.Offset != next[tp] {
+							t.Errorf("%s: offset %d, want %d", tp, r.Offset, next[tp])
+						}
+						next[tp] = r.Offset + 1
+						testwait.Sleep(each)
+						return nil
+					}))
+				}
+				handleFor(20*time.Second, 100*time.Millisecond)
+				require.Len(t, next, partitions+1)
+
+				handleFor(time.Minute, 5*time.Millisecond)
+				require.Equal(t, 1+partitions*records+1, calls, "each record once, besides the failure")
+			})
+		})
+	}
+}
+
+// A turn outlasts loops that are shorter than it, such as those of transactions.
+func TestPartitionsTakeTurnsAcrossLoops(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		fillTopic(t, "busy", 3, 500)
+		consumer := harness.Must(t.Client.NewConsumer(mq.ConsumerConfig{Topics: []string{"busy"}}))
+		seen := map[int32]bool{}
+		for range 100 {
+			for r, err := range consumer.Records(t.Ctx) {
+				require.NoError(t, err)
+				seen[r.Partition] = true
+				break
+			}
+			testwait.Sleep(50 * time.Millisecond)
+		}
+		require.Len(t, seen, 3)
+	})
+}
+
+func TestHandlerEndsWithItsPartition(t *testing.T) {
+	for _, protocol := range []mq.GroupProtocol{mq.GroupProtocolClassic, mq.GroupProtocolConsumer} {
+		for _, event := range []string{"cut off", "cut off in a rebalance", "closed", "slow hand-over", "clean hand-over"} {
+			t.Run(fmt.Sprint(protocol, " ", event), func(t *testing.T) {
+				network := zk.NewMemoryNetwork()
+				harness.WithQueuesOn(t, 1, network, func(t *harness.QueueTest) { testHandlerEnds(t, network, protocol, event) })
+			})
+		}
+	}
+}
+
+func testHandlerEnds(t *harness.QueueTest, network *zk.MemoryNetwork, protocol mq.GroupProtocol, event string) {
+	fillTopic(t, "t", 1, 1)
+	client := harness.Must(mq.Connect(t.Ctx, mq.ClientConfig{Seeds: t.Cluster.Addrs(), Network: network.Host("worker"), Logger: slog.New(slog.DiscardHandler)}))
+	defer client.Close()
+	cfg := mq.ConsumerConfig{Group: "g", Topics: []string{"t"}, GroupProtocol: protocol}
+	consumer := harness.Must(client.NewConsumer(cfg))
+
+	ctx, cancel := context.WithCancel(t.Ctx)
+	var work sync.WaitGroup
+	defer work.Wait()
+	defer cancel()
+	started := make(chan context.Context, 10)
+	finish := make(chan struct{})
+	work.Go(func() {
+		_ = consumer.Handle(ctx, mq.HandleConfig{DeliveriesMax: 1, DeadLetters: "dead"}, func(ctx context.Context, _ *mq.Record) error {
+			started <- ctx
+			select {
+			case <-ctx.Done():
+			case <-finish:
+			}
+			return ctx.Err()
+		})
+	})
+	handlerCtx := <-started
+
+	switch event {
+	case "cut off in a rebalance":
+		harness.Must(t.Client.NewConsumer(cfg))
+		testwait.Sleep(3 * time.Second)
+		fallthrough
+	case "cut off":
+		broker, _, _ := strings.Cut(t.Cluster.Addrs()[0], ":")
+		network.Partition("worker", broker)
+		testwait.Sleep(20 * time.Second)
+		require.Error(t, handlerCtx.Err())
+		network.Heal()
+	case "closed":
+		require.NoError(t, consumer.Close())
+	default: // the partition's topic goes, or a member joins: either protocol then revokes the partition
+		if protocol == mq.GroupProtocolConsumer {
+			require.NoError(t, t.Client.DeleteTopics(t.Ctx, "t"))
+		}
+		harness.Must(t.Client.NewConsumer(cfg))
+		testwait.Sleep(20 * time.Second)
+		require.NoError(t, handlerCtx.Err(), "a hand-over waits for the handler")
+		if event == "clean hand-over" {
+			close(finish)
+			return
+		}
+		testwait.Sleep(15 * time.Second)
+	}
+	require.ErrorIs(t, context.Cause(handlerCtx), mq.ErrNotAssigned)
+	testwait.Sleep(5 * time.Second)
+	_, err := t.Client.DescribeTopic(t.Ctx, "dead")
+	require.ErrorIs(t, err, mq.ErrUnknownTopicOrPartition, "the failure uses up no delivery")
+}
