@@ -11,6 +11,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/usererr"
 )
 
 // This file logs two kinds of faults in the calling program, without repeating itself: settings that are valid but
@@ -67,8 +69,8 @@ type panicError string
 
 func (e panicError) Error() string { return "panic: " + string(e) }
 
-// callRecovering turns a handler's panic into an error. Otherwise one message would crash every program that receives
-// it.
+// callRecovering turns a handler's panic into an error, and replaces a result whose methods panic. Otherwise one
+// message would crash every program that receives it.
 func callRecovering[T any](ctx context.Context, c *Client, handle func(context.Context, T) error, v T) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -78,7 +80,7 @@ func callRecovering[T any](ctx context.Context, c *Client, handle func(context.C
 			}
 		}
 	}()
-	return handle(ctx, v)
+	return usererr.Guard(handle(ctx, v))
 }
 
 // shouldLogPanic reports whether to log the panic that the calling goroutine is recovering from. Without a Logger, a

@@ -212,7 +212,8 @@ var errNilRecord = &OpError{Op: "send", Detail: "the record is nil", Err: ErrInv
 func (p *Producer) hasHook() bool { return p.c.cfg.OnSend != nil && !p.cfg.DisableHooks }
 
 // SendSync sends the records and waits for all of them. It joins the errors of those that failed, each naming its
-// partition. If ctx ends first, the records may still be written, and must not be reused before Flush has returned.
+// partition. If ctx has ended before the call, it sends nothing and returns ctx's error. If ctx ends later, the error
+// also wraps ErrUnknownOutcome: the records may still be written, and must not be reused before Flush has returned.
 func (p *Producer) SendSync(ctx context.Context, records ...*Record) error {
 	if p.transactor != nil {
 		return errOutsideTransaction
@@ -226,10 +227,24 @@ func (p *Producer) SendSync(ctx context.Context, records ...*Record) error {
 			calls = append(calls, p.c.beginSend(ctx, r.operation()))
 		}
 	}
+	if err := refuseEnded(ctx); err != nil {
+		calls.end(err)
+		return &OpError{Op: "send", Err: err}
+	}
 	return p.sendSync(ctx, records, calls)
 }
 
-// sendSync implements SendSync. calls has each record's begun call of the OnSend hook, or is nil without that hook.
+// refuseEnded returns an error if ctx has ended. A call that waits for its write checks that first, because the end of
+// a context may be all that tells the caller that it has lost a lock or a job.
+func refuseEnded(ctx context.Context) error {
+	if err := ctx.Err(); err != nil {
+		return fmt.Errorf("%w before the call, so nothing was sent", err)
+	}
+	return nil
+}
+
+// sendSync is SendSync that also sends if ctx has ended. calls has each record's begun call of the OnSend hook, or is
+// nil without that hook.
 func (p *Producer) sendSync(ctx context.Context, records []*Record, calls hookCalls) error {
 	p.syncSenders.Add(1)
 	defer p.syncSenders.Add(-1)

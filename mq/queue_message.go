@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/usererr"
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
@@ -27,7 +28,8 @@ type Message struct {
 	ID string
 	// Priority is less than QueueConfig.Priorities. Higher priorities are delivered first.
 	Priority int
-	// Delay keeps the message out of its topic for this long, by the brokers' clocks. It is 0 in a received message.
+	// Delay keeps the message out of its topic for this long, by the brokers' clocks. A negative one means now, so
+	// it may be a result of time.Until. It is 0 in a received message.
 	Delay time.Duration
 	// DeliverAt is like Delay, but names the time. A time in the past means now. Set at most one of the two.
 	DeliverAt time.Time
@@ -94,6 +96,7 @@ func (m *Message) Settle(ctx context.Context, verdict error) error {
 	if m.lease == nil {
 		return errNotReceived
 	}
+	verdict = usererr.Guard(verdict)
 	m.hook.end(verdict)
 	result := make(chan error, 1)
 	m.lease.settle(verdict, result)
@@ -118,7 +121,7 @@ func headerText(r *Record, key string) string {
 	return string(value)
 }
 
-func (m *Message) delayed() bool { return m.Delay != 0 || !m.DeliverAt.IsZero() }
+func (m *Message) delayed() bool { return m.Delay > 0 || !m.DeliverAt.IsZero() }
 
 // appendWait appends the headers that say when a delayed message is due. For DeliverAt the broker corrects the wait by
 // its own clock.
@@ -147,10 +150,10 @@ func (m *Message) record(topic string) (*Record, error) {
 
 // allHeaders returns the message's own headers and those that encode its fields.
 func (m *Message) allHeaders() ([]Header, error) {
-	if m.Delay < 0 || m.TTL < 0 {
-		return nil, errors.New("Message.Delay or Message.TTL is negative")
+	if m.TTL < 0 {
+		return nil, errors.New("Message.TTL is negative")
 	}
-	if m.Delay > 0 && !m.DeliverAt.IsZero() {
+	if m.Delay != 0 && !m.DeliverAt.IsZero() {
 		return nil, errors.New("Message.Delay and Message.DeliverAt are both set")
 	}
 

@@ -145,6 +145,9 @@ func (c *Client) request(ctx context.Context, topic string, request *Message, w 
 	var h hookedRequest // the call of the hook OnSend, which lasts until the last reply
 	request, h.call = c.beginSendMessage(ctx, OperationRequest, topic, request)
 	defer func() { h.end(ctx, err) }()
+	if err := refuseEnded(ctx); err != nil {
+		return err
+	}
 	r, err := request.plainRecord(topic)
 	if err != nil {
 		return err

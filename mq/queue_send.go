@@ -20,8 +20,8 @@ import (
 var errNilMessage = errors.New("the message is nil")
 
 // Send appends messages to the queue's topic, for every queue on that topic, and returns when they are replicated.
-// Messages of one call and of concurrent calls are batched. If one is invalid none is sent; otherwise each succeeds or
-// fails independently.
+// Messages of one call and of concurrent calls are batched. If one is invalid, or ctx has ended before the call, none
+// is sent; otherwise each succeeds or fails independently.
 //
 // Errors: those of Producer.SendSync; ErrInvalidRecord for an invalid message; errors.ErrUnsupported for a Delay or
 // DeliverAt on Apache Kafka.
@@ -30,6 +30,9 @@ func (q *Queue) Send(ctx context.Context, messages ...*Message) (err error) {
 	defer func() { calls.end(err) }()
 	if q.producer.isClosed() {
 		return ErrClosed
+	}
+	if err := refuseEnded(ctx); err != nil {
+		return q.failed("send to", err)
 	}
 	q.activeSends.Add(1)
 	defer q.activeSends.Add(-1)

@@ -122,7 +122,7 @@ func TestQueueBadInput(t *testing.T) {
 		require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: "orders", Configs: map[string]string{"max.message.bytes": "1000"}}))
 		q := t.Queue(mq.QueueConfig{})
 		for want, m := range map[string]*mq.Message{
-			"is nil": nil, "Priority is 1": {Priority: 1}, "negative": {Delay: -1}, "vivarium.id": {Headers: []mq.Header{{Key: "vivarium.id"}}},
+			"is nil": nil, "Priority is 1": {Priority: 1}, "negative": {TTL: -1}, "vivarium.id": {Headers: []mq.Header{{Key: "vivarium.id"}}},
 			"orders takes 1000": {Delay: 1, Value: make([]byte, 1000)}, "both set": {Delay: 1, DeliverAt: time.Now()},
 			"Message.Key, Value and Headers take": {Value: make([]byte, mq.MessageBytesMax)},
 		} {

@@ -159,6 +159,9 @@ func (r *Relay) request(ctx context.Context, request *Message, yield func(*Messa
 	var hooked hookedRequest
 	request, hooked.call = r.c.beginSendMessage(ctx, OperationRequest, r.topic, request)
 	defer func() { hooked.end(ctx, err) }()
+	if err := refuseEnded(ctx); err != nil {
+		return err
+	}
 	reply := func(m *Message, _ error) bool {
 		hooked.replied = true
 		return yield(m, nil)

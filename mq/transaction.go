@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/usererr"
 )
 
 // A transaction makes records in several partitions, and consumed offsets, visible together or not at all. The commit
@@ -117,7 +118,7 @@ func (p *Producer) process(ctx context.Context, c *Consumer, fn func(*Transactio
 					failure = err
 					return false
 				}
-				failure = tx.handle(c, r, func() error { return fn(tx, r) })
+				failure = tx.handle(c, r, func() error { return usererr.Guard(fn(tx, r)) })
 				return failure == nil
 			})
 			return cmp.Or(failure, ctx.Err())
@@ -355,7 +356,7 @@ func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (t
 		}
 	}()
 
-	err = fn(tx)
+	err = usererr.Guard(fn(tx))
 	returned = true
 	tx.stopIntake()
 

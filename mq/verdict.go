@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/usererr"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
@@ -27,7 +28,7 @@ func RetryAfter(d time.Duration, err error) error {
 	if err == nil {
 		err = errors.New("to be tried again")
 	}
-	return &verdictError{err: err, wait: max(d, 0)}
+	return &verdictError{err: usererr.Guard(err), wait: max(d, 0)}
 }
 
 // Postpone returns a handler result that redelivers the message after d, and does not use up a delivery. The result may
@@ -48,7 +49,7 @@ func Reject(err error) error {
 	if err == nil {
 		err = errors.New("rejected")
 	}
-	return &verdictError{err: err, reject: true}
+	return &verdictError{err: usererr.Guard(err), reject: true}
 }
 
 // retryPolicy decides what follows a failure of the n-th delivery. first is RetryBackoff, and most is RetryBackoffMax.

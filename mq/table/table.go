@@ -70,7 +70,7 @@ func (t *Table[V]) Get(key string) (v V, _ error) {
 
 // Put sets a key's value, and returns when this table has read it back. A transaction that another producer has open
 // in the key's partition delays that. Errors: the codec's, and those of Producer.SendSync. After one that wraps
-// mq.ErrUnknownOutcome the value may still appear.
+// mq.ErrUnknownOutcome the value may still appear. If ctx has ended before the call, Put writes nothing.
 func (t *Table[V]) Put(ctx context.Context, key string, v V) error {
 	value, err := t.values.Encode(v)
 	if err != nil {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/usererr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
@@ -188,7 +189,7 @@ func (c *Client) LogIn(ctx context.Context, ask func(kmsg.Request) (kmsg.Respons
 func (c *Client) run(ctx context.Context, exchange func([]byte) ([]byte, error)) error {
 	switch {
 	case c.Custom != nil:
-		return c.Custom(ctx, exchange)
+		return usererr.Guard(c.Custom(ctx, exchange))
 	case c.Name() == Plain:
 		_, err := exchange([]byte("\x00" + c.User + "\x00" + c.password()))
 		return err

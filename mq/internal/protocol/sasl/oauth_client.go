@@ -13,6 +13,7 @@ import (
 
 	"github.com/golang-jwt/jwt/v5"
 
+	"github.com/vivarium-go/vivarium/internal/base/usererr"
 	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
 )
 
@@ -78,7 +79,8 @@ func (c *Client) token(ctx context.Context) (string, error) {
 	now := time.Now()
 	switch {
 	case c.Token != nil:
-		return c.Token(ctx)
+		token, err := c.Token(ctx)
+		return token, usererr.Guard(err)
 	case c.tokenURL == nil:
 		claims := jwt.MapClaims{"sub": c.User, "iat": now.Unix(), "exp": now.Add(time.Hour).Unix()}
 		return jwt.NewWithClaims(jwt.SigningMethodNone, claims).SignedString(jwt.UnsafeAllowNoneSignatureType)

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/golang-jwt/jwt/v5"
+
+	"github.com/vivarium-go/vivarium/internal/base/usererr"
 )
 
 // OAuthConfig is the internal form of mq.OAuthConfig, which documents the fields.
@@ -102,7 +104,7 @@ func (t *tokenChecker) authenticate(ctx context.Context, token string, extension
 	user, expiry, err := t.CheckToken(ctx, token, extensions)
 	switch {
 	case err != nil:
-		return Result{}, err
+		return Result{}, usererr.Guard(err)
 	case strings.TrimSpace(user) == "":
 		return Result{}, errors.New("the token names no user")
 	case !expiry.IsZero() && !expiry.After(time.Now()):

@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/usererr"
 )
 
 // The mechanisms that are built in.
@@ -153,6 +155,7 @@ func (s *Server) Begin(mechanism string) Exchange {
 		step := s.Custom[mechanism]()
 		return func(ctx context.Context, message []byte) (r Result, err error) {
 			r.Response, r.User, err = step(ctx, message)
+			err = usererr.Guard(err)
 			return r, err
 		}
 	case mechanism == Plain:
@@ -186,7 +189,7 @@ func (s *Server) plain(ctx context.Context, message []byte) (Result, error) {
 	}
 	want, known := s.plainPassword(user)
 	if !known && s.CheckPassword != nil {
-		if err := s.CheckPassword(ctx, user, password); err != nil {
+		if err := usererr.Guard(s.CheckPassword(ctx, user, password)); err != nil {
 			return Result{}, fmt.Errorf("user %.100q: %w", user, err)
 		}
 		return Result{User: user}, nil

@@ -8,6 +8,8 @@ import (
 	"runtime/debug"
 	"sync/atomic"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/usererr"
 )
 
 // hookWait is how long a gateway that has ended waits for a hook to return.
@@ -32,7 +34,7 @@ func (h *hooks) wrap(cfg *Config) {
 			h.running.Add(1)
 			defer h.endCall("Authenticate")
 			err = errHookPanicked // the result if the call panics
-			return authenticate(ctx, login)
+			return usererr.Guard(authenticate(ctx, login))
 		}
 	}
 	if authorize := cfg.Authorize; authorize != nil {
