@@ -9,8 +9,8 @@ import (
 // One chunk, which is a partition's share of a fetch, can keep a slow loop busy for an hour. So a chunk is yielded in
 // turns. When its turn is over, its partition goes behind the others that have chunks.
 //
-// Partitions without chunks cannot fetch while the prefetch buffer is full. So once in each round, partitions whose turn
-// is over drop their chunks until there is free space. They fetch those records again later.
+// Partitions without chunks cannot fetch while the prefetch buffer is full. So once in each round, partitions whose
+// turn is over drop their chunks until there is free space. They fetch those records again later.
 
 const (
 	// roundPeriod is divided among the waiting chunks.

@@ -11,7 +11,7 @@ import (
 //
 // A renewal must be rare: on Apache Kafka, that of a replaced producer aborts its successor's open transaction.
 
-// txnIDExpirationAssumed stands in for an expiration that the coordinator does not report. It is Apache Kafka's default.
+// txnIDExpirationAssumed stands in for an expiration that the coordinator does not report: Apache Kafka's default.
 const txnIDExpirationAssumed = 7 * 24 * time.Hour
 
 // renewID renews the TransactionalID if it may have expired. Only a transaction's first call has an effect, and
