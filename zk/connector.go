@@ -55,8 +55,8 @@ func (c *Connector) endWithServer() {
 }
 
 // Connect starts a new session, as the function [Connect] does, and creates the chroot if that is missing. No call,
-// watch or lock of another session carries over to it. Pass this method to recipes.NewLeaderSelector, NewRegistrar or
-// RunSessions, which go on from one session to the next.
+// watch or lock of another session carries over to it. Pass this method to recipes.NewSharedSession,
+// NewLeaderSelector, NewRegistrar or RunSessions, which go on from one session to the next.
 //
 // After Shutdown or Close it returns ErrClosed. If the server has ended by itself, the error wraps the server's too.
 func (c *Connector) Connect(ctx context.Context) (*Client, error) {

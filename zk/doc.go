@@ -15,10 +15,10 @@
 //
 //	func main() {
 //		ctx := context.Background()
-//		ensemble, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{}) // three servers, in memory
+//		ensemble, err := zk.Open(ctx, "mem:") // or file:DIR, node:DIR?hosts=a,b,c&secret-file=FILE, zk://a,b,c
 //		check(err)
-//		defer ensemble.Close()
-//		client, err := ensemble.Connect(ctx) // or zk.Connect(ctx, zk.ClientConfig{Servers: …}): any ZooKeeper
+//		defer ensemble.Shutdown(ctx)
+//		client, err := ensemble.Connect(ctx)
 //		check(err)
 //		defer client.Close()
 //
@@ -42,10 +42,11 @@
 // # An ensemble in this process
 //
 // [Open] takes one address, for a server in memory or on disk, a member of an ensemble inside each replica of a
-// service, or any ZooKeeper. Its [Connector] hands out sessions.
+// service, or any ZooKeeper. Its [Connector] hands out sessions. Package recipes has locks, elections and caches, and
+// its SharedSession replaces a session that has expired.
 //
-// [StartEnsemble] starts an ensemble, by default in memory and on an in-process network. [Ensemble.Connect] opens a
-// client of it; [Connect] opens a client of any ensemble. Package zktest does both for tests.
+// [StartEnsemble] starts several servers, by default in memory and on an in-process network. [Ensemble.Connect] opens a
+// client of them; [Connect] opens a client of any ensemble. Package zktest does both for tests.
 //
 // # Individual servers
 //
@@ -132,7 +133,7 @@
 // ErrNoNode, not false. Session events go to ClientConfig.OnState and [Client.WatchState]: [StateConnecting] is
 // Curator's SUSPENDED. No state is Curator's LOST, which a timer declares: [StateExpired] comes only from a server, so
 // a client that is cut off stays in StateConnecting. Stop acting on locks there ([Client.WhileConnected]). A client is
-// one session and ends with it ([Client.Done]); recipes.RunSessions starts a new one.
+// one session and ends with it ([Client.Done]); recipes.SharedSession starts a new one.
 //
 // Curator's inBackground is [Client.Go], its transactions are [Client.Multi], and
 // its recipes are in package recipes, with the same znodes where Curator has the recipe. There is no retry policy:

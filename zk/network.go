@@ -20,7 +20,7 @@ import (
 //	}
 //
 // is a Network as it is; NewMemoryNetwork returns one that lives in this
-// process. Implementations are safe for concurrent use, honour ctx while they
+// process. Implementations are safe for concurrent use, honour ctx only while they
 // connect, and fail as package net does: net.ErrClosed, os.ErrDeadlineExceeded,
 // io.EOF. Package networktest checks one, and [the page on transports] has an example.
 //
