@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/recipes"
 	"github.com/vivarium-go/vivarium/zk/zktest"
@@ -158,7 +159,7 @@ func TestTriesBesideWaiters(t *testing.T) {
 								if holding.Add(weight) > permits {
 									t.Error("too many holders")
 								}
-								time.Sleep(time.Duration(rng.IntN(60)) * time.Millisecond)
+								testwait.Sleep(time.Duration(rng.IntN(60)) * time.Millisecond)
 								holding.Add(-weight)
 								if err := g.Release(w.ctx); err != nil {
 									t.Error(err)
