@@ -56,6 +56,19 @@ func (l *lease) logFailureLocked(v *verdict) {
 	log.Warn("a message keeps failing", append(attrs, "cure", "remove the cause, or cancel the message; Queue.Retrying lists all that fail")...)
 }
 
+// interruptedAgeMin is how long a handler must have run for logInterrupted to name its message.
+const interruptedAgeMin = time.Second
+
+// logInterrupted logs a message whose handler a stop has cut short. The message keeps its place and uses up no
+// delivery, so nothing else would show a job that outlasts every deploy.
+func (l *lease) logInterrupted() {
+	q := l.member.r.q
+	if ran := q.c.running().Since(l.handedOutAt); ran >= interruptedAgeMin && !q.cfg.onlyForwards() {
+		q.c.cfg.Logger.Warn("a stop has interrupted a message, which starts again before the waiting ones", l.attrs("ran for", ran.Round(time.Second),
+			"cure", "if that keeps happening, split the job, give Shutdown more time, or set QueueConfig.HandlerTimeout")...)
+	}
+}
+
 // attrs returns the attributes that name the message in a log, followed by more.
 func (l *lease) attrs(more ...any) []any {
 	attrs := []any{"queue", l.member.r.q.cfg.Name, "message", l.String()}

@@ -167,6 +167,9 @@ func (s *shareSession) releaseAllLocked() {
 		// An Untouched release does not count towards the delivery limit, and a Surplus retry keeps its turn.
 		usesNoDelivery := neverStarted || cutShort || l.releaseUncounted
 		remark := share.Remark{Untouched: usesNoDelivery, Surplus: neverStarted}
+		if stillRuns {
+			l.logInterrupted()
+		}
 		if stillRuns && s.r.q.cfg.DurableLocks { // no other receiver may start the message within the lock's time
 			remark.Wait = millisUp(s.lockDuration)
 		}

@@ -85,6 +85,9 @@ func (l *lease) settle(failure error, result chan<- error) {
 	if failure != nil && l.message.replyTo != "" && l.givenUp(&v) {
 		l.sendRejection(&v) // the message is a request, whose sender waits for a reply
 	}
+	if v.Untouched && v.Wait == 0 && r.handlersCancelled() {
+		l.logInterrupted()
+	}
 
 	r.mu.Lock()
 	defer r.mu.Unlock()

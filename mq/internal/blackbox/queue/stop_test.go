@@ -131,3 +131,15 @@ func TestConsumerHandlePostponesWithoutCounting(t *testing.T) {
 		}), failure)
 	})
 }
+
+func TestJobThatOutlastsAStopIsLogged(t *testing.T) {
+	harness.WithLoggedQueues(t, 1, func(t *harness.QueueTest, log *harness.Lines) {
+		q := t.Queue(mq.QueueConfig{})
+		require.NoError(t, q.Send(t.Ctx, &mq.Message{ID: "export", Value: []byte("long")}))
+		for range 2 {
+			log.Take()
+			require.Equal(t, []string{"long/1"}, t.Receive(q, time.Minute, hang))
+			require.Regexp(t, `WARN msg="a stop has interrupted a message.* id=export "ran for"=1m0s`, log.Take())
+		}
+	})
+}
