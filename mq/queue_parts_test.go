@@ -95,7 +95,10 @@ func TestFetchBeyondTheBoundKeepsItsFirstMessages(t *testing.T) {
 		client.unforwardedBytes.Add(1 << 30)
 		keptOn := func(vivarium bool) int {
 			s := &shareSession{r: &receiver{q: q, onVivarium: vivarium}}
-			result := &fetchResult{leases: make([]lease, fetched)}
+			result := new(fetchResult)
+			for range fetched {
+				result.leases = append(result.leases, new(lease))
+			}
 			s.limitUnforwardedLocked(result)
 			require.Len(t, s.verdicts, fetched-len(result.leases), "the others are released")
 			return len(result.leases)

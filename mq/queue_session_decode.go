@@ -3,7 +3,6 @@ package mq
 import (
 	"encoding/binary"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -20,7 +19,7 @@ import (
 
 // fetchResult is a decoded fetch: messages, and verdicts for locked offsets that hold no message for this queue.
 type fetchResult struct {
-	leases  []lease
+	leases  []*lease
 	retries int // how many of the leases are retries: messages that come again after a failure and a wait
 	skipped []verdict
 	// verdictErrs holds the errors of piggybacked verdicts, and fetchErrs those of the fetch itself.
@@ -50,7 +49,7 @@ func (s *shareSession) unpackAll(result *fetchResult, resp *kmsg.ShareFetchRespo
 	}
 	resp.UnknownTags.Each(result.readTag)
 
-	result.leases = make([]lease, 0, countAcquired(resp))
+	result.leases = make([]*lease, 0, countAcquired(resp))
 	for _, t := range resp.Topics {
 		for i := range t.Partitions {
 			p := &t.Partitions[i]
@@ -82,7 +81,7 @@ func (result *fetchResult) readTag(tag uint32, value []byte) {
 	}
 }
 
-// leasesPresizedMax bounds the leases that are allocated from a response's counts, before its records confirm those
+// leasesPresizedMax bounds the list of leases that is allocated from a response's counts, before its records confirm those
 // counts.
 const leasesPresizedMax = 4096
 
@@ -122,6 +121,10 @@ type partitionDecoder struct {
 	locked      []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord // the offsets that are still to come
 	reclaimable bool                                                  // a later leader can grant these locks again (queue_reclaim.go)
 	leaderEpoch int32
+
+	// What is unused of the current block; see newLease.
+	blockLeases []lease
+	blockData   []byte
 }
 
 func (d *partitionDecoder) readBatch(header *batch.Header, b []byte) (err error) {
@@ -140,9 +143,6 @@ func (d *partitionDecoder) readBatch(header *batch.Header, b []byte) (err error)
 		record := reader.Record()
 		if !d.advanceTo(record.Offset) {
 			continue
-		}
-		if d.s.r.q.cfg.onlyForwards() { // a gateway's client may hold the message for long, and must not pin the response
-			record = record.Clone()
 		}
 		d.addLease(&record)
 	}
@@ -166,18 +166,15 @@ func (d *partitionDecoder) advanceTo(offset int64) bool {
 
 // addLease makes a lease for a locked record. A record that is addressed to another queue is accepted unhandled.
 func (d *partitionDecoder) addLease(record *batch.Record) {
-	// A lease is large, so it is filled where it stays. The slice's spare capacity is all zero.
-	n := len(d.result.leases)
-	d.result.leases = slices.Grow(d.result.leases, 1)[:n+1]
-	l := &d.result.leases[n]
+	l := d.newLease(record)
 	l.message.Topic = d.s.member.topic
 	addressee := l.message.read(record)
 	if addressee != nil && string(addressee) != d.s.r.q.cfg.Name {
-		d.result.leases = slices.Delete(d.result.leases, n, n+1)
 		d.skip(record.Offset, record.Offset, share.Accept)
 		return
 	}
 
+	d.result.leases = append(d.result.leases, l)
 	acquired := &d.locked[0]
 	l.leaseKey = leaseKey{d.part, record.Offset}
 	l.member = d.s.member
@@ -196,6 +193,30 @@ func (d *partitionDecoder) addLease(record *batch.Record) {
 	l.message.Priority = l.member.priority
 	l.message.Deliveries = l.deliveries
 	l.message.Suspect = l.crashes > 0
+}
+
+// blockBytes is about how much memory the leases of one block and their records take.
+const blockBytes = 32 << 10
+
+// newLease returns an empty lease, and copies its record out of the response. A message keeps in memory whatever it
+// shares an allocation with, and a job may run for hours. So only a small block of neighbours shares one. A gateway
+// accounts for each message's memory, and its messages share nothing.
+func (d *partitionDecoder) newLease(record *batch.Record) *lease {
+	size := record.DataBytes()
+	if len(d.blockLeases) == 0 || size > cap(d.blockData)-len(d.blockData) {
+		expected := cap(d.result.leases) - len(d.result.leases)
+		n := max(min(blockBytes/(leaseBytes+size), expected), 1)
+		if d.s.r.q.cfg.onlyForwards() {
+			n = 1
+		}
+		d.blockLeases = make([]lease, n)
+		d.blockData = make([]byte, 0, size+(n-1)*(size+size/4)) // later records may be a little larger
+	}
+
+	d.blockData = record.MoveTo(d.blockData)
+	l := &d.blockLeases[0]
+	d.blockLeases = d.blockLeases[1:]
+	return l
 }
 
 // skip adds a verdict on offsets that no handler gets, unless their range is empty.

@@ -258,8 +258,8 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 		s.applyLastTryLocked(result)
 	}
 	s.member.ready = slices.Grow(s.member.ready, len(result.leases))
-	for i := range result.leases {
-		s.addLeaseLocked(&result.leases[i], call)
+	for _, l := range result.leases {
+		s.addLeaseLocked(l, call)
 	}
 
 	// 5. Decide when to fetch again.
@@ -330,9 +330,6 @@ func (s *shareSession) paceAfterFetchLocked(call *shareCall, fetched int, hadBac
 
 // addLeaseLocked makes a fetched message ready for the handlers.
 func (s *shareSession) addLeaseLocked(l *lease, call *shareCall) {
-	if s.r.q.cfg.onlyForwards() { // a gateway's receiver; the copy does not keep all leases of the fetch in memory
-		l = &lease{message: l.message, leaseKey: l.leaseKey, member: s.member, session: s, deliveries: l.deliveries, size: l.size, retry: l.retry, crashes: l.crashes}
-	}
 	// The new lock replaces any earlier one on the same message, also an orphan (one that waits to be reclaimed).
 	if old := s.leases[l.leaseKey]; old != nil {
 		old.loseLocked()
@@ -366,8 +363,7 @@ func (s *shareSession) limitUnforwardedLocked(result *fetchResult) {
 
 	var total, exemptBytes int64
 	exempt := 0 // so many leases are kept whatever the limit says
-	for i := range result.leases {
-		l := &result.leases[i]
+	for _, l := range result.leases {
 		l.size = int32(leaseBytes + sizeBound(l.message.Key, l.message.Value, l.message.Headers))
 		total += int64(l.size)
 		if total <= smallFetchBytes || !s.r.onVivarium {

@@ -25,6 +25,21 @@ func (r *Record) Clone() Record {
 	return clone
 }
 
+// DataBytes returns how many bytes MoveTo appends.
+func (r *Record) DataBytes() int { return len(r.Key) + len(r.Value) + len(r.Headers.raw) }
+
+// MoveTo appends the record's key, value and headers to buf, and makes the record refer to those copies.
+func (r *Record) MoveTo(buf []byte) []byte {
+	for _, field := range [...]*[]byte{&r.Key, &r.Value, &r.Headers.raw} {
+		if *field != nil {
+			from := len(buf)
+			buf = append(buf, *field...)
+			*field = buf[from:len(buf):len(buf)]
+		}
+	}
+	return buf
+}
+
 // Headers holds the encoded headers of a record.
 type Headers struct {
 	count int
