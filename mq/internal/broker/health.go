@@ -10,6 +10,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -45,6 +46,9 @@ func (b *Broker) HealthDetails() (details []string) {
 	}
 	return details
 }
+
+// QueueOutcomes returns, by queue, how the deliveries and messages have ended in the partitions that this broker led.
+func (b *Broker) QueueOutcomes() map[string]share.Outcomes { return b.queues.Outcomes() }
 
 // QueuesAtLimit returns how many queues a limit of this broker holds up.
 func (b *Broker) QueuesAtLimit() int {

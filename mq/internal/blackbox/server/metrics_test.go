@@ -3,6 +3,7 @@ package server_test
 import (
 	"compress/gzip"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -11,12 +12,15 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -101,6 +105,63 @@ func TestMetrics(t *testing.T) {
 		testwait.Until(t, "offline", func() bool { return controller.Stats().OfflinePartitions == 1 })
 		require.HTTPStatusCode(t, other.MetricsHandler().ServeHTTP, http.MethodGet, "/", nil, http.StatusServiceUnavailable)
 		require.HTTPStatusCode(t, c.MetricsHandler().ServeHTTP, http.MethodPost, "/", nil, http.StatusMethodNotAllowed)
+	})
+}
+
+// The sum over the brokers counts each outcome once, and falls neither when leaders move nor at a purge.
+func TestMetricsCountJobs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, c := t.Context(), mqtest.Start(t)
+		c.CreateTopic("mail", 3)
+		queue, err := c.Connect().NewQueue(mq.QueueConfig{Name: "mail", Topic: "mail", DeliveriesMax: 2, RetryBackoff: time.Millisecond})
+		require.NoError(t, err)
+		require.NoError(t, queue.Declare(ctx))
+		totals := func() map[string]float64 {
+			sums := map[string]float64{}
+			for series, n := range scrape(t, c.MetricsHandler(), "?scope=broker") {
+				name, labels, _ := strings.Cut(strings.TrimPrefix(series, "vivarium_queue_messages_"), "_total{")
+				if strings.Contains(labels, `queue="mail"`) {
+					sums[name] += n
+				}
+			}
+			return sums
+		}
+
+		for round := range 3 {
+			receiving, stop := context.WithCancel(ctx)
+			done := make(chan error)
+			go func() {
+				done <- queue.Receive(receiving, func(_ context.Context, m *mq.Message) error {
+					if m.Subject == "never" || (m.Subject == "second try" && m.Deliveries == 1) {
+						return errors.New("no")
+					}
+					return nil
+				})
+			}()
+			testwait.Sleep(10 * time.Second)
+			n := float64(round)
+			require.Equal(t, map[string]float64{"handled": 20 * n, "failed": 30 * n, "dropped": 10 * n}, totals(), "before the first job, too")
+
+			for i := range 30 {
+				subject := []string{"first try", "second try", "never"}[i%3]
+				require.NoError(t, queue.Send(ctx, &mq.Message{Key: fmt.Append(nil, i), Subject: subject}))
+			}
+			c.WaitQueueEmpty("mail")
+			stop()
+			require.NoError(t, <-done)
+			if round == 0 {
+				c.MoveAllLeaders()
+				continue
+			}
+			_, err = queue.Purge(ctx)
+			require.NoError(t, err)
+		}
+		require.Equal(t, map[string]float64{"handled": 60, "failed": 90, "dropped": 30}, totals())
+
+		_, err = queue.Delete(ctx)
+		require.NoError(t, err)
+		testwait.Sleep(time.Minute)
+		require.Empty(t, totals())
 	})
 }
 

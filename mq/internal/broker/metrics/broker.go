@@ -9,6 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/promtext"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
 )
 
@@ -89,6 +90,13 @@ var trafficColumns = []column[replicahost.Traffic]{
 	{topicMetrics + "failedfetchrequests_total", "Partitions in fetches of consumers that failed.", func(t replicahost.Traffic) int64 { return t.FailedFetches }},
 }
 
+// Each broker counts the partitions that it leads, so the sum over the brokers is the queue's.
+var outcomeColumns = []column[share.Outcomes]{
+	{"vivarium_queue_messages_handled_total", "Messages that a receiver has accepted.", func(o share.Outcomes) int64 { return o.Handled }},
+	{"vivarium_queue_messages_failed_total", "Deliveries that ended in an error, a crash or a lost lock.", func(o share.Outcomes) int64 { return o.Failed }},
+	{"vivarium_queue_messages_dropped_total", "Messages given up without a dead letter, or removed unfinished.", func(o share.Outcomes) int64 { return o.Dropped }},
+}
+
 // As in Kafka, the series of kafka_cluster_partition are 0 on followers.
 var replicaColumns = []column[*replicahost.ReplicaStats]{
 	{"kafka_log_log_size", "Bytes in the log.", func(r *replicahost.ReplicaStats) int64 { return r.Bytes }},
@@ -125,6 +133,7 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 		connections []row[int]
 		expiries    []row[time.Time]
 		disks       []row[broker.DiskStats]
+		outcomes    []row[share.Outcomes]
 	)
 	for _, b := range all {
 		s := &brokerState{b.Stats(), b.Health() == nil, b.QueuesAtLimit()}
@@ -136,6 +145,7 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 		traffic = append(traffic, row[replicahost.Traffic]{l, s.Traffic})
 		traffic = append(traffic, rowsByKey(l, "topic", s.Topics)...)
 		requests = append(requests, rowsByKey(l, "request", s.Requests)...)
+		outcomes = append(outcomes, rowsByKey(l, "queue", b.QueueOutcomes())...)
 		connections = append(connections, rowsByKey(l, "listener", s.Connections)...)
 		for _, c := range b.Certificates() {
 			named := l.With("use", c.Use)
@@ -169,6 +179,7 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 	}
 	p.requests(requests)
 	writeTable(p, traffic, trafficColumns)
+	writeTable(p, outcomes, outcomeColumns)
 	writeTable(p, hosted, replicaColumns)
 }
 

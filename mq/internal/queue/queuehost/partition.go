@@ -40,6 +40,7 @@ type partition struct {
 	log             backend.Partition
 	epoch           int32
 	settings        settingsCache
+	totals          *queueTotals // shared with the group's other partitions on this broker
 	waitQueue       waitQueue
 	work            *backend.Waiter // wakes run
 	ended           atomic.Bool
@@ -69,6 +70,7 @@ type partition struct {
 		sessions       map[share.Holder]bool // of the members; a Holder identifies one
 		pages          []*page               // decoded pieces of the log, least recently used first
 		writingLetters bool
+		counted        share.Outcomes // the core's outcomes that totals has
 
 		// Step 3.
 		change           share.Call        // the latest change

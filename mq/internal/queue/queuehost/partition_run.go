@@ -129,6 +129,7 @@ func (p *partition) claimOnce(set *share.Settings, start int64) kerr.Code {
 	state := resp.State.Corrected(dateOf(now)) // adjusts the due times that a slow clock has set
 	p.mu.core = share.NewPartition(now.Now, p.group, set, state)
 	p.mu.core.Topic = topic
+	p.mu.counted = p.mu.core.Outcomes()
 	p.mu.core.Recover(now.Now, resp.State, inherited) // suspects what a crashed leader may have handed out; ignores this state's due times
 	if p.s.retired.Load() {                           // the broker is stopping
 		p.mu.core.Retire()
@@ -189,6 +190,7 @@ func (p *partition) step() (*share.Call, int64) {
 
 // changeLocked returns the next change. The caller owns it until it calls storeResponded.
 func (p *partition) changeLocked() *share.Call {
+	p.countOutcomesLocked()
 	c := &p.mu.change
 	p.mu.nothingToStore = p.mu.core.OnlyConfirms()
 	c.State, _ = p.mu.core.Change() // not the core's number, which also counts changes that the store never sees

@@ -119,6 +119,7 @@ type Service struct {
 		dispatchers   map[dispatcherKey]*dispatcher
 		movers        map[leadership]bool
 		moverStatuses map[backend.Partition]*moverStatus
+		totals        totalsTable
 	}
 }
 

@@ -258,6 +258,7 @@ func (s *Service) joinPartition(sess *session, part share.Part) (*partition, ker
 		p = newPartition(s, key, log, end.LeaderEpoch)
 		p.join(sess.holder)
 		p.dispatcher = s.dispatcherLocked(p)
+		p.totals = s.totalsLocked(sess.group)
 		s.mu.partitions[key] = p
 		s.wg.Go(p.run)
 		p.notifySweeper()
