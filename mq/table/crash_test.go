@@ -26,7 +26,7 @@ func TestProcessSurvivesCrashes(t *testing.T) {
 		client := r.Connect()
 		spec := mq.TopicSpec{Name: "counts", Partitions: 1 + int(r.Seed%3), Configs: map[string]string{"cleanup.policy": "compact"}}
 		require.NoError(t, client.CreateTopic(t.Context(), spec))
-		r.Service("counter", 3, countInputs)
+		r.Service("counter", 3, func(ctx context.Context, p *crashtest.Process) error { return countInputs(ctx, t, p) })
 		r.Disturb(func(n int) {
 			r.ProduceRecords(&mq.Record{Topic: "in", Key: fmt.Append(nil, "key-", n%7), Value: fmt.Append(nil, n)})
 		})
@@ -50,7 +50,7 @@ func TestProcessSurvivesCrashes(t *testing.T) {
 	})
 }
 
-func countInputs(ctx context.Context, p *crashtest.Process) error {
+func countInputs(ctx context.Context, t *testing.T, p *crashtest.Process) error {
 	client, err := p.Connect(ctx)
 	if err != nil {
 		return err
@@ -66,7 +66,7 @@ func countInputs(ctx context.Context, p *crashtest.Process) error {
 
 	failed := map[int]bool{}
 	cfg := table.ProcessConfig{Input: "in", HandleConfig: mq.HandleConfig{DeadLetters: "dead", DeliveriesMax: -1}}
-	return counts.Process(ctx, cfg, func(tx *mq.Transaction, r *mq.Record, count *int) error {
+	err = counts.Process(ctx, cfg, func(tx *mq.Transaction, r *mq.Record, count *int) error {
 		if err := p.Call("count"); err != nil { // a fault may stall the function until the partition has another owner
 			return err
 		}
@@ -86,6 +86,10 @@ func countInputs(ctx context.Context, p *crashtest.Process) error {
 		}
 		return nil
 	})
+	if err != nil && !errors.Is(err, mq.ErrTopicAuthorizationFailed) {
+		t.Errorf("Process has ended at a fault that passes: %v", err)
+	}
+	return err
 }
 
 // TestMutants plants mistakes in Process, which the crashes must find. Without the flag it only checks that they still

@@ -185,18 +185,18 @@ func (r *reader) warnOfMisplacedKey(record *mq.Record) {
 func (r *reader) storeLocked(record *mq.Record) {
 	key := string(record.Key)
 	published := r.store.mu.reader == r
-	old, _ := r.rows.Get(row{key: key})
+	old := r.rows.get(key)
 	written := version{partition: record.Partition, offset: record.Offset, millis: record.Timestamp.UnixMilli(), value: bytes.Clone(record.Value)}
-	updated := row{key, old.versions}.withVersion(written, len(r.nextOffsets))
+	updated := old.withVersion(written, len(r.nextOffsets))
 	if published && !updated.sameWrite(old) {
 		for w := range r.store.mu.watchers {
 			w.notifyLocked(r.rows, updated)
 		}
 	}
 	if published && updated.onlyTombstones() { // while loading, a tombstone must hide older values in unread partitions
-		r.rows.Delete(updated)
+		r.rows.delete(key)
 	} else {
-		r.rows.ReplaceOrInsert(updated)
+		r.rows.put(updated)
 	}
 }
 

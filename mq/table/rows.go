@@ -8,14 +8,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/google/btree"
-
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// A table's content is a B-tree with one row for each key. A key normally lives in one partition, but added partitions
-// or a producer with another partitioner can put it in several. Offsets do not order records across partitions, so a
-// row keeps one version for each partition, and the version with the latest timestamp wins.
+// A table's content is one row for each key (tree.go). A key normally lives in one partition, but added partitions or a
+// producer with another partitioner can put it in several. Offsets do not order records across partitions, so a row
+// keeps one version for each partition, and the version with the latest timestamp wins.
 
 // version is the last record of a key in one partition.
 type version struct {
@@ -31,11 +29,6 @@ type row struct {
 	key      string
 	versions []version
 }
-
-// rows is a table's content. A clone takes constant time, and is safe to read while the original changes.
-type rows = btree.BTreeG[row]
-
-func newRows() *rows { return btree.NewG(16, func(a, b row) bool { return a.key < b.key }) }
 
 // value returns nil if the key is deleted or unknown.
 func (r row) value() []byte {
@@ -116,7 +109,7 @@ func dateAfter(record *mq.Record, t time.Time) {
 // liveRows yields the rows that have a value, from a key on.
 func liveRows(all *rows, from string) iter.Seq[row] {
 	return func(yield func(row) bool) {
-		all.AscendGreaterOrEqual(row{key: from}, func(r row) bool { return r.value() == nil || yield(r) })
+		all.ascend(from, func(r row) bool { return r.value() == nil || yield(r) })
 	}
 }
 
@@ -127,7 +120,7 @@ func difference(old, now *rows, prefix string) iter.Seq[row] {
 			if !strings.HasPrefix(r.key, prefix) {
 				break
 			}
-			if current, _ := now.Get(r); current.value() == nil && !yield(row{key: r.key}) {
+			if now.get(r.key).value() == nil && !yield(row{key: r.key}) {
 				return
 			}
 		}
@@ -135,7 +128,7 @@ func difference(old, now *rows, prefix string) iter.Seq[row] {
 			if !strings.HasPrefix(r.key, prefix) {
 				break
 			}
-			if previous, _ := old.Get(r); !previous.sameWrite(r) && !yield(r) {
+			if !old.get(r.key).sameWrite(r) && !yield(r) {
 				return
 			}
 		}

@@ -178,14 +178,13 @@ func (s *store) reader() *reader {
 func (s *store) get(key string) (row, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	r, _ := s.mu.reader.rows.Get(row{key: key})
-	return r, context.Cause(s.ctx)
+	return s.mu.reader.rows.get(key), context.Cause(s.ctx)
 }
 
 func (s *store) snapshot() (*rows, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.mu.reader.rows.Clone(), context.Cause(s.ctx)
+	return s.mu.reader.rows.snapshot(), context.Cause(s.ctx)
 }
 
 // sync waits until the table has reached the ends that list returns.
@@ -237,9 +236,8 @@ func (s *store) reloadIfPartitionsAdded(ctx context.Context) error {
 func (s *store) write(ctx context.Context, key string, value []byte) error {
 	s.mu.Lock()
 	r := s.mu.reader
-	known, _ := r.rows.Get(row{key: key}) // for a new key it is the zero row, which lacks even the key
 	partitions := len(r.nextOffsets)
-	records := row{key, known.versions}.recordsToWrite(s.topic, partitions, value, r.misplacedTombstoneAt)
+	records := r.rows.get(key).recordsToWrite(s.topic, partitions, value, r.misplacedTombstoneAt)
 	own := records[0] // for the key's own partition; the others delete misplaced values
 	readUpTo := r.nextOffsets[own.Partition]
 	processing := s.mu.processCalls > 0
@@ -306,9 +304,9 @@ func (s *store) publish(r *reader) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	// While the reader was loading, tombstones had to hide older values in unread partitions. Now they can go.
-	r.rows.Clone().Ascend(func(kept row) bool {
+	r.rows.snapshot().ascend("", func(kept row) bool {
 		if kept.onlyTombstones() {
-			r.rows.Delete(kept)
+			r.rows.delete(kept.key)
 		}
 		return true
 	})

@@ -139,6 +139,27 @@ func TestReads(t *testing.T) {
 	})
 }
 
+func TestALoopSeesOneState(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		tb := s.open()
+		for round := range 3 { // the later rounds change rows that an earlier loop has seen
+			before := map[string]int{"a": round, "b": round, "c": round}
+			for key, n := range before {
+				require.NoError(s, tb.Put(s.ctx, key, n))
+			}
+			seen := map[string]int{}
+			for e, err := range tb.List("") {
+				require.NoError(s, err)
+				seen[e.Key] = e.Value
+				require.NoError(s, errors.Join(tb.Put(s.ctx, "b", -1), tb.Delete(s.ctx, "c"), tb.Put(s.ctx, "d", -1)))
+			}
+			require.Equal(s, before, seen)
+			require.Equal(s, map[string]int{"a": round, "b": -1, "d": -1}, content(tb.List("")))
+			require.NoError(s, tb.Delete(s.ctx, "d"))
+		}
+	})
+}
+
 func TestOpenRefuses(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		require.NoError(s, s.client.CreateTopic(s.ctx, mq.TopicSpec{Name: "plain"}))

@@ -82,8 +82,7 @@ func (t *turn) get(key string) row {
 
 	t.p.store.mu.Lock()
 	defer t.p.store.mu.Unlock()
-	r, _ := t.reader.rows.Get(row{key: key})
-	return row{key, r.versions}
+	return t.reader.rows.get(key)
 }
 
 // trimOverlay drops the older generation if the table has read it. The turn's transactions must all be committed.
@@ -123,7 +122,7 @@ func (t *turn) checkPartition(ctx context.Context, r *mq.Record) error {
 	if len(input.Partitions) != t.inputPartitions {
 		t.inputGrew = true
 		(*t.p.endTurn.Load())()
-		return ctx.Err()
+		return errors.New("the input has gained partitions")
 	}
 	return mq.Reject(fmt.Errorf("key %.100q is in partition %d but belongs in %d of %d, so it could have two writers: the input has gained "+
 		"partitions, or a producer partitions otherwise; send the record again, or set ProcessConfig.Partitioner",

@@ -45,7 +45,7 @@ func (w *watcher) notifyLocked(all *rows, change row) {
 // snapshot and the current rows. The caller may iterate over them without the mutex.
 func (w *watcher) takeLocked(current *rows) iter.Seq[row] {
 	if len(w.pending) == 0 && w.snapshot != nil {
-		changes := difference(w.snapshot, current.Clone(), w.prefix)
+		changes := difference(w.snapshot, current.snapshot(), w.prefix)
 		w.snapshot = nil
 		return changes
 	}
@@ -62,7 +62,7 @@ func (w *watcher) takeLocked(current *rows) iter.Seq[row] {
 // that snapshot.
 func (w *watcher) snapshotLocked(all *rows) {
 	if w.snapshot == nil {
-		w.snapshot = all.Clone()
+		w.snapshot = all.snapshot()
 		wake.Up(w.wake)
 	}
 }
