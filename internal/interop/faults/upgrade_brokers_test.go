@@ -63,13 +63,18 @@ func startBrokers(t *testing.T, b build, flags ...string) *brokerCluster {
 func (c *brokerCluster) start(b build, members ...*brokerProcess) {
 	c.t.Helper()
 	for _, m := range members {
-		m.path = b.broker
-		args := []string{"-id", fmt.Sprint(m.id), "-listen", m.addr, "-data", filepath.Join(m.dir, "data"), "-zookeeper", strings.Join(c.ensemble.addrs(), ",")}
-		m.Program = harness.StartProgram(c.t, filepath.Join(m.dir, "log"), m.path, append(args, c.flags...)...)
+		c.launch(b, m)
 	}
 	for _, m := range members {
 		require.True(c.t, m.Serves(c.t), "%s ended: %s", m.path, m.Said())
 	}
+}
+
+func (c *brokerCluster) launch(b build, m *brokerProcess) {
+	c.t.Helper()
+	m.path = b.broker
+	args := []string{"-id", fmt.Sprint(m.id), "-listen", m.addr, "-data", filepath.Join(m.dir, "data"), "-zookeeper", strings.Join(c.ensemble.addrs(), ",")}
+	m.Program = harness.StartProgram(c.t, filepath.Join(m.dir, "log"), m.path, append(args, c.flags...)...)
 }
 
 // restart stops everything and starts it as b: the brokers first, and last.

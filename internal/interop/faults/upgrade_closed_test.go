@@ -27,7 +27,6 @@ import (
 // upgradeClosed replaces the three nodes of a closed cluster, with their gateways, one at a time. After each step its
 // users do their work through every node.
 func upgradeClosed(t *testing.T, old, now build) {
-	skipWithoutGateways(t, old)
 	c := newClosedCluster(t, old)
 	for _, n := range c.nodes {
 		c.start(n, old)

@@ -16,7 +16,7 @@ import (
 var upgradeProcessStories = []upgradeStory{
 	{name: "up", run: upgradeEmbedded},
 	{name: "gateways and a backup", run: upgradeGateways},
-	{name: "closed nodes", run: upgradeClosed},
+	{name: "closed nodes", from: inWindow, run: upgradeClosed},
 }
 
 // upgradeEmbedded stops a process that has servers and brokers, and starts another

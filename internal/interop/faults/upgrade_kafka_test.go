@@ -14,9 +14,10 @@ import (
 
 // upgradeBrokerStories are those of Kafka brokers.
 var upgradeBrokerStories = []upgradeStory{
-	{name: "mq/one by one", run: upgradeBrokers},
-	{name: "mq/both versions and kill -9", long: true, run: upgradeBrokersWithKills},
+	{name: "mq/one by one", from: inWindow, run: upgradeBrokers},
+	{name: "mq/both versions and kill -9", from: inWindow, long: true, run: upgradeBrokersWithKills},
 	{name: "mq/all at once", run: upgradeBrokersAtOnce},
+	{name: "mq/refused", from: beforeWindow, run: brokerRefusesToJoin},
 }
 
 const upgradePartitions = 3
@@ -43,8 +44,7 @@ func upgradeBrokers(t *testing.T, old, now build) {
 	keys.awaitCompaction()
 }
 
-// keyedTopic is a compacted topic with ten keys. The first release does not compact, and its
-// followers refuse the gaps that compaction leaves.
+// keyedTopic is a compacted topic with ten keys.
 type keyedTopic struct {
 	c       *brokerCluster
 	p       *mq.Producer

@@ -14,7 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// TestUpgradeOfQueues replaces the brokers of the first release with queues one by one, and one of them back, while delayed messages fall due and are
+// TestUpgradeOfQueues replaces the brokers of the first release with queues all at once, while delayed messages fall due and are
 // rejected, and a relay answers questions.
 func TestUpgradeOfQueues(t *testing.T) {
 	if testing.Short() {
@@ -53,7 +53,7 @@ func TestUpgradeOfQueues(t *testing.T) {
 		}
 		return ctx.Err()
 	}
-	for step, b := range []build{now, now, old, now, now} {
+	for step, b := range []build{old, now} {
 		require.ErrorIs(t, durable(), errors.ErrUnsupported)
 		var messages []*mq.Message
 		for i := range 300 {
@@ -61,9 +61,7 @@ func TestUpgradeOfQueues(t *testing.T) {
 			messages = append(messages, &mq.Message{Key: []byte(n), Subject: n, Delay: time.Duration(i) * 10 * time.Millisecond})
 		}
 		require.NoError(t, jobs.Send(ctx, messages...))
-		m := c.members[[]int{0, 1, 0, 2, 0}[step]]
-		m.Stop(t)
-		c.start(b, m)
+		c.restart(b)
 		for _, m := range messages {
 			harness.Eventually(t, "message "+m.Subject+" has its letter", func() bool { _, ok := letters.Load(m.Subject); return ok })
 		}

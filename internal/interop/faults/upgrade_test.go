@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/release"
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
 )
 
@@ -21,7 +22,21 @@ type build struct {
 type upgradeStory struct {
 	name string
 	long bool // not told with -short
+	from releaseSet
 	run  func(t *testing.T, old, now build)
+}
+
+// releaseSet says to which releases a story is told.
+type releaseSet int
+
+const (
+	everyRelease releaseSet = iota
+	inWindow                // release.Oldest and later, whose servers run beside today's
+	beforeWindow
+)
+
+func (s releaseSet) has(n release.Number) bool {
+	return s == everyRelease || (s == inWindow) == (n >= release.Oldest)
 }
 
 // TestUpgrade has clusters of a release go on as clusters of what is here, a process
@@ -32,13 +47,17 @@ func TestUpgrade(t *testing.T) {
 	require.NoError(t, err)
 	releases := strings.Fields(string(list))
 	now := buildPrograms(t, harness.Root)
-	for _, commit := range releases {
+	for i, commit := range releases {
 		t.Run(commit[:7], func(t *testing.T) {
-			if commit != releases[0] && testing.Short() {
-				t.Skip("the first release is the one that differs most")
+			number := release.Number(i + 1)
+			if number != 1 && number != release.Oldest && testing.Short() {
+				t.Skip("the first release and the first in the window differ most")
 			}
 			old := buildPrograms(t, harness.CheckOut(t, commit))
 			for _, s := range slices.Concat(upgradeEnsembleStories, upgradeBrokerStories, upgradeProcessStories) {
+				if !s.from.has(number) {
+					continue
+				}
 				t.Run(s.name, func(t *testing.T) {
 					if s.long && testing.Short() {
 						t.Skip("takes a while")

@@ -13,11 +13,11 @@ import (
 
 // upgradeEnsembleStories are those of ZooKeeper servers.
 var upgradeEnsembleStories = []upgradeStory{
-	{name: "zk/the leader last", run: func(t *testing.T, old, now build) { upgradeOneByOne(t, old, now, "follower") }},
-	{name: "zk/the leader first", long: true, run: func(t *testing.T, old, now build) { upgradeOneByOne(t, old, now, "leader") }},
-	{name: "zk/both versions and kill -9", run: upgradeWithKills},
-	{name: "zk/one was away", run: upgradeWithoutOne},
-	{name: "zk/one has lost its disk", run: upgradeWithLostDisk},
+	{name: "zk/the leader last", from: inWindow, run: func(t *testing.T, old, now build) { upgradeOneByOne(t, old, now, "follower") }},
+	{name: "zk/the leader first", from: inWindow, long: true, run: func(t *testing.T, old, now build) { upgradeOneByOne(t, old, now, "leader") }},
+	{name: "zk/both versions and kill -9", from: inWindow, run: upgradeWithKills},
+	{name: "zk/one was away", from: inWindow, run: upgradeWithoutOne},
+	{name: "zk/one has lost its disk", from: inWindow, run: upgradeWithLostDisk},
 	{name: "zk/all at once", run: func(t *testing.T, old, now build) { upgradeAtOnce(t, 3, old, now) }},
 	{name: "zk/a server alone", run: func(t *testing.T, old, now build) { upgradeAtOnce(t, 1, old, now) }},
 }

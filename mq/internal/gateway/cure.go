@@ -4,6 +4,7 @@ import (
 	"errors"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/release"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -20,6 +21,8 @@ func Cure(err error) string {
 		return "free space on the ZooKeeper servers' disks, delete znodes, or raise TreeBytesMax"
 	case errors.Is(err, mq.ErrKafkaStorageError):
 		return "check the free space and the health of the brokers' disks"
+	case errors.Is(err, release.ErrTooOld):
+		return release.Cure
 	default:
 		return "unless the error names a limit or a setting, check that the brokers and ZooKeeper run, and that the gateway reaches them"
 	}

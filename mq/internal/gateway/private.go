@@ -38,13 +38,13 @@ var ErrBarred = errors.New("the gateways' private topics are closed to this logi
 //  1. Each gateway asks a broker whether its login does (describeLogin).
 //  2. If so, it notes its principal in loginsDir. In either case it then registers in notedDir (noteLogin).
 //  3. Any gateway with access copies loginsDir into the setting (updateSetting). The setting is first created when all
-//     running gateways are in notedDir, where a gateway of an earlier release never appears.
+//     running gateways are in notedDir.
 //
 // Set the exported fields. The methods must not be called concurrently.
 type PrivateTopics struct {
 	Name     string // the gateway's name, with which the names of its private topics begin
 	Protocol string // for log messages
-	// ID is the name of this gateway's znode in GatewaysDir, which lists the running gateways of all releases.
+	// ID is the name of this gateway's znode in GatewaysDir, which lists the running gateways.
 	ID, GatewaysDir string
 	Kafka           *mq.Client
 	Znodes          *Znodes
@@ -206,7 +206,7 @@ func (p *PrivateTopics) checkAllHaveNoted(ctx context.Context) error {
 
 	for _, id := range running {
 		if !slices.Contains(noted, id) {
-			return fmt.Errorf("they stay open until %s has noted its login, which an earlier release does not", p.Znodes.Path(p.GatewaysDir, id))
+			return fmt.Errorf("they stay open until %s has noted its login", p.Znodes.Path(p.GatewaysDir, id))
 		}
 	}
 	return nil

@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"os"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/release"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
@@ -136,6 +138,47 @@ func TestBrokerInTheWrongPlace(t *testing.T) {
 			_, err = stranger(t.Context(), cluster, 1, "/apache", nil)
 			require.ErrorContains(t, err, "a cluster of Apache Kafka")
 		}
+	})
+}
+
+// registerOldBroker registers broker 7 as the release e7f2238 does, in a session of its own.
+func registerOldBroker(t *testing.T, cluster *mqtest.Cluster) *zk.Client {
+	cfg := cluster.Ensemble().ClientConfig()
+	cfg.SessionTimeout = time.Second // that of the brokers
+	z, err := zk.Connect(t.Context(), cfg)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = z.Close() })
+	incarnation := `{"version":1,"directories":[],"sparse":true,"comparisons":true,"aclJournals":true}`
+	registration := `{"version":4,"endpoints":["PLAINTEXT://old:9092"],"listener_security_protocol_map":{"PLAINTEXT":"PLAINTEXT"}}`
+	_, err = z.Multi(t.Context(),
+		zk.CreateOp("/brokers/incarnations/7", []byte(incarnation), zk.Persistent),
+		zk.CreateOp("/brokers/ids/7", []byte(registration), zk.Ephemeral))
+	require.NoError(t, err)
+	return z
+}
+
+func TestBrokerRefusesALiveBrokerThatIsTooOld(t *testing.T) {
+	withProperties(t, nil, func(t *testing.T, cluster *mqtest.Cluster, _ *mq.Client) {
+		z := registerOldBroker(t, cluster)
+		_, err := stranger(t.Context(), cluster, 3, "", nil)
+		require.ErrorContains(t, err, "broker 7 "+release.ErrTooOld.Error()+": "+release.Cure)
+		require.NotContains(t, err.Error(), "unless it is dead")
+
+		_, err = z.Exists(t.Context(), "/brokers/incarnations/3")
+		require.ErrorIs(t, err, zk.ErrNoNode, "it has not begun to register")
+	})
+}
+
+func TestBrokerWaitsOutADeadBrokerThatIsTooOld(t *testing.T) {
+	withProperties(t, nil, func(t *testing.T, cluster *mqtest.Cluster, client *mq.Client) {
+		registerOldBroker(t, cluster).Abandon()
+		b, err := stranger(t.Context(), cluster, 3, "", nil)
+		require.NoError(t, err)
+		defer b.Close()
+
+		info, err := client.Cluster(t.Context())
+		require.NoError(t, err)
+		require.False(t, slices.ContainsFunc(info.Brokers, func(b mq.BrokerInfo) bool { return b.ID == 7 }))
 	})
 }
 

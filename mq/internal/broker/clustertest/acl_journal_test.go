@@ -17,7 +17,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/broker/localcluster"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -91,15 +90,6 @@ func (l *longList) requireFolded(denied ...string) {
 		want = append(want, reading(user, acl.Deny))
 	}
 	require.ElementsMatch(l.t, want, l.kafka()[2:])
-}
-
-// downgrade makes a broker seem to be of a release without journals.
-func (l *longList) downgrade(broker int32) {
-	features := l.c.Broker(broker).View().Image().Features[broker]
-	features.ACLJournals = false
-	_, err := l.zk.Set(l.ctx, zklayout.IncarnationPath(broker), zklayout.EncodeIncarnation(zklayout.Incarnation{Features: features}), zk.AnyVersion)
-	require.NoError(l.t, err)
-	time.Sleep(time.Second)
 }
 
 // bytesOf returns how many bytes the ensemble receives and sends during f.
@@ -186,14 +176,6 @@ func TestACLJournalIsFolded(t *testing.T) {
 			l.requireFolded("first", "eve")
 		})
 	})
-	t.Run("for an earlier release", func(t *testing.T) {
-		withLongList(t, 1, func(t *testing.T, l *longList) {
-			l.downgrade(1)
-			l.requireFolded("first", "eve")
-			l.change(1, denying("bob"))
-			l.requireFolded("first", "eve", "bob")
-		})
-	})
 	t.Run("with what another program has written", func(t *testing.T) {
 		withLongList(t, 1, func(t *testing.T, l *longList) {
 			_, err := l.zk.Set(l.ctx, longResource.Path(), acl.Encode(append(l.kafka(), reading("bob", acl.Deny))), zk.AnyVersion)
@@ -242,7 +224,7 @@ func TestDamagedACLJournalClosesItsResource(t *testing.T) {
 // The broker does not read back a long list that it has written, but it never shows one that it has failed to write.
 func TestLongListOfACLsIsNotReadBack(t *testing.T) {
 	withLongList(t, 1, func(t *testing.T, l *longList) {
-		l.downgrade(1)
+		time.Sleep(15 * time.Second) // a list that has not changed recently gets no journal
 		require.Less(t, l.bytesOf(func() { l.change(1, denying("bob")) }), int64(300_000))
 
 		b, path := l.c.Broker(1), longResource.Path()

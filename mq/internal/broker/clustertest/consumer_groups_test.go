@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/release"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/localcluster"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
@@ -148,7 +149,7 @@ func TestConsumerGroupsWaitForUpgrades(t *testing.T) {
 		cl, err := c.Ensemble().Connect(ctx)
 		require.NoError(t, err)
 		defer func() { require.NoError(t, cl.Close()) }()
-		_, err = cl.Set(ctx, zklayout.IncarnationPath(1), zklayout.EncodeIncarnation(zklayout.Incarnation{Features: zklayout.Features{Sparse: true, Transactions: true}}), zk.AnyVersion)
+		_, err = cl.Set(ctx, zklayout.IncarnationPath(1), zklayout.EncodeIncarnation(zklayout.Incarnation{Features: zklayout.Features{Release: release.Current}}), zk.AnyVersion)
 		require.NoError(t, err)
 		testwait.Until(t, "the broker has noticed", func() bool { return !knows() })
 		require.Equal(t, kerr.UnsupportedVersion, (&rawConsumer{r: r, id: "m"}).beat(false))

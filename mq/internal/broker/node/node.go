@@ -158,8 +158,8 @@ func (n *Node) start(ctx context.Context) error {
 }
 
 // hasEverRegistered reports whether a broker is or was registered. The image keeps a broker's features after its
-// registration has ended, and the broker of every node has the feature Reassignments.
-func hasEverRegistered(img *metadata.Image, id int32) bool { return img.Features[id].Reassignments }
+// registration has ended.
+func hasEverRegistered(img *metadata.Image, id int32) bool { return img.Features[id].Release != 0 }
 
 func isRegistered(img *metadata.Image, id int32) bool { return img.Brokers[id] != nil }
 

@@ -2,6 +2,7 @@ package zklayout
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -135,18 +136,18 @@ type incarnationJSON struct {
 	// directory registered, or it would consider the replicas in the others empty.
 	Several []Directory `json:"logDirs,omitempty"`
 	Features
+	tellingFlags // only read
 }
 
 // EncodeIncarnation returns the value of /brokers/incarnations/N.
 func EncodeIncarnation(v Incarnation) []byte {
-	d := v.Directories
-	if len(d) > 1 {
-		return marshal(incarnationJSON{Version: 1, Directories: []Directory{}, Several: d, Features: v.Features})
+	out := incarnationJSON{Version: 1, Directories: []Directory{}, Features: v.Features}
+	if len(v.Directories) > 1 {
+		out.Several = v.Directories
+	} else {
+		out.Directories = append(out.Directories, v.Directories...)
 	}
-	if d == nil {
-		d = []Directory{}
-	}
-	return marshal(incarnationJSON{Version: 1, Directories: d, Features: v.Features})
+	return addFlags(marshal(out), v.Release)
 }
 
 // DecodeIncarnation reads the value of /brokers/incarnations/N.
@@ -158,6 +159,7 @@ func DecodeIncarnation(data []byte) (Incarnation, error) {
 	if v.Version < 1 {
 		return Incarnation{}, decodeError("incarnation", data, errUnversioned)
 	}
+	v.Release = cmp.Or(v.Release, v.tellingFlags.release())
 	return Incarnation{Directories: append(v.Directories, v.Several...), Features: v.Features}, nil
 }
 

@@ -1,11 +1,14 @@
 package zklayout
 
 import (
+	"bytes"
 	"math/rand/v2"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/base/release"
 )
 
 func testID(t testing.TB, s string) ID {
@@ -35,8 +38,14 @@ func TestEncode(t *testing.T) {
 		},
 		{"incarnation", `{"version":1,"directories":[{"id":"yzCBLrNzQ_6jDLqZ-JcS8g"}]}`, EncodeIncarnation(Incarnation{Directories: []Directory{{ID: id}}})},
 		{"suspicion", `{"version":1,"incarnation":3,"by":2}`, EncodeSuspicion(Suspicion{Incarnation: 3, By: 2})},
-		{"sparse", `{"version":1,"directories":[],"sparse":true}`, EncodeIncarnation(Incarnation{Features: Features{Sparse: true}})},
-		{"transactions", `{"version":1,"directories":[],"sparse":true,"transactions":true}`, EncodeIncarnation(Incarnation{Features: Features{Sparse: true, Transactions: true}})},
+		{
+			"a release's number, and the flags that 7e23e7a looks for", `{"version":1,"directories":[],"release":9,"sparse":true,` +
+				`"offlineReplicas":true,"envelopes":true,"reassignments":true,"transactions":true,"resignations":true,"packs":true,` +
+				`"followerReads":true,"queues":true,"comparisons":true,"wishes":true,"management":true,"stagedDelays":true,` +
+				`"keyBacklogs":true,"largeQueues":true,"backups":true,"repairs":true,"privateTopics":true,"passes":true,"removals":true,` +
+				`"aclJournals":true,"thinning":true,"longJobs":true,"offsetTopicIds":true,"gatewayQueues":true}`,
+			EncodeIncarnation(Incarnation{Features: Features{Release: 9}}),
+		},
 		{"consumer groups", `{"version":1,"directories":[],"consumerGroups":true}`, EncodeIncarnation(Incarnation{Features: Features{ConsumerGroups: true}})},
 		{"no directories", `{"version":1,"directories":[]}`, EncodeIncarnation(Incarnation{})},
 		{
@@ -259,5 +268,22 @@ func TestEmptyListsAreNotNull(t *testing.T) {
 		decoded, err := DecodeState([]byte(stored))
 		require.NoError(t, err)
 		require.Empty(t, decoded.ISR)
+	}
+}
+
+func TestFlagsTellTheRelease(t *testing.T) {
+	for flags, want := range map[string]release.Number{
+		``:                                  0,
+		`,"sparse":true,"aclJournals":true`: 2,
+		`,"sparse":true,"largeQueues":true`: 7,
+		`,"sparse":true,"largeQueues":true,"longJobs":true`:              8,
+		`,"sparse":true,"largeQueues":true,"longJobs":true,"release":12`: 12,
+	} {
+		read, err := DecodeIncarnation([]byte(`{"version":1,"directories":[]` + flags + `}`))
+		require.NoError(t, err)
+		require.Equal(t, want, read.Release, flags)
+
+		// A starting broker writes its former registration back, which must not gain a flag by that.
+		require.Equal(t, want >= 8, bytes.Contains(EncodeIncarnation(read), []byte("thinning")), flags)
 	}
 }

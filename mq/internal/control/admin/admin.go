@@ -2,7 +2,6 @@ package admin
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 	"sync"
@@ -276,17 +275,6 @@ func (a *Admin) Reassign(ctx context.Context, topic string, partition int32, rep
 	}
 	if slices.ContainsFunc(replicas, func(id int32) bool { return a.Image().Brokers[id] == nil }) {
 		a.awaitBrokers(ctx)
-	}
-
-	img := a.Image()
-	cancels := replicas == nil
-	// Every live broker and every new replica must support reassignments.
-	for _, id := range slices.Concat(img.BrokerIDs(), replicas) {
-		features, everRegistered := img.Features[id]
-		exists := everRegistered || img.Brokers[id] != nil
-		if !cancels && exists && !features.Reassignments {
-			return backend.Outcome{Code: kerr.UnsupportedVersion, Text: fmt.Sprintf("broker %d runs a release without reassignments", id)}
-		}
 	}
 
 	move := controller.Move{TopicPartition: controller.TopicPartition{Topic: topic, Partition: partition}, Replicas: replicas, KeepFactor: keepFactor}

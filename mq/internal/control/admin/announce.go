@@ -64,7 +64,7 @@ func (a *Admin) isOverdue(id int32) bool {
 	return a.overdue[id] != nil
 }
 
-// askToCatchUp returns when a broker has caught up, or cannot be reached. Earlier releases respond at once.
+// askToCatchUp returns when a broker has caught up, or cannot be reached.
 func (a *Admin) askToCatchUp(id int32) {
 	req := kmsg.NewPtrDescribeClusterRequest()
 	req.UnknownTags.Set(wire.CatchUpTag, []byte{1})

@@ -1,6 +1,7 @@
 package zksession
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/release"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
@@ -21,7 +23,7 @@ import (
 // A restarted broker may have lost records while its former registration still exists, and two processes may be started
 // with one id. The incarnation tells such processes apart. It is the data version of /brokers/incarnations/N, which
 // only conditional writes raise.
-//  1. CheckCluster refuses a start in a foreign cluster, or under the id of a live broker.
+//  1. CheckCluster refuses a start in a foreign or too old cluster, or under the id of a live broker.
 //  2. Fence raises the incarnation, so that no leader admits the former process to an ISR.
 //  3. Register creates the ephemeral registration, provided that the incarnation has not changed since Fence.
 
@@ -52,8 +54,8 @@ func (r *Registration) locksKnown(former *zklayout.Broker) bool {
 }
 
 // CheckCluster refuses a start that would harm others, before the broker has changed any ISR: a start in a cluster of
-// Apache Kafka, or under the id of a live broker. Both happen when a server.properties is copied unchanged. owns
-// reports whether one of the given directories is this broker's.
+// Apache Kafka, or under the id of a live broker. Both happen when a server.properties is copied unchanged. It also
+// refuses a start beside too old a release. owns reports whether one of the given directories is this broker's.
 func (s *Session) CheckCluster(ctx context.Context, r *Registration, owns func([]zklayout.Directory) bool) error {
 	img := s.view.Image()
 	used := len(img.Brokers) > 0
@@ -72,7 +74,38 @@ func (s *Session) CheckCluster(ctx context.Context, r *Registration, owns func([
 	if len(incarnations) == 0 { // no broker has had any id
 		return nil
 	}
-	return s.awaitDuplicateID(ctx, r, owns)
+	if err := s.awaitDuplicateID(ctx, r, owns); err != nil {
+		return err
+	}
+	return s.awaitOldBrokers(ctx)
+}
+
+// awaitOldBrokers waits while another broker is registered whose release is before release.Oldest. After a kill of the
+// whole cluster those registrations expire. If one does not, its broker lives, and awaitOldBrokers fails.
+func (s *Session) awaitOldBrokers(ctx context.Context) error {
+	stopWarning := retry.WhileWaiting(func(waited time.Duration) {
+		s.cfg.Logger.Warn("the broker waits for the ZooKeeper sessions of brokers whose release is too old to join", "for", waited,
+			"cure", "after a kill the wait ends within ZookeeperSessionTimeout; if they run, "+release.Cure)
+	})
+	defer stopWarning()
+
+	expiry := NewExpiry(s.ZK, s.cfg.ZookeeperSessionTimeout)
+	for overdue := false; ; overdue = expiry.Overdue(ctx) {
+		img := s.view.Image()
+		ids := img.BrokerIDs()
+		i := slices.IndexFunc(ids, func(id int32) bool { return id != s.cfg.BrokerID && img.Features[id].Release < release.Oldest })
+		if i < 0 {
+			return nil
+		}
+
+		tooOld := fmt.Errorf("broker %d %w: %s", ids[i], release.ErrTooOld, release.Cure)
+		if overdue {
+			return tooOld
+		}
+		if err := cmp.Or(retry.Sleep(ctx, RetryPause), s.ZK.Err()); err != nil {
+			return fmt.Errorf("%w: unless it is dead, %w", err, tooOld)
+		}
+	}
 }
 
 // awaitDuplicateID waits while the broker's id is registered by a process that may be alive: one with another data

@@ -23,7 +23,7 @@ const Topic = topicname.Delayed
 // again.
 const MessageBytesMax = 1 << 20
 
-// LargeMessageBytesMax replaces MessageBytesMax for a single message once all brokers have the feature LargeQueues.
+// LargeMessageBytesMax replaces MessageBytesMax for a single message.
 const LargeMessageBytesMax = 8 << 20
 
 // The headers that a record of Topic has besides the message's own, as text.

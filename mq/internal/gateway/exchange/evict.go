@@ -30,12 +30,7 @@ func (e *entry) isSuspected() bool { return e.stat.Version%2 == 1 }
 
 // bumpVersion rewrites a gateway's znode to raise its version. That is step 1, or step 2 for this gateway's own znode.
 func (p *peers) bumpVersion(id string, e *entry) error {
-	z := e.Znode
-	// Reads tells the others which format this gateway reads. A peer of an earlier release drops it in step 1.
-	if id == p.id {
-		z.Reads = topology.Format
-	}
-	_, err := p.znodes.Do(p.ctx, zk.SetOp(p.znodes.Path(topology.GatewaysDir, id), z.Encode(), e.stat.Version))
+	_, err := p.znodes.Do(p.ctx, zk.SetOp(p.znodes.Path(topology.GatewaysDir, id), e.Znode.Encode(), e.stat.Version))
 	return err
 }
 

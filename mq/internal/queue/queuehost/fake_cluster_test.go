@@ -67,9 +67,7 @@ func withCluster(t *testing.T, store int32, test func(*fakeCluster)) {
 		}
 		c.SetISR(topicname.ShareState, 0, store)
 
-		features := zklayout.Features{ReceiverConfigs: true, StagedDelays: true}
 		for _, id := range []int32{self, other} {
-			c.Set(zklayout.IncarnationPath(id), zklayout.EncodeIncarnation(zklayout.Incarnation{Features: features}))
 			c.services[id] = Start(t.Context(), Config{
 				Self: id, Cluster: c, Logs: c, GroupsMax: 100, SessionsMax: 10, CacheBytesMax: 1 << 20,
 				Logger:     slog.New(slog.NewTextHandler(c, nil)),

@@ -101,7 +101,7 @@ func (b *testBroker) image() *metadata.Image {
 	require.NoError(b.t, builder.Set(metadata.Node{Path: zklayout.TopicPath("t"), Data: topic}))
 	require.NoError(b.t, builder.Set(metadata.Node{Path: zklayout.StatePath("t", 0), Data: zklayout.EncodeState(b.state)}))
 	img, _ := builder.Image()
-	img.Brokers, img.Features = map[int32]*metadata.Broker{3: {}}, map[int32]zklayout.Features{3: {Repairs: true}}
+	img.Brokers = map[int32]*metadata.Broker{3: {}}
 	return img
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/intervals"
+	"github.com/vivarium-go/vivarium/internal/base/release"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
@@ -152,7 +153,7 @@ func (s *Scheduler) thinnablePartition(img *metadata.Image, p *Replica) *metadat
 	}
 	mp := &t.Partitions[p.Key.Index]
 	inSync := img.Leader(mp) != zklayout.NoLeader && slices.Contains(mp.State.ISR, s.cfg.Broker.BrokerID)
-	if !inSync || slices.ContainsFunc(mp.Replicas, func(b int32) bool { return !img.Features[b].Thinning }) {
+	if !inSync || slices.ContainsFunc(mp.Replicas, func(b int32) bool { return img.Features[b].Release < release.Thinning }) {
 		return nil
 	}
 	return mp

@@ -24,7 +24,7 @@ type bench struct {
 	min     int
 	relaxed bool
 	lag     int
-	compare int              // ticks that a comparison of logs waits; 0: a broker that boots trusts its log, as earlier releases do
+	compare int              // ticks that a comparison of logs waits; 0: a broker that boots trusts its log
 	names   map[int64]string // values: what the script calls them
 	values  map[string]int64
 	held    map[string]func() // what a script has held back
@@ -417,7 +417,7 @@ func (n *bench) register(c *script.Cmd, b *benchBroker) {
 	}
 	_, version := n.former(b)
 	reg := zklayout.Broker{}
-	n.must(c, replicastate.RegisterOps(b.id, &reg, zklayout.Incarnation{Directories: []zklayout.Directory{{ID: b.dir}}, Features: zklayout.Features{Comparisons: n.compare > 0}}, version)...)
+	n.must(c, replicastate.RegisterOps(b.id, &reg, zklayout.Incarnation{Directories: []zklayout.Directory{{ID: b.dir}}}, version)...)
 	b.incarnation, b.unclean = reg.Incarnation, false
 	b.replica.Register(b.incarnation)
 }

@@ -43,7 +43,7 @@ type broker struct {
 	stopping    bool
 	opened      int // replicas so far
 
-	oldRelease  bool // of a release that knows no suspicions
+	noFailover  bool // its settings turn fast failover off
 	machineDown bool // its machine is down too, and refuses nothing
 	peerWatcher
 	diskFault zklayout.DiskFault
@@ -268,9 +268,6 @@ func (b *broker) event(path string) {
 
 // applyZnode applies a znode to the broker's image and to its state machines.
 func (b *broker) applyZnode(n nodeView) {
-	if kind := zklayout.ParsePath(n.path).Kind; b.oldRelease && (kind == zklayout.KindSuspicion || kind == zklayout.KindReport) {
-		return
-	}
 	old, had := b.image[n.path]
 	if n.gone {
 		if had {
@@ -452,7 +449,7 @@ func (b *broker) leave(conn *zkConn, left []int32, step func(func()) func(), aga
 
 func (b *broker) finishRejoin(conn *zkConn, version int32, step func(func()) func(), again func()) {
 	reg := zklayout.Broker{Endpoints: []zklayout.Endpoint{{Listener: "PLAINTEXT", Host: "h", Port: 1, Protocol: "PLAINTEXT"}}}
-	now := zklayout.Incarnation{Directories: []zklayout.Directory{{ID: b.disk.dir}}, Features: zklayout.Features{Failover: !b.oldRelease, Resignations: !b.oldRelease, Comparisons: true}}
+	now := zklayout.Incarnation{Directories: []zklayout.Directory{{ID: b.disk.dir}}, Features: zklayout.Features{Failover: !b.noFailover}}
 	conn.multi(replicastate.RegisterOps(b.id, &reg, now, version), func(o zklayout.Outcome) {
 		step(func() {
 			if o == zklayout.Committed {
@@ -508,7 +505,6 @@ func (b *broker) control(rd controller.Ready) {
 	}
 	for _, w := range rd.Writes {
 		b.c.engine.Tracef("controller %d: %s", b.id, w.Reason)
-		b.c.check.reporting(b, w.Ops)
 		accused := b.c.check.accusations(b, w.Ops)
 		b.multi(w.Ops, func(o zklayout.Outcome) {
 			for _, p := range accused {

@@ -59,7 +59,7 @@ func drawCluster(e *sim.Engine) *cluster {
 	}
 	c.compareTicks = 5 + e.Rand("comparison").IntN(35)
 	c.diagnosisTicks = diagnosisTicks
-	c.brokers[0].oldRelease = sim.Chance(r, 0.2)
+	c.brokers[0].noFailover = sim.Chance(r, 0.2)
 	return c
 }
 

@@ -109,8 +109,8 @@ func (k *checker) accusations(b *broker, ops []zklayout.Op) (peers []controller.
 			k.failf("broker %d suspects %v, which has not refused it twice", b.id, p)
 		case b.accused[p]:
 			k.failf("broker %d suspects %v again for the same reason", b.id, p)
-		case k.c.broker(p.Broker).oldRelease:
-			k.failf("broker %d suspects %v, whose release knows no suspicions", b.id, p)
+		case k.c.broker(p.Broker).noFailover:
+			k.failf("broker %d suspects %v, which has fast failover off", b.id, p)
 		}
 		k.c.engine.Mark(fmt.Sprintf("suspect.alive=%v.controller=%v", k.c.broker(p.Broker).up, !b.ctl.Role().Active))
 		peers = append(peers, p)
@@ -146,7 +146,7 @@ func (c *cluster) runFor(d time.Duration) error {
 
 // drillFailover checks on a healed cluster what holds only without other faults.
 func (c *cluster) drillFailover(r *rand.Rand) error {
-	if slices.ContainsFunc(c.brokers, func(b *broker) bool { return b.oldRelease }) {
+	if slices.ContainsFunc(c.brokers, func(b *broker) bool { return b.noFailover }) {
 		return nil
 	}
 	if sim.Chance(r, 0.5) {
@@ -215,7 +215,7 @@ func TestRejected(t *testing.T) {
 	sim.Batch{Package: "./mq/internal/sim/mqsim", Name: "TestRejected", Seeds: "1-16", Run: func(e *sim.Engine) error {
 		c := startCalm(e)
 		err := c.runFor(5 * time.Second)
-		if err == nil && !c.brokers[0].oldRelease { // otherwise nobody suspects or reports
+		if err == nil && !c.brokers[0].noFailover { // otherwise nobody suspects
 			err = c.drillRejected(e.Rand("sickness drill"))
 		}
 		e.Count("ops", uint64(c.clients[0].sent))
@@ -251,7 +251,7 @@ func (c *cluster) drillKill(r *rand.Rand) error {
 func TestLongDead(t *testing.T) {
 	sim.Batch{Package: "./mq/internal/sim/mqsim", Name: "TestLongDead", Seeds: "1-4", Run: func(e *sim.Engine) error {
 		c := startCalm(e)
-		if err := c.runFor(5 * time.Second); err != nil || c.brokers[0].oldRelease { // then nobody suspects
+		if err := c.runFor(5 * time.Second); err != nil || c.brokers[0].noFailover { // then nobody suspects
 			return err
 		}
 		b := c.pick(e.Rand("victim"), isUp)

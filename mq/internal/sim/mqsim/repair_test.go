@@ -30,7 +30,7 @@ func (c *cluster) scheduleCorruption(r *rand.Rand) {
 		}
 		n := c.partitionIDs[r.IntN(len(c.partitionIDs))]
 		for range 1 + r.IntN(3) {
-			if b := c.pick(r, func(b *broker) bool { return b.up && !b.oldRelease && b.parts[n] != nil }); b != nil {
+			if b := c.pick(r, func(b *broker) bool { return b.up && b.parts[n] != nil }); b != nil {
 				c.engine.Mark("rot." + b.parts[n].replica.Role().Kind.String())
 				b.disk.repairs[n] = repairStage{damaged: true}
 				b.parts[n].replica.SetDamaged(true)

@@ -58,22 +58,13 @@ func (b *broker) diagnose() {
 
 func (b *broker) fitness(n int32) func(int32) replicastate.Fitness {
 	return func(id int32) replicastate.Fitness {
-		unreported := b.reported == zklayout.DiskStalled && b.diagnosis.Disk(b.id) == "" && !slices.ContainsFunc(b.c.brokers, b.seesOldRelease)
+		unreported := b.reported == zklayout.DiskStalled && b.diagnosis.Disk(b.id) == ""
 		return replicastate.HealthView{Broker: b.id, Diagnosis: &b.diagnosis, Unreported: unreported, SharedStall: b.toleratesStalls}.Fitness(id, b.topicID, n)
 	}
 }
 
-// seesOldRelease reports whether a broker of a release without reports is live, as far as b knows.
-func (b *broker) seesOldRelease(o *broker) bool {
-	_, live := b.image[zklayout.BrokerPath(o.id)]
-	return live && o.oldRelease
-}
-
 // tickWatchdog is a tick of the watchdog.
 func (b *broker) tickWatchdog() {
-	if b.oldRelease {
-		return
-	}
 	b.ticks++
 	b.faultTicks++
 	if b.diskFault == "" {
@@ -189,18 +180,6 @@ func (k *checker) shrinking(b *broker, p *partition) {
 	}
 }
 
-// reporting checks that a broker writes no report while it knows of a live broker that could not read it.
-func (k *checker) reporting(b *broker, ops []zklayout.Op) {
-	if zklayout.ParsePath(ops[0].Path).Kind != zklayout.KindReport || ops[0].Type == zklayout.OpDelete {
-		return
-	}
-	for _, o := range k.c.brokers {
-		if b.seesOldRelease(o) {
-			k.failf("broker %d reports beside broker %d, whose release knows no reports", b.id, o.id)
-		}
-	}
-}
-
 // TestSickness runs the drills without the minute of other faults that comes before them in TestSim.
 func TestSickness(t *testing.T) {
 	sim.Batch{Package: "./mq/internal/sim/mqsim", Name: "TestSickness", Seeds: "1-24", Run: func(e *sim.Engine) error {
@@ -220,9 +199,6 @@ func TestSharedStall(t *testing.T) {
 	sim.Batch{Package: "./mq/internal/sim/mqsim", Name: "TestSharedStall", Seeds: "1-8", Run: func(e *sim.Engine) error {
 		c, r := startCalm(e), e.Rand("sickness drill")
 		err := c.runFor(5 * time.Second)
-		if c.brokers[0].oldRelease { // nobody reports
-			return err
-		}
 		for _, drill := range []func(*rand.Rand) error{c.drillSharedStall, c.drillSlowRelievers} {
 			if err == nil {
 				err = drill(r)
@@ -253,9 +229,6 @@ func (c *cluster) drillSickness(r *rand.Rand) error {
 	drills := []func(*rand.Rand) error{
 		c.drillSickBroker, c.drillSickBroker, c.drillSickBroker, c.drillSickBroker, c.drillLateController,
 		c.drillAllFull, c.drillIdle, c.drillFlapping, c.drillNoEnsemble, c.drillCutOff,
-	}
-	if c.brokers[0].oldRelease {
-		drills = []func(*rand.Rand) error{c.drillFlapping} // which must cause no report
 	}
 	if err := drills[r.IntN(len(drills))](r); err != nil {
 		return fmt.Errorf("R18: %w", err)

@@ -89,7 +89,6 @@ type conn struct {
 		// The last save of the session (save.go).
 		saved            time.Time
 		savedTailRecords int64 // feed.tailRecords at that time
-		split            bool  // that save has put the session's progress into a separate znode
 		dirty            bool  // an exchange of QoS 1 or 2 has advanced since then
 
 		// The end of the connection. Either of draining and broken leads to stopped, and none is ever cleared.

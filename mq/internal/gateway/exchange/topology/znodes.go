@@ -46,30 +46,24 @@ type Znode struct {
 	Client   *Client   `json:"client,omitempty"`
 }
 
-// LaterFeature names what the znode has that a gateway of the format 1 would not honour. It is empty if there is none.
-func (z Znode) LaterFeature() string {
+// needsFormat2 reports whether the znode has something that a gateway of the format 1 would not honour.
+func (z Znode) needsFormat2() bool {
 	switch {
-	case z.Host != nil && len(z.Host.Policies) > 0:
-		return "a policy"
-	case z.Host != nil && z.Host.QueueType == Quorum:
-		return "a default type of queue"
-	case z.Exchange != nil && (z.Exchange.Type == Delayed || z.Exchange.Type == JMSTopic):
-		return "the exchange type " + z.Exchange.Type
-	case z.Queue == nil:
-		return ""
-	case len(z.Queue.Levels) > 0:
-		return "more than 8 levels of priority"
+	case z.Host != nil:
+		return len(z.Host.Policies) > 0 || z.Host.QueueType == Quorum
+	case z.Exchange != nil:
+		return z.Exchange.Type == Delayed || z.Exchange.Type == JMSTopic
+	case z.Queue != nil:
+		strategy, _ := z.Queue.Arguments.Get("x-dead-letter-strategy")
+		return len(z.Queue.Levels) > 0 || strategy.String() == atLeastOnce
 	}
-	if strategy, _ := z.Queue.Arguments.Get("x-dead-letter-strategy"); strategy.String() == atLeastOnce {
-		return "the x-dead-letter-strategy " + atLeastOnce
-	}
-	return ""
+	return false
 }
 
 // Encode returns the znode's data, in the lowest format that can express it.
 func (z Znode) Encode() []byte {
 	z.Format = 1
-	if z.LaterFeature() != "" {
+	if z.needsFormat2() {
 		z.Format = Format
 	}
 	data, _ := json.Marshal(z) // no field can fail

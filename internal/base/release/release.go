@@ -1,0 +1,43 @@
+// Package release numbers the releases, so that the servers of a cluster can tell what they may use with each other.
+//
+// A release's number is its line in .ci/releases.txt. A broker registers its number, and a ZooKeeper server sends it in
+// the handshake. Servers run beside those of [Oldest] and later, and refuse older ones. Stored data and clients have no
+// such window.
+//
+// A format or request that servers must agree on gets a constant here, whose value is that of [Current]. When Oldest
+// reaches that value, delete the constant and the branches that test it.
+package release
+
+import "errors"
+
+// Number orders the releases. 0 is unknown.
+type Number uint16
+
+const (
+	// Current is the number that the code in this tree will have as a release.
+	Current Number = 9
+	// Oldest is the oldest release from which a cluster can be upgraded one process at a time.
+	Oldest Number = 7
+
+	oldestCommit = "9cc9fad"
+)
+
+// Each of these is the first release with a feature.
+const (
+	// GatewayQueues: a broker knows the topic configuration gateway.queue.
+	GatewayQueues Number = 8
+	// LongJobs: a broker reads a queue's state of up to 250,000 unfinished records, and lets receivers reclaim locks.
+	LongJobs Number = 8
+	// OffsetTopicIDs: a broker reads a committed offset's topic id, and the expiry time in a record with one.
+	OffsetTopicIDs Number = 8
+	// Thinning: a follower removes the finished queue messages that its leader has removed, and does not mistake the
+	// gaps for lost records.
+	Thinning Number = 8
+)
+
+// ErrTooOld ends the error of a server that meets a live peer from before Oldest. The peer's name goes before it.
+var ErrTooOld = errors.New("runs a release before " + oldestCommit + ", which this one cannot join")
+
+// Cure names the two ways out of ErrTooOld.
+const Cure = "stop all processes of the cluster and then start this release, " +
+	"or first upgrade them one at a time to " + oldestCommit

@@ -1,0 +1,19 @@
+package release
+
+import (
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestNumbersFollowTheListOfReleases(t *testing.T) {
+	list, err := os.ReadFile("../../../.ci/releases.txt")
+	require.NoError(t, err)
+	commits := strings.Fields(string(list))
+
+	require.EqualValues(t, len(commits)+1, Current)
+	require.Equal(t, Current-2, Oldest, "servers roll from the two latest releases")
+	require.Equal(t, oldestCommit, commits[Oldest-1][:len(oldestCommit)])
+}
