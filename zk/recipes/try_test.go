@@ -93,24 +93,33 @@ func TestFailingWriterRefusesNoReader(t *testing.T) {
 	})
 }
 
-// The waiter has counted the leases, and its own is not created yet.
+// A waiter counts the leases just before a try creates the last one. It creates its own before or after the try counts.
 func TestTryLeavesAPermitForAWaiter(t *testing.T) {
-	bubble(t, func(w *world) {
-		first := w.acquire(w.Connect()).get(t)
-		require.NoError(t, first.Release(w.ctx))
-		c := w.Connect()
-		held := w.Inject(zktest.Multi, zktest.Fault{Session: c.SessionID(), Hold: true})
-		waiter := w.acquire(c)
-		held.Wait(1)
+	for _, waiterFirst := range []bool{true, false} {
+		bubble(t, func(w *world) {
+			w.acquire(w.Connect()).get(t)
+			trying, waiting := w.Connect(), w.Connect()
+			tryCreates := w.Inject(zktest.Create, zktest.Fault{Session: trying.SessionID(), Hold: true})
+			try := background(func() (*recipes.Grant, error) { return recipes.NewSemaphore(trying, "/s", 2).TryAcquire(w.ctx) })
+			tryCreates.Wait(1)
+			waiterCreates := w.Inject(zktest.Multi, zktest.Fault{Session: waiting.SessionID(), Hold: true})
+			waiter := w.acquire(waiting)
+			waiterCreates.Wait(1)
+			tryCounts := w.Inject(zktest.Children, zktest.Fault{Session: trying.SessionID(), Hold: true})
+			tryCreates.Remove()
+			tryCounts.Wait(1)
 
-		s := recipes.NewSemaphore(w.Connect(), "/s", 2)
-		_, err := s.TryAcquire(w.ctx)
-		require.NoError(t, err)
-		_, err = s.TryAcquire(w.ctx)
-		require.ErrorIs(t, err, recipes.ErrTaken)
-		held.Remove()
-		waiter.get(t)
-	})
+			if waiterFirst {
+				waiterCreates.Remove()
+				waiter.get(t)
+			}
+			tryCounts.Remove()
+			require.ErrorIs(t, try.failure(), recipes.ErrTaken)
+			waiterCreates.Remove()
+			waiter.get(t)
+			require.Len(t, w.children("/s/leases"), 2)
+		})
+	}
 }
 
 // Callers at different distances poll or wait. There are never too many holders, and those who wait get their turns.
