@@ -178,6 +178,7 @@ func (w *fetchWriter) partition(part *fetchPart, free int, mayExceedLimit bool) 
 		w.b, res = part.p.Read(w.b, r)
 		if r.Follower < 0 {
 			w.dropEmptyBatches(recordsAt, res.Regions)
+			res = w.readPastEmptyBatches(part, recordsAt, res)
 		}
 	}
 	if len(res.Producers) > 0 && w.producerBytes >= producerBytesMax { // the follower retries after a pause
@@ -224,6 +225,28 @@ func (w *fetchWriter) dropEmptyBatches(recordsAt int, regions []backend.FileRegi
 		at = end
 	}
 	w.b = w.b[:kept]
+}
+
+// readPastEmptyBatches reads on while w.b[recordsAt:] is only an empty batch, and returns the last result that brought
+// a batch. After a response without a record, kafka-go goes back to offset 1.
+func (w *fetchWriter) readPastEmptyBatches(part *fetchPart, recordsAt int, res backend.ReadResult) backend.ReadResult {
+	r := &w.read
+	r.LastEpoch = -1 // the first read has checked the consumer's position
+	r.Again = true
+	for {
+		end := len(w.b)
+		if _, empty := batch.Measure(w.b[recordsAt:]); !empty {
+			return res
+		}
+		r.Offset = batch.End(w.b[recordsAt:])
+		var next backend.ReadResult
+		w.b, next = part.p.Read(w.b, r)
+		if len(w.b) == end { // an error waits for the next fetch
+			return res
+		}
+		res = next
+		w.dropEmptyBatches(recordsAt, res.Regions)
+	}
 }
 
 // failedRead returns a result with an error code and unknown offsets.

@@ -214,40 +214,38 @@ func TestFetchResponseBoundsProducers(t *testing.T) {
 	require.Zero(t, parts[2].UnknownTags.Len())
 }
 
-// storedLog is a partition that returns its batches whatever is asked, with the records of each as a region.
-type storedLog struct {
+// letteredLog is a partition with a batch for each letter, and an empty one for each dash. A blank is a gap. It reads
+// up to four batches at a time, with the records of each as a region.
+type letteredLog struct {
 	fakePartition
-	batches [][]byte
+	letters string
 }
 
-func (p *storedLog) Read(dst []byte, _ *backend.Read) ([]byte, backend.ReadResult) {
+func (p *letteredLog) Read(dst []byte, r *backend.Read) ([]byte, backend.ReadResult) {
 	res := backend.ReadResult{DivergingEpoch: -1}
-	for _, b := range p.batches {
-		if len(b) > batch.HeaderLen {
-			res.Regions = append(res.Regions, backend.FileRegion{At: len(dst) + batch.HeaderLen, Len: len(b) - batch.HeaderLen})
+	for offset, n := r.Offset, 0; offset < int64(len(p.letters)) && n < 4; offset++ {
+		switch letter := p.letters[offset]; letter {
+		case ' ':
+			continue
+		case '-':
+			dst = batch.AppendReduced(dst, batch.Header{BaseOffset: offset}, nil, batch.None, 0, 0)
+		default:
+			res.Regions = append(res.Regions, backend.FileRegion{At: len(dst) + batch.HeaderLen, Len: 1})
+			dst = batch.AppendReduced(dst, batch.Header{BaseOffset: offset}, []byte{letter}, batch.None, 1, 0)
 		}
-		dst = append(dst, b...)
+		n++
 	}
 	return dst, res
 }
 
 func TestConsumersGetOnlyTheLastEmptyBatch(t *testing.T) {
-	for stored, served := range map[string]string{"": "", "-": "-", "---": "-", "--a--b": "ab", "a--bc--": "abc-"} {
-		logOf := func(kinds string) *storedLog {
-			log := new(storedLog)
-			for _, kind := range kinds {
-				var b batch.Builder
-				if kind != '-' {
-					require.NoError(t, b.Append(1, nil, []byte{byte(kind)}, nil))
-				}
-				log.batches = append(log.batches, b.Build(batch.NewSpec()))
-			}
-			return log
-		}
-		for follower, kinds := range map[int32]string{-1: served, 2: stored} {
+	for stored, served := range map[string]string{
+		"": "", "-": "-", "------": "     -", "--ab": "  ab", "a--b": "a  b", "-a--": " a -", "---------a-b": "         a b",
+	} {
+		for follower, letters := range map[int32]string{-1: served, 2: stored} {
 			w := fetchWriter{version: 11}
-			n, _ := w.partition(&fetchPart{p: logOf(stored), read: backend.Read{Follower: follower}}, 1<<20, true)
-			want, res := logOf(kinds).Read(slices.Clone(w.b[:len(w.b)-n]), nil)
+			n, _ := w.partition(&fetchPart{p: &letteredLog{letters: stored}, read: backend.Read{Follower: follower}}, 1<<20, true)
+			want, res := (&letteredLog{letters: letters}).Read(slices.Clone(w.b[:len(w.b)-n]), &backend.Read{})
 			require.Equal(t, want, w.b, stored)
 			require.Equal(t, res.Regions, w.res.Regions, stored)
 		}
