@@ -96,9 +96,9 @@ type Client struct {
 	// The following fields are shared by the client's queues.
 
 	// inboxes has an *inbox, which receives the replies, for each topic that Request was called with.
-	inboxes     sync.Map
-	started     time.Time   // see uptime
-	runsLastTry atomic.Bool // a receiver is fetching or running a suspect's last try (queue_last_try.go)
+	inboxes sync.Map
+	started time.Time // suspects wait for a client that is old enough
+	lastTry lastTryPermit
 	// unforwardedBytes is the size of the messages that forwarding receivers have fetched, and not yet handed out.
 	unforwardedBytes *fetchlimit.Limit
 	senderChecks     senderChecks // background checks that warn if, say, a queue has no receiver

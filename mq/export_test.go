@@ -21,7 +21,7 @@ const (
 	NonLeaderWait        = nonLeaderWait
 	RequestBytesMax      = requestBytesMax
 	ResponderGrace       = responderGrace
-	SessionTick          = sessionTick
+	SessionTick          = receiverTick
 )
 
 var (
@@ -81,7 +81,7 @@ func (m *Message) IsRequest() bool { return m.replyTo != "" }
 
 // The following methods reach the session and the receiver that have delivered a message.
 
-func (m *Message) LockDuration() time.Duration { return m.lease.session.lockDuration }
+func (m *Message) LockDuration() time.Duration { return micros(m.lease.LockDuration()) }
 func (m *Message) SetDeliveriesMax(n int32)    { m.lease.session.r.deliveriesMax.Store(n) }
 func (m *Message) BreakConnection()            { m.lease.session.breakConnection() }
 
@@ -96,14 +96,5 @@ func (m *Message) PrefetchedBySession() int {
 	s := m.lease.session
 	s.r.mu.Lock()
 	defer s.r.mu.Unlock()
-	return s.awaitingHandler
-}
-
-func (m *Message) SwapSendsNotices(sends bool) (before bool) {
-	s := m.lease.session
-	s.r.mu.Lock()
-	defer s.r.mu.Unlock()
-	before = s.sendsNotices
-	s.sendsNotices = sends
-	return before
+	return s.core.Prefetched()
 }

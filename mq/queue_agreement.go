@@ -24,8 +24,12 @@ import (
 // addReceiverConfig adds the queue's receiver config to a request. Brokers that do not know the field ignore it.
 func (r *receiver) addReceiverConfig(tags *kmsg.Tags) {
 	if r.onVivarium {
-		tags.Set(wire.ReceiverConfigTag, []byte(share.JSON(new(r.q.cfg.receiverConfig()))))
+		tags.Set(wire.ReceiverConfigTag, r.q.encodedReceiverConfig())
 	}
+}
+
+func (q *Queue) encodedReceiverConfig() []byte {
+	return []byte(share.JSON(new(q.cfg.receiverConfig())))
 }
 
 func agreementOf(resp *kmsg.ShareGroupHeartbeatResponse) (a share.Agreement, ok bool) {
@@ -108,10 +112,9 @@ func (r *receiver) storeAgreement(ctx context.Context, a, last share.Agreement) 
 // addMembersLocked starts a group member for each priority below levels that the receiver does not read yet.
 func (r *receiver) addMembersLocked(levels int) {
 	q := r.q
-	for level := len(r.members); level < levels && r.ctx.Err() == nil; level++ {
-		m := newShareMember(r, level)
+	for len(r.members) < levels && r.ctx.Err() == nil {
+		m := r.addMemberLocked()
 		q.c.cfg.Logger.Warn("the queue has more priorities than QueueConfig.Priorities, and the receiver reads them too", "queue", q.cfg.Name, "topic", m.topic)
-		r.members = append(r.members, m)
 		q.c.cluster.Track(r.ctx, withoutCreating, r.metadataChanged, m.topic)
 		q.c.cluster.RefreshSoon(m.topic)
 		r.wg.Go(m.run)

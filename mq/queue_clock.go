@@ -50,7 +50,7 @@ func (m *Message) Age() time.Duration {
 	if m.lease == nil {
 		return 0
 	}
-	r := m.lease.member.r
+	r := m.lease.session.r
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return max(m.lease.session.clockLocked().age(m), 0)

@@ -3,13 +3,14 @@ package mq
 import (
 	"context"
 	"log/slog"
+	"math"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/core/receive"
 )
 
-// This file logs the failures of a queue's handlers. A lease is a message that a receiver has fetched and locked, and a
-// verdict is the handler's result for it. The level depends on how bad the failure is:
+// This file logs the failures of a queue's handlers. The level depends on how bad the failure is:
 //
 //	the message                                                level
 //	was rejected, or has failed its last delivery (given up)   Warn
@@ -27,18 +28,19 @@ const (
 // logFailureLocked logs a delivery that has failed, unless its message was cancelled. Whether the message is given up
 // depends on the broker's delivery limit. So for what may be the last delivery, it is called only after the broker's
 // response to the verdict, which carries that limit. The caller holds the receiver's mutex.
-func (l *lease) logFailureLocked(v *verdict) {
-	r := l.member.r
-	if l.cancelled {
+func (l *lease) logFailureLocked(o *receive.Outcome) {
+	r := l.session.r
+	if l.Cancelled() {
 		return
 	}
-	if l.givenUp(v) {
-		r.q.c.alerts.Warn("a message is given up", l.attrs("deliveries", l.deliveries, "err", v.failure)...)
+	if l.givenUp(o) {
+		r.q.c.alerts.Warn("a message is given up", l.attrs("deliveries", l.deliveries, "err", l.failure)...)
 		return
 	}
 
 	log := r.q.c.cfg.Logger
-	waitsLong := v.waitDuration() >= retry.LastingAfter
+	wait := time.Duration(min(o.Wait, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond
+	waitsLong := wait >= retry.LastingAfter
 	keepsFailing := l.deliveries >= failuresToWarn || (l.deliveries > 1 && waitsLong)
 	warns := keepsFailing && time.Since(r.failureWarnedAt) >= failureWarningPeriod
 	// A gateway's receiver only forwards messages to its clients, so it has no handler's error to log.
@@ -47,7 +49,7 @@ func (l *lease) logFailureLocked(v *verdict) {
 		return
 	}
 
-	attrs := l.attrs("deliveries", l.deliveries, "err", v.failure, "next try", time.Now().Add(v.waitDuration()))
+	attrs := l.attrs("deliveries", l.deliveries, "err", l.failure, "next try", time.Now().Add(wait))
 	if !warns {
 		log.Info("a message has failed, and is tried again", attrs...)
 		return
@@ -62,8 +64,8 @@ const interruptedAgeMin = time.Second
 // logInterrupted logs a message whose handler a stop has cut short. The message keeps its place and uses up no
 // delivery, so nothing else would show a job that outlasts every deploy.
 func (l *lease) logInterrupted() {
-	q := l.member.r.q
-	if ran := q.c.running().Since(l.handedOutAt); ran >= interruptedAgeMin && !q.cfg.onlyForwards() {
+	q := l.session.r.q
+	if ran := micros(l.session.r.now() - l.HandedOutAt()); ran >= interruptedAgeMin && !q.cfg.onlyForwards() {
 		q.c.cfg.Logger.Warn("a stop has interrupted a message, which starts again before the waiting ones", l.attrs("ran for", ran.Round(time.Second),
 			"cure", "if that keeps happening, split the job, give Shutdown more time, or set QueueConfig.HandlerTimeout")...)
 	}
@@ -71,7 +73,7 @@ func (l *lease) logInterrupted() {
 
 // attrs returns the attributes that name the message in a log, followed by more.
 func (l *lease) attrs(more ...any) []any {
-	attrs := []any{"queue", l.member.r.q.cfg.Name, "message", l.String()}
+	attrs := []any{"queue", l.session.r.q.cfg.Name, "message", l.String()}
 	if l.id != "" {
 		attrs = append(attrs, "id", l.id[:min(len(l.id), loggedIDBytesMax)])
 	}

@@ -93,7 +93,7 @@ func (c *Client) withHandleHook(kind OperationKind, group string, handle func(co
 
 // beginYield calls OnHandle for a message of Queue.Messages. The call ends with Settle, or else with the lease.
 func (l *lease) beginYield() *Message {
-	q := l.member.r.q
+	q := l.session.r.q
 	if h := q.c.beginHandleMessage(&l.ctx, OperationQueue, q.cfg.Name, &l.message); h != nil {
 		context.AfterFunc(&l.ctx, func() { h.end(context.Cause(&l.ctx)) })
 	}

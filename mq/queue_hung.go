@@ -7,9 +7,6 @@ import (
 
 // Without a HandlerTimeout, nothing tells a handler that hangs from a long job. So a receiver warns of a slow handler
 // only if the brokers say that other messages wait for it, or after a very long time.
-//
-// A receiver has a group member for each priority, and each member has share sessions with brokers. A lease is a
-// message whose lock a session holds. It is "handed out" while the program has it.
 
 const (
 	// slowHandlerAge is the age from which a handler is slow, and how often the receiver then asks the brokers.
@@ -22,46 +19,35 @@ const (
 	diagnosisTimeout = 3 * time.Second
 )
 
-// watchHandlersLocked looks for slow handlers, if that is due. Sessions call it at each tick.
-func (r *receiver) watchHandlersLocked(now time.Time) {
+// watchHandlersLocked looks for slow handlers, if that is due.
+func (r *receiver) watchHandlersLocked(now int64) {
 	exempt := r.q.cfg.HandlerTimeout > 0 || r.q.cfg.onlyForwards() // a gateway forwards messages, and runs no jobs
-	if exempt || r.handedOut == 0 || now.Before(r.watchHandlersAt) {
+	if exempt || now < r.watchHandlersAt {
 		return
 	}
 
-	oldest, allSlow := r.oldestRunningLocked(now)
-	r.watchHandlersAt = now.Add(slowHandlerAge)
+	var oldest *lease
+	slowSince := now - slowHandlerAge.Microseconds()
+	allSlow := true
+	for l := range r.core.Running() {
+		allSlow = allSlow && l.HandedOutAt() <= slowSince
+		if oldest == nil || l.HandedOutAt() < oldest.HandedOutAt() {
+			oldest = leaseOf(l)
+		}
+	}
+	r.watchHandlersAt = now + slowHandlerAge.Microseconds()
 	if oldest == nil {
 		return
 	}
-	age := now.Sub(oldest.handedOutAt)
-	if age < slowHandlerAge {
-		r.watchHandlersAt = oldest.handedOutAt.Add(slowHandlerAge)
+	if oldest.HandedOutAt() > slowSince {
+		r.watchHandlersAt = oldest.HandedOutAt() + slowHandlerAge.Microseconds()
 		return
 	}
 
-	takesNoMore := allSlow && r.idleHandlers == 0
-	r.wg.Go(func() { r.warnOfSlowHandler(oldest, age, takesNoMore) }) // cannot race with wg.Wait: the caller counts in wg
-}
-
-// oldestRunningLocked returns the message whose handler has run longest, or nil, and whether all running handlers are
-// slow.
-func (r *receiver) oldestRunningLocked(now time.Time) (oldest *lease, allSlow bool) {
-	allSlow = true
-	for _, m := range r.members {
-		for _, s := range m.sessions {
-			for _, l := range s.leases {
-				if l.state != leaseHandedOut || !l.keptAlive() { // a lock is kept alive while the program works on it
-					continue
-				}
-				allSlow = allSlow && now.Sub(l.handedOutAt) >= slowHandlerAge
-				if oldest == nil || l.handedOutAt.Before(oldest.handedOutAt) {
-					oldest = l
-				}
-			}
-		}
-	}
-	return oldest, allSlow
+	age := micros(now - oldest.HandedOutAt())
+	takesNoMore := allSlow && !r.core.HasIdleHandler()
+	// This cannot race with wg.Wait, since wg counts the session that holds the lease.
+	r.wg.Go(func() { r.warnOfSlowHandler(oldest, age, takesNoMore) })
 }
 
 // warnOfSlowHandler logs a handler if it holds up other messages. takesNoMore says that the receiver stands still.
@@ -85,5 +71,5 @@ func (r *receiver) warnOfSlowHandler(l *lease, age time.Duration, takesNoMore bo
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.watchHandlersAt = r.q.c.running().Now().Add(hungWarningPeriod) // running is the clock of the client's timeouts
+	r.watchHandlersAt = r.now() + hungWarningPeriod.Microseconds()
 }

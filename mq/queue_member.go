@@ -15,8 +15,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/core/receive"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
@@ -25,7 +25,7 @@ import (
 // needs heartbeats, and a client may have thousands of idle receivers. So a steady member gives up its goroutine, and
 // the client sends renewals for it: short heartbeats that say "nothing has changed", many in one request.
 //
-//  1. run joins the group, and routes each assigned partition to the member's share session with its leader.
+//  1. run joins the group, and tells the core which partitions it has.
 //  2. Once the member has applied a whole response, run passes the member to renewals and returns.
 //  3. If a renewal is not granted, run starts again. When the receiver stops, the member leaves the group.
 
@@ -42,27 +42,25 @@ type shareMember struct {
 	agreementStamp uint64
 
 	// receiver.mu guards the remaining fields.
-	assigned        []share.Part
-	sessions        map[int32]*shareSession // by broker
-	orphans         map[leaseKey]*orphan    // locks to reclaim from a new leader; not nil while tendOrphans runs
-	ready           []*lease                // the fetched messages with their locks, oldest first
-	awaitingHandler int                     // leases that wait for a handler; ready also has some that have ended
-	started         time.Time
-	balance         share.Balance // shares the handlers between retries and new messages
-	topicRefused    bool          // the brokers refuse this priority, which the receiver has not asked for, so it is not fetched
-	routeErr        error         // why an assigned partition has no session
+	assigned     []share.Part
+	topicRefused bool  // the brokers refuse this priority, which the receiver has not asked for, so it is not fetched
+	routeErr     error // why an assigned partition has no session
 }
 
-func newShareMember(r *receiver, level int) *shareMember {
+// addMemberLocked adds the member for the next higher priority. The caller runs it.
+func (r *receiver) addMemberLocked() *shareMember {
 	var id [16]byte
 	_, _ = rand.Read(id[:])
 	c := r.q.c
+	priority := len(r.members)
 	// Heartbeats share the client's common connections of ProduceClass; only the sessions get a new class.
-	return &shareMember{
-		r: r, priority: level, topic: share.LevelTopic(r.q.cfg.Topic, level), id: base64.RawURLEncoding.EncodeToString(id[:]), class: c.pool.NewClass(),
-		coordinator: groupClient{c: c, group: r.q.cfg.Name, queue: true, class: transport.ProduceClass}, sessions: map[int32]*shareSession{}, started: time.Now(),
-		balance: share.Balance{Now: func() int64 { return time.Since(r.started).Microseconds() }},
+	m := &shareMember{
+		r: r, priority: priority, topic: share.LevelTopic(r.q.cfg.Topic, priority), id: base64.RawURLEncoding.EncodeToString(id[:]),
+		class: c.pool.NewClass(), coordinator: groupClient{c: c, group: r.q.cfg.Name, queue: true, class: transport.ProduceClass},
 	}
+	r.members = append(r.members, m)
+	r.core.AddMember(r.now())
+	return m
 }
 
 // configured reports whether the receiver has asked for the member's priority. A receiver also has members for the
@@ -87,9 +85,9 @@ func (m *shareMember) run() {
 			r.fail(fmt.Errorf("QueueConfig.Name: %w", err))
 			return
 		case !transport.Temporary(err):
-			r.mu.Lock()
+			r.lock()
 			m.failLocked(err)
-			r.mu.Unlock()
+			r.unlock()
 			return
 		}
 
@@ -165,7 +163,7 @@ func (m *shareMember) heartbeat(ctx context.Context) (interval time.Duration, er
 			return err
 		}
 		m.epoch = resp.MemberEpoch
-		interval = max(time.Duration(resp.HeartbeatIntervalMillis)*time.Millisecond, sessionTick) // at least 100 ms
+		interval = max(time.Duration(resp.HeartbeatIntervalMillis)*time.Millisecond, receiverTick) // at least 100 ms
 
 		a, hasAgreement := agreementOf(resp) // the combined configuration of all the queue's receivers
 		m.agreementStamp = a.Stamp
@@ -175,8 +173,8 @@ func (m *shareMember) heartbeat(ctx context.Context) (interval time.Duration, er
 			}
 		}
 
-		m.r.mu.Lock()
-		defer m.r.mu.Unlock()
+		m.r.lock()
+		defer m.r.unlock()
 		if resp.Assignment != nil {
 			m.assigned = nil
 			for _, t := range resp.Assignment.TopicPartitions {
@@ -188,58 +186,40 @@ func (m *shareMember) heartbeat(ctx context.Context) (interval time.Duration, er
 			m.routeLocked()
 		}
 		if len(m.assigned) == 0 { // Apache Kafka assigns a moment after the join
-			interval = min(interval, 2*sessionTick)
+			interval = min(interval, 2*receiverTick)
 		}
 		return nil
 	})
 	return interval, err
 }
 
-// routeLocked gives each assigned partition to the session with its leader.
+// routeLocked tells the core the leader of each assigned partition.
 func (m *shareMember) routeLocked() {
+	c := m.r.q.c
 	if m.r.ctx.Err() != nil {
 		return
 	}
-	view := m.r.q.c.cluster.View()
-	wanted := map[int32][]share.Part{}
 	if m.topicRefused {
 		m.assigned = nil
+	}
+	view := c.cluster.View()
+	topic := receive.Topic{Refused: m.topicRefused, Deleted: c.missing(m.topic)}
+	if t := view.Topics.Get(m.topic); t != nil && len(t.Partitions) > 0 {
+		topic.ID = t.ID
 	}
 
 	m.routeErr = nil
 	for _, p := range m.assigned {
-		leader, _, ok := view.Leader(m.topic, p.Index)
-		if !ok || view.Topics.Get(m.topic).ID != p.Topic {
+		leader, epoch, ok := view.Leader(m.topic, p.Index)
+		if !ok || topic.ID != p.Topic {
+			leader = receive.NoLeader
 			m.routeErr = fmt.Errorf("%s: %w", TopicPartition{m.topic, p.Index}, ErrLeaderNotAvailable)
-			m.r.q.c.cluster.RefreshSoon(m.topic)
-			continue
+			c.cluster.RefreshSoon(m.topic)
 		}
-		wanted[leader] = append(wanted[leader], p)
-		if m.sessions[leader] == nil {
-			m.sessions[leader] = newShareSession(m, leader)
-			m.r.sessionCount++
-			m.r.wg.Go(m.sessions[leader].run)
-		}
+		topic.Partitions = append(topic.Partitions, receive.Placement{Part: p, Leader: leader, LeaderEpoch: epoch})
 	}
-
-	for broker, s := range m.sessions {
-		s.assigned = wanted[broker]
-		wake.Up(s.wake)
-	}
-}
-
-// backlogWaitMax is how long lower priorities wait for a broker's response about a higher priority.
-const backlogWaitMax = time.Second
-
-// expectsMessagesLocked reports whether messages are likely to arrive: a broker has yet to respond, or its last fetch
-// was full.
-func (m *shareMember) expectsMessagesLocked() bool {
-	for _, s := range m.sessions {
-		if time.Since(s.backlogExpectedAt) < backlogWaitMax {
-			return true
-		}
-	}
-	return len(m.sessions) == 0 && time.Since(m.started) < backlogWaitMax
+	m.r.core.Route(m.r.now(), m.priority, topic)
+	m.r.applyEventsLocked() // starts the new sessions
 }
 
 // renewals sends the heartbeats of a client's steady members, as one request for each coordinator

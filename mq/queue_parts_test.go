@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq/internal/core/receive"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
@@ -94,14 +95,11 @@ func TestFetchBeyondTheBoundKeepsItsFirstMessages(t *testing.T) {
 		require.NoError(t, err)
 		client.unforwardedBytes.Add(1 << 30)
 		keptOn := func(vivarium bool) int {
-			s := &shareSession{r: &receiver{q: q, onVivarium: vivarium}}
-			result := new(fetchResult)
+			var leases []*receive.Lease
 			for range fetched {
-				result.leases = append(result.leases, new(lease))
+				leases = append(leases, &receive.Lease{Handle: new(lease)})
 			}
-			s.limitUnforwardedLocked(result)
-			require.Len(t, s.verdicts, fetched-len(result.leases), "the others are released")
-			return len(result.leases)
+			return fetched - (&receiver{q: q, onVivarium: vivarium}).admitUnforwarded(leases)
 		}
 
 		require.Equal(t, smallFetchBytes/(leaseBytes+sizeBound(nil, nil, nil)), keptOn(true))

@@ -12,22 +12,25 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/core/receive"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// A receiver is one call of Receive or Messages. It goes through these steps:
+// A receiver is one call of Receive or Messages. Its decisions are made by its core, in package internal/core/receive.
+// The files here give that core its handlers, connections and timers:
 //
-//  1. Queue.startReceiver stores the queue's settings, and starts a group member for each priority.
-//  2. The members' sessions fetch messages in the background. Each message comes as a lease, which tracks its lock.
-//  3. Handlers call next, which chooses a priority and hands out its oldest message.
-//  4. When Shutdown or Close begins, drain stops the receiver as soon as the handed-out messages are settled.
+//  1. Queue.startReceiver stores the queue's settings, and starts a group member for each priority (queue_member.go).
+//  2. The members' sessions fetch messages in the background (queue_session.go). Each message comes as a lease.
+//  3. Handlers call next, which hands out the message that the core chooses.
+//  4. When Shutdown or Close begins, the receiver stops as soon as the handed-out messages are settled.
 //  5. end waits for the last verdicts (acknowledgements) to be sent, and for the members to leave the group.
 //
 // It stops in stages, each of which is the end of a context:
 //
 //	context       ends                                             from then on
 //	q.untilDrain  when Shutdown or Close begins                    no message is fetched or handed out
-//	q.ctx         when the queue closes                            fail is called, without waiting for drain
+//	q.ctx         when the queue closes                            fail is called, without waiting for handlers
 //	r.ctx         with the caller's context, or in fail or end     running handlers are cancelled too
 //	r.netCtx      when end has finished waiting, or gives up       no request is sent
 
@@ -140,15 +143,43 @@ func (r *receiver) yieldMessages(yield func(*Message, error) bool) bool {
 			if !yield(l.beginYield(), nil) {
 				return false
 			}
-			r.mu.Lock()
-			l.bodyReturned = true // without QueueConfig.Credit, the lock is no longer renewed
-			r.mu.Unlock()
+			r.lock()
+			l.EndBody()
+			r.unlock()
 		}
 	}
 }
 
-// receiver is one call of Receive or Messages. It has a group member per priority, and each member has a session with
-// each broker that leads a partition. mu guards the mutable fields of all of these and of their leases.
+// ErrNoMessage is what Queue.Messages yields when QueueConfig.WaitMax has passed and the brokers have no message to
+// hand out. Messages may still be locked, delayed or waiting for a retry. The loop may continue. Queue.Cancel returns
+// it if there is nothing to cancel.
+var ErrNoMessage = errors.New("mq: the queue has no message ready")
+
+// Grant limits each receiver of this Queue to fetching and handing out total messages, counted from the receiver's
+// start. It is for a program that forwards messages, and learns only over time how many its peer accepts. The last call
+// applies, also to later receivers. Messages fetched beyond a lowered total are released within 200 ms, without using
+// up a delivery.
+//
+// Grant does not block. It fails only if QueueConfig.Credit is not set; that limit still applies.
+func (q *Queue) Grant(total int64) error {
+	if q.cfg.Credit == 0 {
+		return errors.New("mq: Grant needs QueueConfig.Credit")
+	}
+	q.grantedTotal.Store(max(total, 0))
+
+	q.mu.Lock()
+	receivers := q.mu.receivers
+	q.mu.Unlock()
+	for _, r := range receivers {
+		r.lock()
+		r.core.Grant(r.now(), q.grantedTotal.Load())
+		r.unlock()
+	}
+	return nil
+}
+
+// receiver is one call of Receive or Messages. mu guards its core, and the mutable fields of its members, sessions and
+// leases.
 type receiver struct {
 	q             *Queue
 	onVivarium    bool            // the brokers are vivarium's, not Apache Kafka's
@@ -157,36 +188,27 @@ type receiver struct {
 	members       []*shareMember  // by priority; guarded by mu
 	lastAgreement share.Agreement // the combined configuration of all receivers; belongs to the member of priority 0
 	callerCtx     context.Context
+	clientStarted time.Time // on the client's running clock
 
-	ctx, netCtx       context.Context
-	cancel, cancelNet context.CancelFunc
-	wg                sync.WaitGroup
-	verdictsEnded     chan struct{} // closed when no more verdicts come
-	endOnce           func() error  // returns the result of end to every caller
-	// These fields are set before verdictsEnded is closed. endedByCancel is false if the caller merely left the
-	// loop of Messages. handlersAbandoned is true if handlers are still running.
-	endedByCancel, handlersAbandoned  bool
-	topicRedeclarer, letterRedeclarer redeclarer // declare the queue's topics and its dead-letter topic again
+	ctx, netCtx                       context.Context
+	cancel, cancelNet                 context.CancelFunc
+	wg                                sync.WaitGroup
+	verdictsEnded                     chan struct{} // closed when no more verdicts come
+	endOnce                           func() error  // returns the result of end to every caller
+	handlersAbandoned                 bool          // set before end if handlers are still running
+	topicRedeclarer, letterRedeclarer redeclarer    // declare the queue's topics and its dead-letter topic again
 
-	mu            sync.Mutex
-	wakeHandlers  sync.Cond
-	err           error
-	unsettledErrs []error     // for the loop of Messages: locks that expired without a Settle
-	priorityTurns share.Turns // counts the priorities' past turns, to choose the next
-	clock         brokerClock // the brokers' time
-	// handlersStalled is set when fetched messages were released because no handler took them. Fetching stops until a
-	// handler asks for a message.
-	handlersStalled bool
-	idleHandlers    int   // goroutines that wait for a message
-	handedOut       int   // leases in leaseHandedOut
-	handedOutTotal  int64 // since the start; Queue.Grant limits it
-	sessionCount    int
-	fetchCount      int        // of all sessions; it gives each fetch its number
-	emptyCheck      emptyCheck // finds out for QueueConfig.WaitMax whether the queue is empty
-	pace            share.Pace // measures the handlers' speed, to size the prefetch
-	started         time.Time  // the origin of pace's clock
-	failureWarnedAt time.Time  // when a handler's failure was last logged as a warning
-	watchHandlersAt time.Time  // when to look for hung handlers next
+	mu              sync.Mutex
+	core            *receive.Receiver // nil until start
+	wakeHandlers    sync.Cond
+	ticker, alarm   *time.Timer // call tick and wakeHandlersLater
+	ticking         bool        // ticker runs
+	routedView      *transport.View
+	err             error
+	unsettledErrs   []error     // for the loop of Messages: locks that expired without a Settle
+	clock           brokerClock // the brokers' time
+	failureWarnedAt time.Time   // when a handler's failure was last logged as a warning
+	watchHandlersAt int64       // when to look for hung handlers next
 }
 
 // startReceiver starts a receiver for the given number of handler goroutines. It returns nil, nil if ctx has ended.
@@ -200,7 +222,7 @@ func (q *Queue) startReceiver(ctx context.Context, handlers int) (*receiver, err
 
 	q.wg.Add(1)
 	q.mu.Unlock()
-	r := newReceiver(ctx, q, handlers)
+	r := newReceiver(ctx, q)
 
 	unhookDrain := context.AfterFunc(q.untilDrain, func() { r.fail(ErrClosed) }) // no handler runs yet
 	configs, limits, err := q.enroll(r.ctx)                                      // creates the topics, and stores the queue's settings
@@ -214,14 +236,14 @@ func (q *Queue) startReceiver(ctx context.Context, handlers int) (*receiver, err
 	if configs[share.KeyPaused].Value == "true" {
 		q.warnOfPause()
 	}
-	r.start(configs, limits)
+	r.start(handlers, configs, limits)
 	return r, nil
 }
 
 // newReceiver returns a receiver that has no members yet. The caller has added it to q.wg, and must call endOnce.
-func newReceiver(ctx context.Context, q *Queue, handlers int) *receiver {
+func newReceiver(ctx context.Context, q *Queue) *receiver {
 	running := q.c.loops.begin(ctx, "receiving from queue "+q.cfg.Name) // registers the receiver for the client's Shutdown
-	r := &receiver{q: q, callerCtx: ctx, verdictsEnded: make(chan struct{}), pace: share.Pace{Handlers: handlers}, started: time.Now()}
+	r := &receiver{q: q, callerCtx: ctx, verdictsEnded: make(chan struct{}), clientStarted: q.c.running().Now().Add(-time.Since(q.c.started))}
 	r.wakeHandlers.L = &r.mu
 	r.ctx, r.cancel = context.WithCancel(running.handlerCtx)
 	r.netCtx, r.cancelNet = context.WithCancel(q.c.ctx)
@@ -245,7 +267,7 @@ func newReceiver(ctx context.Context, q *Queue, handlers int) *receiver {
 }
 
 // start joins the share group, whose stored settings and limits it is given.
-func (r *receiver) start(configs configsByName, limits share.Limits) {
+func (r *receiver) start(handlers int, configs configsByName, limits share.Limits) {
 	q := r.q
 	r.onVivarium = configs.vivarium()
 	r.lastAgreement.Limits = limits
@@ -253,158 +275,104 @@ func (r *receiver) start(configs configsByName, limits share.Limits) {
 	supported, _ := q.cfg.supportedBy(configs)
 	r.hasLetters = supported.DeadLetters != ""
 	r.noteDeliveriesMax(configs.deliveriesMax())
-	r.reportBusyLocked() // tells r.pace how many handlers are busy; no other goroutine uses it yet, so no lock
-	for level := range q.topics {
-		r.members = append(r.members, newShareMember(r, level))
-	}
 
+	r.mu.Lock()
+	r.core = receive.New(r.now(), r.coreConfig(handlers))
+	r.ticker = stoppedTimer(r.tick)
+	r.alarm = stoppedTimer(r.wakeHandlersLater)
+	for range q.topics {
+		r.addMemberLocked()
+	}
+	members := r.members
 	q.mu.Lock()
 	q.mu.receivers = append(slices.Clip(q.mu.receivers), r)
 	q.mu.Unlock()
+	r.core.Grant(r.now(), q.grantedTotal.Load())
+	r.unlock()
+
 	q.c.cluster.Track(r.ctx, withoutCreating, r.metadataChanged, q.topics...) // calls back when their metadata changes
 	if view := q.c.cluster.View(); slices.ContainsFunc(q.topics, func(name string) bool { return view.Topics.Get(name) == nil }) {
 		q.c.cluster.RefreshSoon(q.topics...)
 	}
 
-	for _, m := range r.members {
+	for _, m := range members {
 		r.wg.Go(m.run)
 	}
-	r.scheduleDrain()
+	r.watchStop()
+}
+
+func (r *receiver) coreConfig(handlers int) receive.Config {
+	cfg := &r.q.cfg
+	waitMax := cfg.WaitMax.Microseconds()
+	if waitMax == 0 {
+		waitMax = int64(cmp.Compare(cfg.WaitMax, 0)) // less than a microsecond is still a limit
+	}
+	return receive.Config{
+		Handlers: handlers, Concurrency: cfg.Concurrency, InFlightMax: cfg.InFlightMax, Credit: cfg.Credit, WaitMax: waitMax,
+		StrictPriorities: cfg.StrictPriorities, DurableLocks: cfg.DurableLocks, IgnoreSuspects: cfg.IgnoreSuspects,
+		JobQueue: cfg.jobQueue, OnlyForwards: cfg.onlyForwards(), OnVivarium: r.onVivarium, LastTry: &r.q.c.lastTry,
+	}
+}
+
+func (r *receiver) wakeHandlersLater() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.wakeHandlers.Broadcast()
+}
+
+// watchStop tells the core at once when the queue begins to drain, and when the receiver's context ends.
+func (r *receiver) watchStop() {
+	tell := func() {
+		r.lock()
+		defer r.unlock()
+	}
+	unhook := context.AfterFunc(r.q.untilDrain, tell)
+	r.wg.Add(1)
+	context.AfterFunc(r.ctx, func() {
+		defer r.wg.Done()
+		unhook()
+		tell()
+	})
 }
 
 // next waits for a message, for ErrNoMessage, or for the error about one that was left unsettled. It returns nil, nil
 // after a stop. previous is the message that the caller has just finished, or nil.
 func (r *receiver) next(previous *lease) (*lease, error) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	defer r.endEmptyCheckLocked()
-	r.pace.Done += btoi(previous != nil)
-	for !r.stopped() {
-		if len(r.unsettledErrs) > 0 {
+	now := r.now()
+	r.lock()
+	defer r.unlock()
+	defer r.core.EndEmptyCheck()
+	if previous != nil {
+		r.core.HandlerReturned()
+	}
+
+	for {
+		if len(r.unsettledErrs) > 0 && !r.stopped() {
 			err := r.unsettledErrs[0]
 			r.unsettledErrs = r.unsettledErrs[1:]
 			return nil, err
 		}
-		if r.handlersStalled { // a handler is free, so fetching resumes
-			r.handlersStalled = false
-			r.routeLocked() // wakes the sessions
-		}
 
-		if r.atUnsettledLimitLocked() {
-			r.wakeHandlers.Wait()
+		next, wait := r.core.Next(now)
+		if next != nil {
+			if l := leaseOf(next); l.beginLocked() {
+				return l, nil
+			}
 			continue
 		}
-		m := r.nextMemberLocked()
-		if m == nil {
-			if queueEmpty := r.advanceEmptyCheckLocked(); queueEmpty {
-				return nil, ErrNoMessage
-			}
-			r.waitLocked()
-			continue
+		switch wait {
+		case receive.Stopped:
+			return nil, nil
+		case receive.QueueEmpty:
+			return nil, ErrNoMessage
 		}
-
-		l := m.ready[0]
-		m.ready[0] = nil
-		m.ready = m.ready[1:]
-		if l.handOutLocked() { // false if, for example, the lock has expired since the fetch
-			r.handedOutTotal++
-			return l, nil
-		}
-	}
-	return nil, nil
-}
-
-// waitLocked waits as an idle handler, for which the sessions may fetch.
-func (r *receiver) waitLocked() {
-	r.idleHandlers++
-	r.reportBusyLocked()
-	for _, m := range r.members {
-		for _, s := range m.sessions {
-			s.pausedForBusyHandlers = false
-			if s.pendingFetch == nil {
-				s.sendLocked()
-			}
-		}
-	}
-	r.wakeHandlers.Wait()
-	r.idleHandlers--
-	r.reportBusyLocked()
-}
-
-// nextMemberLocked returns the member whose message is next, or nil if none is ready or a higher priority is expected.
-func (r *receiver) nextMemberLocked() *shareMember {
-	// One bit for each priority, from the lowest up: it has a fetched message, or is likely to get one soon.
-	var ready, expected uint
-	for level, m := range r.members {
-		if len(m.ready) > 0 {
-			ready |= 1 << level
-		} else if len(r.members) > 1 && m.awaitsResponseLocked() { // choosing now could cost this priority its turn
-			return nil
-		} else if ready != 0 && m.expectsMessagesLocked() { // only a priority above a ready one is worth waiting for
-			expected |= 1 << level
-		}
-	}
-
-	if r.q.cfg.StrictPriorities {
-		r.priorityTurns = share.Turns{} // without a count of past turns, the highest priority always wins
-	}
-	if level, ok := r.priorityTurns.Next(ready, expected); ok {
-		return r.members[level]
-	}
-	return nil
-}
-
-// scheduleDrain arranges for one call of drain, when the queue begins to drain or the receiver ends.
-func (r *receiver) scheduleDrain() {
-	r.wg.Add(1)
-	drain := sync.OnceFunc(func() {
-		defer r.wg.Done()
-		r.drain()
-	})
-	unhook := context.AfterFunc(r.q.untilDrain, drain)
-	context.AfterFunc(r.ctx, func() {
-		unhook()
-		drain()
-	})
-}
-
-// drain polls until r.ctx ends, and ends it once the handed-out messages are settled. Each pass wakes the sessions and
-// the handlers, so that they notice the stop. If r.ctx has ended already, that wake-up is all that drain does.
-func (r *receiver) drain() {
-	for {
-		r.mu.Lock()
-		r.wakeIdleSessionsLocked()
-		r.wakeHandlers.Broadcast()
-		// A verdict "awaits confirmation" if it could still be resent to a new leader, which needs a running receiver.
-		drained := r.handedOut == 0 && !r.settleWaitsLocked() && !r.awaitsConfirmationLocked()
-		if drained {
-			r.failLocked(ErrClosed) // ends r.ctx, and so this loop
-		}
-		r.mu.Unlock()
-		if retry.Sleep(r.ctx, sessionTick) != nil {
-			return
-		}
+		now = r.waitLocked(wait == receive.WaitIdle)
 	}
 }
 
-// settleWaitsLocked reports whether a call of Settle waits for a broker.
-func (r *receiver) settleWaitsLocked() bool {
-	for _, m := range r.members {
-		for _, s := range m.sessions {
-			inFlight := (s.pendingFetch != nil && settleWaitsFor(s.pendingFetch.verdicts)) || (s.pendingAck != nil && settleWaitsFor(s.pendingAck.verdicts))
-			if settleWaitsFor(s.verdicts) || inFlight {
-				return true
-			}
-		}
-	}
-	return false
-}
-
-// loseVerdict fails a verdict that no broker has confirmed. A running Client.Shutdown reports that a finished message
-// may come again. cause may be nil.
-func (r *receiver) loseVerdict(v *verdict, cause error) {
-	v.finish(oneLine(ErrLockLost, cause))
-	if r.q.c.stopping() && (v.kind == share.Accept || v.kind == share.Reject) {
+// noteLostVerdict makes a running Client.Shutdown report that a finished message may come again.
+func (r *receiver) noteLostVerdict(kind int8) {
+	if r.q.c.stopping() && (kind == share.Accept || kind == share.Reject) {
 		r.q.verdictsLost.Store(true)
 	}
 }
@@ -435,14 +403,25 @@ func (r *receiver) failLocked(err error) {
 
 // end waits while the sessions send their last verdicts and the members leave the group.
 func (r *receiver) end() error {
+	defer r.cancelNet()
+	if r.core == nil { // fail has kept it from starting
+		return r.err
+	}
 	if r.q.untilDrain.Err() != nil {
-		r.awaitConfirmations() // of verdicts, as in drain
+		r.awaitConfirmations()
 		r.fail(ErrClosed)
 	}
-	r.endedByCancel = r.handlersCancelled()
-	r.mu.Lock()
+
+	cutShort := r.handlersCancelled() // false if the caller has merely left the loop of Messages
+	r.lock()
 	r.cancel() // after this no session starts and no error is recorded
-	r.mu.Unlock()
+	if r.handlersAbandoned {
+		for l := range r.core.Running() {
+			leaseOf(l).logInterrupted()
+		}
+	}
+	r.core.Close(receive.Ending{CutShort: cutShort, StillRunning: r.handlersAbandoned})
+	r.unlock()
 
 	close(r.verdictsEnded)
 	for _, m := range r.members {
@@ -453,14 +432,28 @@ func (r *receiver) end() error {
 		timeout = max(timeout, r.q.c.cfg.RequestTimeout)
 	}
 	defer r.q.c.running().AfterFunc(timeout, r.cancelNet).Stop() // bounds the wait below; running is the client's clock
-
 	r.wg.Wait()
-	r.cancelNet()
 
+	r.ticker.Stop()
+	r.alarm.Stop()
 	for _, m := range r.members {
 		r.q.c.pool.CloseClass(m.class) // the member's connections
 	}
 	return r.err
+}
+
+// awaitConfirmations waits up to closeTimeout for the last verdicts of a Shutdown to reach their leaders. It runs
+// before the receiver ends, since afterwards no session with a new leader is opened.
+func (r *receiver) awaitConfirmations() {
+	const pause = 5 * time.Millisecond
+	for range closeTimeout / pause {
+		r.lock()
+		waits := r.core.AwaitsConfirmation()
+		r.unlock()
+		if !waits || retry.Sleep(r.ctx, pause) != nil {
+			return
+		}
+	}
 }
 
 // declareLettersAgain declares the topic of dead letters again, in the background.
@@ -474,13 +467,14 @@ func (r *receiver) metadataChanged() {
 	if r.q.c.missing(r.q.topics...) {
 		r.topicRedeclarer.start(r.ctx, r.q.c, r.q.topics, r.q.createTopics)
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	r.lock()
+	defer r.unlock()
 	r.routeLocked()
 }
 
-// routeLocked assigns partitions to all sessions and wakes them.
+// routeLocked tells the core where all partitions are.
 func (r *receiver) routeLocked() {
+	r.routedView = r.q.c.cluster.View()
 	for _, m := range r.members {
 		m.routeLocked()
 	}

@@ -358,19 +358,15 @@ func TestQueueHandlerTimeout(t *testing.T) {
 }
 
 func TestQueuePostpone(t *testing.T) {
-	for _, released := range []bool{false, true} {
-		harness.WithQueues(t, 1, func(t *harness.QueueTest) {
-			q := t.Queue(mq.QueueConfig{DeliveriesMax: 1})
-			require.NoError(t, q.Send(t.Ctx, harness.Numbered(1)...))
-			got := t.Receive(q, 3*harness.LockDuration+time.Second, func(_ context.Context, m *mq.Message) error {
-				sentNotices := m.SwapSendsNotices(!released) // as with a broker of an earlier release
-				require.True(t, sentNotices || released)
-				return mq.Postpone(harness.LockDuration)
-			})
-			require.Equal(t, strings.Fields("0/1 0/1 0/1 0/1"), got)
-			require.Len(t, t.Receive(q, time.Second, nil), harness.Btoi(released), "a broker's wait outlasts the receiver")
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		q := t.Queue(mq.QueueConfig{DeliveriesMax: 1})
+		require.NoError(t, q.Send(t.Ctx, harness.Numbered(1)...))
+		got := t.Receive(q, 3*harness.LockDuration+time.Second, func(context.Context, *mq.Message) error {
+			return mq.Postpone(harness.LockDuration)
 		})
-	}
+		require.Equal(t, strings.Fields("0/1 0/1 0/1 0/1"), got)
+		require.Empty(t, t.Receive(q, time.Second, nil), "a broker's wait outlasts the receiver")
+	})
 }
 
 func TestQueueDeliverAt(t *testing.T) {

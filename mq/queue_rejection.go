@@ -9,6 +9,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/core/receive"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
@@ -20,18 +21,18 @@ import (
 //  2. The requester's inbox records it (noteRejection), and asks the cluster which queues have receivers.
 //  3. The request fails if each of those queues has rejected it or filters it out (failIfAllRejected).
 
-// sendRejection tells the requester that its request, the locked message l, is given up by the receiver's verdict v. If
+// sendRejection tells the requester that its request, the locked message l, is given up by the outcome o. If
 // that fails, the requester waits until its context ends. Only the verdict Reject discloses the handler's error.
-func (l *lease) sendRejection(v *verdict) {
-	r := l.member.r
+func (l *lease) sendRejection(o *receive.Outcome) {
+	r := l.session.r
 	reason := "its last delivery has failed"
-	if v.kind == share.Reject {
-		reason = v.Reason
+	if o.Kind == share.Reject {
+		reason = o.Reason
 	}
 	r.mu.Lock()
-	holdsLock := l.state == leaseHandedOut // otherwise the verdict has no effect
+	holdsLock := l.HandedOut() // otherwise the verdict has no effect
 	r.mu.Unlock()
-	record, err := l.message.replyRecord(l.member.topic, &Message{Key: []byte(r.q.cfg.Name), Value: []byte(reason)})
+	record, err := l.message.replyRecord(l.session.member.topic, &Message{Key: []byte(r.q.cfg.Name), Value: []byte(reason)})
 	if !holdsLock || err != nil {
 		return
 	}

@@ -98,10 +98,10 @@ func (m *Message) Reply(ctx context.Context, reply *Message) (err error) {
 		return errNotReceived
 	}
 
-	q := m.lease.member.r.q
+	q := m.lease.session.r.q
 	reply, call := q.c.beginSendMessage(ctx, OperationReply, m.Topic, reply)
 	defer func() { call.end(err) }()
-	r, err := m.replyRecord(m.lease.member.topic, reply)
+	r, err := m.replyRecord(m.lease.session.member.topic, reply)
 	if err != nil {
 		return q.failed("reply in", err)
 	}

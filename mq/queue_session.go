@@ -3,99 +3,66 @@ package mq
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
-	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/receive"
 )
 
-// A receiver (one call of Receive or Messages) has a share session (KIP-932) with each broker that it fetches from, for
-// each priority. The session fetches messages, tracks the broker's lock on each message in a lease, and sends the
-// handlers' verdicts: accept, release or reject.
-//
-// This file has the session's state, and the goroutine that keeps the session connected:
-//
-//  1. serve opens a link: a connection, or a part of one that several sessions share.
-//  2. After each event, sendLocked sends the requests that are due (queue_session_send.go). The connection's reader
-//     applies the responses (queue_session_response.go).
-//  3. Ten times a second, tick renews or expires locks.
-//  4. After a failure, client and broker may disagree on which locks the session holds. So run resets the session and
-//     returns to step 1. The new session asks for the old locks again (queue_reclaim.go).
-//  5. When the receiver stops, sendLocked releases the held messages and closes the session.
-
-// sessionTick is how often a session checks its locks.
-const sessionTick = 100 * time.Millisecond
-
-// shareSession is a group member's session with one broker.
+// shareSession keeps a receive.Session connected, sends its requests, and passes it the responses.
 type shareSession struct {
 	r      *receiver
 	member *shareMember
-	broker int32
+	core   *receive.Session
 	wake   chan struct{} // makes the session's goroutine call sendLocked
 
-	// receiver.mu guards all further fields.
-
-	// The state of the session's goroutine:
+	// receiver.mu guards the other fields.
 	conn              *transport.Link // nil while the session is disconnected
-	disconnectErr     error           // why conn became nil; nil after an orderly close
-	closing           bool            // the receiver has stopped, so the session is to be closed
-	ticker            *time.Ticker
-	ticking           bool          // false while the session is idle, so that thousands of idle sessions cost no wakeups
+	encoder           receive.Encoder
+	disconnectErr     error         // why conn became nil; nil after an orderly close
+	wasEstablished    bool          // the last connection got beyond its first request
 	sessionFailures   retry.Lasting // for how long the session has been failing, for the log
 	partitionFailures retry.Lasting // likewise for its partitions
-
-	// The session's work:
-	assigned        []share.Part        // the partitions to fetch from, sorted
-	leases          map[leaseKey]*lease // the messages that the broker has locked for the session
-	awaitingHandler int                 // how many leases wait for a handler
-	backingOff      int                 // how many leases wait for a retry
-	verdicts        []verdict           // not sent yet
-
-	// What the broker has reported:
-	sendsNotices bool // its responses describe the queue's state; those of Kafka and earlier releases do not
-	lockDuration time.Duration
-	clock        brokerClock // its time, by which messages expire
-	supply       supply      // whether it has new messages and retries (queue_fairness.go)
-
-	sessionRequests // what has been sent (queue_session_send.go)
-	fetchPacing     // when to fetch (queue_prefetch.go)
-	verdictBatching // when to send verdicts (queue_verdict_batching.go)
-	lastTryState    // whether to fetch a suspect's last try (queue_last_try.go)
+	clock             brokerClock   // the broker's time, by which messages expire
 }
 
-func newShareSession(m *shareMember, broker int32) *shareSession {
-	s := &shareSession{r: m.r, member: m, broker: broker, wake: make(chan struct{}, 1), leases: map[leaseKey]*lease{}}
-	s.backlogExpectedAt = time.Now() // until the first response, the broker may have messages
-	return s
+func (s *shareSession) String() string { return fmt.Sprint("broker ", s.core.Broker) }
+
+func sessionOf(core *receive.Session) *shareSession { return core.Handle.(*shareSession) }
+
+func (r *receiver) startSessionLocked(core *receive.Session) {
+	s := &shareSession{r: r, member: r.members[core.Priority], core: core, wake: make(chan struct{}, 1)}
+	core.Handle = s
+	r.wg.Go(s.run)
 }
 
-// run opens the session again whenever it fails, until the receiver stops or no longer needs the broker.
+// run connects again whenever the session fails, until the receiver stops or no longer needs the broker.
 func (s *shareSession) run() {
 	client := s.r.q.c
 	for failures := 1; ; failures++ {
-		addr := client.cluster.View().Brokers[s.broker]
+		addr := client.cluster.View().Brokers[s.core.Broker]
 		err := s.serve(addr)
 
-		s.r.mu.Lock()
-		wasEstablished := s.epoch > 1 // the session got beyond its first request
-		s.resetLocked(err)
-		removed := s.removeIfUnassignedLocked()
-		if removed || err == nil {
-			s.r.mu.Unlock()
+		s.r.lock()
+		s.core.Disconnect(s.r.now(), err) // serve has not, if it could not connect
+		if s.wasEstablished {
+			failures = 1
+			s.wasEstablished = false
+		}
+		ended := s.core.RemoveIfUnassigned() || err == nil
+		if !ended {
+			s.logFailureLocked(err)
+		}
+		s.r.unlock()
+		if ended {
 			return
 		}
-		s.logFailureLocked(err)
-		s.r.mu.Unlock()
 
 		client.cluster.RefreshAvoiding(addr) // refreshes the metadata, preferably from another broker
 		if !transport.Temporary(err) {
 			s.r.fail(err)
-		}
-		if wasEstablished {
-			failures = 1
 		}
 		if client.sleep(s.r.ctx, client.backoff(failures)) != nil {
 			return
@@ -103,177 +70,203 @@ func (s *shareSession) run() {
 	}
 }
 
-// removeIfUnassignedLocked removes the session from its member if the broker leads none of the member's partitions.
-func (s *shareSession) removeIfUnassignedLocked() (removed bool) {
-	if len(s.assigned) > 0 {
-		return false
-	}
-	delete(s.member.sessions, s.broker)
-	s.r.sessionCount--
-	return true
-}
-
 // logFailureLocked logs why the session has failed, if its failures have gone on for long.
 func (s *shareSession) logFailureLocked(err error) {
 	if !errors.Is(err, ErrShareSessionLimitReached) {
-		s.r.logIfPersistent(&s.sessionFailures, fmt.Errorf("broker %d: %w", s.broker, err))
+		s.r.logIfPersistent(&s.sessionFailures, fmt.Errorf("%s: %w", s, err))
 		return
 	}
 	if lasted, report := s.sessionFailures.Failed(time.Now()); report {
 		s.r.q.c.alerts.Warn("a receiver waits, because a broker has reached group.share.max.share.sessions",
-			"queue", s.r.q.cfg.Name, "broker", s.broker, "for", lasted,
+			"queue", s.r.q.cfg.Name, "broker", s.core.Broker, "for", lasted,
 			"cure", "raise that setting, or run fewer receivers")
 	}
 }
 
-// resetLocked prepares a disconnected session for being opened anew. Its leases and unconfirmed verdicts become
-// orphans, which the member keeps until a session has reclaimed their locks.
-func (s *shareSession) resetLocked(cause error) {
-	allLocks := func(share.Part, share.Lock) bool { return true }
-	s.orphanSentAndUnsentLocked(allLocks, cause)
-
-	s.epoch = openingEpoch
-	s.pendingFetch = nil
-	s.pendingAck = nil
-	s.partitionsAtBroker = nil
-	s.backlogExpectedAt = time.Time{}
-	s.mode = share.Plain // as in the broker's new session
-	s.forgetLastTryLocked()
-}
-
-// serve runs the session on one link, and returns nil after an orderly close. It closes the link, which makes the
-// broker release or reserve the remaining locks.
+// serve runs the session on one link: a connection, or a part of one that several sessions share. It returns nil after
+// an orderly close. It closes the link, which makes the broker release or reserve the remaining locks.
 func (s *shareSession) serve(addr string) (err error) {
-	client := s.r.q.c
-	if _, known := client.cluster.View().Brokers[s.broker]; !known {
+	r, client := s.r, s.r.q.c
+	if _, known := client.cluster.View().Brokers[s.core.Broker]; !known {
 		return ErrBrokerNotAvailable
 	}
-	conn, err := client.pool.Link(s.r.ctx, addr, s.member.class)
+	conn, err := client.pool.Link(r.ctx, addr, s.member.class)
 	if err != nil {
 		return err
 	}
 	defer func() {
 		failed := err != nil
-		conn.Close(s.r.q.cfg.Name, s.member.id, failed)
+		conn.Close(r.q.cfg.Name, s.member.id, failed)
 	}()
 
-	s.r.mu.Lock()
-	defer s.r.mu.Unlock()
+	r.lock()
+	defer r.unlock()
 	s.conn = conn
-	s.disconnectErr = nil
-	s.sendsNotices = false
-	s.ticker = time.NewTicker(sessionTick)
-	defer s.ticker.Stop()
-	s.ticking = true
-
-	for {
-		s.sendLocked()
-		if s.conn == nil {
-			return s.disconnectErr
-		}
-		s.awaitEventLocked()
+	s.encoder = receive.Encoder{
+		Group: r.q.cfg.Name, Member: s.member.id, OnVivarium: r.onVivarium,
+		ReceiverConfig: r.q.encodedReceiverConfig(), WantsReclaims: r.wantsReclaimableLocks(),
 	}
+	s.core.Connect(conn.Shared())
+
+	for s.sendLocked(); s.conn != nil; s.sendLocked() {
+		r.unlock()
+		select {
+		case <-s.wake:
+			r.lock()
+		case <-r.netCtx.Done(): // the receiver no longer waits for an orderly close
+			r.lock()
+			s.disconnectLocked(ErrClosed)
+		}
+	}
+	return s.disconnectErr
 }
 
-// awaitEventLocked waits for a wakeup, a tick or the receiver's stop, and applies that event. It releases the mutex
-// while it waits.
-func (s *shareSession) awaitEventLocked() {
-	conn := s.conn
-	closing := s.closing
-	stopSignal := s.r.verdictsEnded // closed when the stopping receiver has no more verdicts to give
-	if closing {
-		stopSignal = nil // the closed channel would end every wait at once
-	}
-
-	s.r.mu.Unlock()
-	var err error
-	select {
-	case <-s.wake:
-	case <-s.ticker.C:
-		s.tick()
-		err = conn.Err()
-	case <-stopSignal:
-		closing = true
-	case <-s.r.netCtx.Done(): // the receiver no longer waits for an orderly close
-		err = ErrClosed
-	}
-	s.r.mu.Lock()
-
-	s.closing = closing
-	if err != nil {
-		s.disconnectLocked(err)
-	}
+// wantsReclaimableLocks reports whether the receiver asks for locks that it can reclaim. It does not in two cases:
+//
+//   - The queue has IgnoreSuspects, which is for receivers that only pass messages on.
+//   - The client embeds the cluster's only broker. Both end together, so after a restart the broker would reserve
+//     messages for a receiver that no longer exists.
+func (r *receiver) wantsReclaimableLocks() bool {
+	endsWithBroker := r.q.c.embedded != nil && len(r.q.c.cluster.View().Brokers) == 1
+	return !r.q.cfg.IgnoreSuspects && !endsWithBroker
 }
 
 // disconnectLocked makes serve return err.
 func (s *shareSession) disconnectLocked(err error) {
-	if s.conn != nil {
-		s.conn = nil
-		s.disconnectErr = err
-		wake.Up(s.wake)
+	if s.conn == nil {
+		return
+	}
+	s.conn = nil
+	s.disconnectErr = err
+	s.wasEstablished = s.core.Established()
+	s.core.Disconnect(s.r.now(), err)
+	wake.Up(s.wake)
+}
+
+// sendLocked sends the requests that are due. It does not block, so any goroutine may call it.
+func (s *shareSession) sendLocked() {
+	now := s.r.now()
+	for req := s.core.NextRequest(now); req != nil; req = s.core.NextRequest(now) {
+		if err := s.startCallLocked(req); err != nil {
+			s.disconnectLocked(err)
+		}
+	}
+	if s.core.Closed() {
+		s.disconnectLocked(nil)
 	}
 }
 
-// idleLocked reports whether the session only waits for its long poll, so that a tick would find nothing to do.
-func (s *shareSession) idleLocked() bool {
-	longPolling := s.pendingFetch != nil && s.pendingFetch.wait == idleLongPollWait && !s.pendingFetch.interrupted
-	// Messages of other sessions count too: those that are ready for a handler, and those handed out to one.
-	hasWork := s.pendingAck != nil || len(s.leases)+len(s.member.ready)+s.r.handedOut != 0
-	needsTick := s.fetchingPausedLocked() || s.hasLastTry
-	return longPolling && !hasWork && !needsTick
+// shareCall is a request in flight.
+type shareCall struct {
+	s            *shareSession
+	conn         *transport.Link
+	req          *receive.Request
+	key, version int16
 }
 
-// resumeTickerLocked starts the ticker when the session has work again. The first tick without work stops it.
-func (s *shareSession) resumeTickerLocked() {
-	if !s.ticking && !s.idleLocked() {
-		s.ticking = true
-		s.ticker.Reset(sessionTick)
+func (s *shareSession) startCallLocked(req *receive.Request) error {
+	msg := s.encoder.Encode(req)
+	if err := s.conn.SetVersion(msg); err != nil {
+		return err
 	}
+	call := &shareCall{s: s, conn: s.conn, req: req, key: msg.Key(), version: msg.GetVersion()}
+	return s.conn.SendNow(msg, micros(max(req.Wait, receive.LongPollWait)), call.handleResponse)
 }
 
-// wakeIdleSessionsLocked wakes the sessions whose tickers have stopped.
-func (r *receiver) wakeIdleSessionsLocked() {
-	for _, m := range r.members {
-		for _, s := range m.sessions {
-			if !s.ticking {
-				wake.Up(s.wake)
-			}
+// handleResponse runs on the connection's reading goroutine. It decodes the records before it takes the mutex.
+func (call *shareCall) handleResponse(body []byte, err error) {
+	var resp shareResponse
+	if err == nil {
+		err = call.decode(&resp, body)
+	}
+
+	s := call.s
+	s.r.lock()
+	defer s.r.unlock()
+	if s.conn != call.conn { // the session has given up that connection
+		return
+	}
+	if err == nil {
+		err = s.applyLocked(call.req, &resp)
+	}
+	if err != nil {
+		s.disconnectLocked(err)
+	}
+	s.sendLocked()
+}
+
+func (s *shareSession) applyLocked(req *receive.Request, resp *shareResponse) error {
+	r := s.r
+	r.noteDeliveriesMax(int(resp.Notice.DeliveriesMax))
+	if resp.Notice.NoLetterTopic {
+		r.declareLettersAgain()
+	}
+	if resp.clock.brokerMillis != 0 {
+		s.clock = resp.clock
+	}
+	if len(resp.Leases)+len(resp.Skipped) > 0 {
+		s.conn.NoteRecordsFetched()
+	}
+	resp.Overflow = r.admitUnforwarded(resp.Leases)
+
+	fatal := s.core.Apply(r.now(), req, &resp.Response)
+	s.partitionsFailedLocked(resp.VerdictErrs)
+	if fatal != nil {
+		return fmt.Errorf("%w: %s", ErrLockLost, fatal.Err.Error())
+	}
+	if req.Records > 0 { // a fetch that succeeds resets the timers by which lasting failures are logged
+		s.sessionFailures = retry.Lasting{}
+		if len(resp.FetchErrs)+len(resp.VerdictErrs) == 0 && !s.core.ExpectsBacklog() { // the broker has tried every partition
+			s.partitionFailures = retry.Lasting{}
+		}
+		s.partitionsFailedLocked(resp.FetchErrs)
+	}
+	return nil
+}
+
+// partitionsFailedLocked logs errors that last, and refreshes the metadata.
+func (s *shareSession) partitionsFailedLocked(errs []receive.PartError) {
+	for _, e := range errs {
+		err := fmt.Errorf("%s: %w", TopicPartition{s.member.topic, e.Index}, e.Err)
+		s.r.logIfPersistent(&s.partitionFailures, err)
+		s.r.q.c.cluster.RefreshSoon(s.member.topic)
+		if errors.Is(err, ErrTopicAuthorizationFailed) || errors.Is(err, ErrCorruptMessage) {
+			s.member.failLocked(err)
 		}
 	}
 }
 
-// tick does the session's periodic work. It renews or expires locks, releases the fetched messages that no handler will
-// take soon, and lets paused fetching resume.
-func (s *shareSession) tick() {
-	s.r.mu.Lock()
-	defer s.r.mu.Unlock()
-	if s.idleLocked() {
-		s.ticking = false
-		s.ticker.Stop()
-	} else if s.r.handedOut > 0 { // handlers are busy, so idle sessions may have to end their long polls
-		s.r.wakeIdleSessionsLocked()
+const (
+	// smallFetchBytes is how much of a fetch passes although Client.unforwardedBytes is full, so that small messages
+	// keep moving.
+	smallFetchBytes = 8 << 10
+	// leaseBytes is roughly the memory of a lease with an empty message.
+	leaseBytes = 512
+)
+
+// admitUnforwarded bounds the memory of messages that a gateway has fetched and not yet forwarded. If the client holds
+// too much already, it returns how many of the new leases lie beyond smallFetchBytes, and are to be released. Apache
+// Kafka would count each release as a delivery, so there all leases stay.
+func (r *receiver) admitUnforwarded(leases []*receive.Lease) (overflow int) {
+	if !r.q.cfg.onlyForwards() {
+		return 0
 	}
 
-	// Orphan the locks of replaced leaders, renew or expire the others, and warn of slow handlers.
-	s.followLeadersLocked()
-	now := s.r.q.c.running().Now()
-	for _, l := range s.leases {
-		l.tickLocked(now)
+	var total, exemptBytes int64
+	for _, core := range leases {
+		l := leaseOf(core)
+		l.unforwardedBytes = int32(leaseBytes + sizeBound(l.message.Key, l.message.Value, l.message.Headers))
+		total += int64(l.unforwardedBytes)
+		if total <= smallFetchBytes || !r.onVivarium {
+			exemptBytes = total
+		} else {
+			overflow++
+		}
 	}
-	s.r.watchHandlersLocked(now)
-
-	// Release the fetched messages that the handlers, at their present pace, will not take soon.
-	s.r.updatePaceLocked()
-	s.releaseSurplusLocked()
-
-	// Forget the leases that no longer wait for a handler, and end the pauses of fetching.
-	s.member.ready = slices.DeleteFunc(s.member.ready, func(l *lease) bool { return l.state != leaseFetched })
-	s.pausedUntilTick = false
-	s.pausedForBusyHandlers = false
-
-	// An idle handler may be waiting for a higher priority. That wait has a time limit but no timer, so the handlers
-	// look again at each tick.
-	if len(s.member.ready) > 0 || s.r.handlersStalled {
-		s.r.wakeHandlers.Broadcast()
+	limit := r.q.c.unforwardedBytes
+	limit.Add(exemptBytes)
+	if overflow > 0 && limit.Admit(total-exemptBytes) {
+		return 0
 	}
+	return overflow
 }

@@ -7,82 +7,95 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/core/receive"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// This file decodes the ShareFetch responses of a receiver's share session (queue_session.go), without the receiver's
-// mutex. Each acquired record becomes a lease: a message with its lock, which waits for a handler. Any other acquired
-// offset gets its verdict (its acknowledgement) at once.
+// This file decodes the responses of a share session, without the receiver's mutex. Each acquired record becomes a
+// lease. Any other acquired offset gets its verdict at once.
 
-// fetchResult is a decoded fetch: messages, and verdicts for locked offsets that hold no message for this queue.
-type fetchResult struct {
-	leases  []*lease
-	retries int // how many of the leases are retries: messages that come again after a failure and a wait
-	skipped []verdict
-	// verdictErrs holds the errors of piggybacked verdicts, and fetchErrs those of the fetch itself.
-	verdictErrs, fetchErrs partErrors
-	notice                 []byte        // the queue's state, for share.ParseNotice
-	outcomes               []byte        // which of a former leader's locks are granted again, for share.ParseOutcomes
-	cancelled              []byte        // which of the session's messages are cancelled
-	waited                 time.Duration // how long the fetch waited at the broker before it locked anything
-	clock                  brokerClock   // the leader's time
-	// throttledAtOpen reports that the broker may not have looked for messages, since the session began over its quota.
-	throttledAtOpen bool
+// shareResponse is a decoded response.
+type shareResponse struct {
+	receive.Response
+	clock brokerClock // the leader's time
 }
 
-// suggestsMore reports whether the broker probably has more messages. A fetch takes either retries or new messages, so
-// even one that is not full may have left the other kind behind.
-func (result *fetchResult) suggestsMore(call *shareCall) bool {
-	leftRetries := len(result.leases) > 0 && share.ParseNotice(result.notice).Retries
-	mayHaveLeftNew := result.retries > 0
-	full := len(result.leases)+len(result.skipped) >= call.recordsMax
-	return full || mayHaveLeftNew || leftRetries
-}
-
-// unpackAll decodes a response into result. It returns only an error about the whole session.
-func (s *shareSession) unpackAll(result *fetchResult, resp *kmsg.ShareFetchResponse) error {
-	if err := codeErrorWithText(resp.ErrorCode, resp.ErrorMessage); err != nil {
+// decode fills resp. It returns only an error about the whole session.
+func (call *shareCall) decode(resp *shareResponse, body []byte) error {
+	msg, err := call.conn.Decode(call.key, call.version, body)
+	if err != nil {
 		return err
 	}
-	resp.UnknownTags.Each(result.readTag)
+	if fetched, isFetch := msg.(*kmsg.ShareFetchResponse); isFetch {
+		return call.decodeFetch(resp, fetched)
+	}
 
-	result.leases = make([]*lease, 0, countAcquired(resp))
-	for _, t := range resp.Topics {
+	acked := msg.(*kmsg.ShareAcknowledgeResponse)
+	resp.LockMillis = acked.AcquisitionLockTimeoutMillis
+	acked.UnknownTags.Each(resp.readTag)
+	for _, t := range acked.Topics {
+		for _, p := range t.Partitions {
+			resp.VerdictErrs = appendPartError(resp.VerdictErrs, share.Part{Topic: t.TopicID, Index: p.Partition}, p.ErrorCode, p.ErrorMessage)
+		}
+	}
+	return codeErrorWithText(acked.ErrorCode, acked.ErrorMessage)
+}
+
+func appendPartError(errs []receive.PartError, part share.Part, code int16, text *string) []receive.PartError {
+	if code == 0 {
+		return errs
+	}
+	return append(errs, receive.PartError{Part: part, Code: kerr.Code(code), Err: codeErrorWithText(code, text)})
+}
+
+func (call *shareCall) decodeFetch(resp *shareResponse, fetched *kmsg.ShareFetchResponse) error {
+	resp.LockMillis = fetched.AcquisitionLockTimeoutMillis
+	resp.Throttled = fetched.ThrottleMillis > 0
+	fetched.UnknownTags.Each(resp.readTag)
+	if n := len(call.req.Reclaims); n > 0 {
+		resp.Outcomes = share.ParseOutcomes(wire.Tagged(&fetched.UnknownTags, wire.ReclaimTag), n)
+	}
+
+	resp.Leases = make([]*receive.Lease, 0, countAcquired(fetched))
+	for _, t := range fetched.Topics {
 		for i := range t.Partitions {
 			p := &t.Partitions[i]
 			part := share.Part{Topic: t.TopicID, Index: p.Partition}
-			result.verdictErrs.note(part, codeErrorWithText(p.AcknowledgeErrorCode, p.AcknowledgeErrorMessage))
+			resp.VerdictErrs = appendPartError(resp.VerdictErrs, part, p.AcknowledgeErrorCode, p.AcknowledgeErrorMessage)
 			if p.ErrorCode != 0 {
-				result.fetchErrs.note(part, codeErrorWithText(p.ErrorCode, p.ErrorMessage))
-			} else if err := s.unpack(result, part, p); err != nil {
-				result.fetchErrs.note(part, fmt.Errorf("%w: %w", ErrCorruptMessage, err))
+				resp.FetchErrs = appendPartError(resp.FetchErrs, part, p.ErrorCode, p.ErrorMessage)
+			} else if err := call.s.unpack(resp, part, p); err != nil {
+				corrupt := receive.PartError{Part: part, Code: kerr.CorruptMessage, Err: fmt.Errorf("%w: %w", ErrCorruptMessage, err)}
+				resp.FetchErrs = append(resp.FetchErrs, corrupt)
 			}
 		}
 	}
-	return nil
+	return codeErrorWithText(fetched.ErrorCode, fetched.ErrorMessage)
 }
 
 // readTag reads one of the fields that vivarium's brokers add to a response.
-func (result *fetchResult) readTag(tag uint32, value []byte) {
+func (resp *shareResponse) readTag(tag uint32, value []byte) {
 	switch {
-	case tag == wire.NoticeTag:
-		result.notice = value
-	case tag == wire.ReclaimTag:
-		result.outcomes = value
+	case tag == wire.NoticeTag && len(value) > 0:
+		resp.HasNotice = true
+		resp.Notice = share.ParseNotice(value)
 	case tag == wire.CancelledTag:
-		result.cancelled = value
+		if list, err := share.ParseReclaims(value); err == nil { // otherwise the broker still finishes the messages
+			resp.Cancelled = list
+		}
 	case tag == wire.LeaderTimeTag && len(value) == 8:
-		result.clock = brokerClock{brokerMillis: int64(binary.BigEndian.Uint64(value)), local: time.Now()}
+		resp.clock = brokerClock{brokerMillis: int64(binary.BigEndian.Uint64(value)), local: time.Now()}
 	case tag == wire.WaitedTag && len(value) == 4:
-		result.waited = time.Duration(binary.BigEndian.Uint32(value)) * time.Millisecond
+		resp.Waited = int64(binary.BigEndian.Uint32(value)) * time.Millisecond.Microseconds()
 	}
 }
 
-// leasesPresizedMax bounds the list of leases that is allocated from a response's counts, before its records confirm those
-// counts.
+// leasesPresizedMax bounds the list of leases that is allocated from a response's counts, before its records confirm
+// those counts.
 const leasesPresizedMax = 4096
 
 // countAcquired returns how many offsets a response has locked, up to leasesPresizedMax.
@@ -97,12 +110,12 @@ func countAcquired(resp *kmsg.ShareFetchResponse) (n uint64) {
 	return min(n, leasesPresizedMax)
 }
 
-// unpack reads the locked records of one partition into result.
-func (s *shareSession) unpack(result *fetchResult, part share.Part, p *kmsg.ShareFetchResponseTopicPartition) error {
-	d := partitionDecoder{s: s, result: *result, part: part, locked: p.AcquiredRecords, leaderEpoch: p.CurrentLeader.LeaderEpoch}
+// unpack reads the locked records of one partition into resp.
+func (s *shareSession) unpack(resp *shareResponse, part share.Part, p *kmsg.ShareFetchResponseTopicPartition) error {
+	d := partitionDecoder{s: s, leases: resp.Leases, skipped: resp.Skipped, part: part, locked: p.AcquiredRecords, leaderEpoch: p.CurrentLeader.LeaderEpoch}
 	// Our brokers mark locks as reclaimable by naming themselves and their epoch in CurrentLeader.
-	d.reclaimable = s.r.onVivarium && p.CurrentLeader.LeaderID == s.broker && d.leaderEpoch >= 0
-	defer func() { *result = d.result }()
+	d.reclaimable = s.r.onVivarium && p.CurrentLeader.LeaderID == s.core.Broker && d.leaderEpoch >= 0
+	defer func() { resp.Leases, resp.Skipped = d.leases, d.skipped }()
 	if _, err := codec.EachBatch(p.Records, 0, d.readBatch); err != nil {
 		return err
 	}
@@ -116,10 +129,11 @@ func (s *shareSession) unpack(result *fetchResult, part share.Part, p *kmsg.Shar
 // hold records that are not locked, and a locked offset may have no record, as after compaction.
 type partitionDecoder struct {
 	s           *shareSession
-	result      fetchResult // a copy, since a pointer would move each result to the heap
+	leases      []*receive.Lease
+	skipped     []receive.Verdict
 	part        share.Part
 	locked      []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord // the offsets that are still to come
-	reclaimable bool                                                  // a later leader can grant these locks again (queue_reclaim.go)
+	reclaimable bool                                                  // a later leader can grant these locks again
 	leaderEpoch int32
 
 	// What is unused of the current block; see newLease.
@@ -174,25 +188,25 @@ func (d *partitionDecoder) addLease(record *batch.Record) {
 		return
 	}
 
-	d.result.leases = append(d.result.leases, l)
+	d.leases = append(d.leases, &l.Lease)
 	acquired := &d.locked[0]
-	l.leaseKey = leaseKey{d.part, record.Offset}
-	l.member = d.s.member
+	l.Key = receive.Key{Part: d.part, Offset: record.Offset}
+	l.Handle = l
+	l.message.lease = l
 	l.session = d.s
-	l.deliveries = int(acquired.DeliveryCount)
+	l.deliveries = int32(acquired.DeliveryCount)
 	if acquired.UnknownTags.Len() > 0 {
-		l.crashes = share.Crashes(taggedByte(&acquired.UnknownTags, wire.SuspectTag))
-		l.retry = taggedByte(&acquired.UnknownTags, wire.RetryTag) != 0
-		d.result.retries += btoi(l.retry)
+		l.Crashes = share.Crashes(taggedByte(&acquired.UnknownTags, wire.SuspectTag))
+		l.Retry = taggedByte(&acquired.UnknownTags, wire.RetryTag) != 0
 	}
 	if d.reclaimable {
-		l.lock = share.Lock{LeaderEpoch: d.leaderEpoch, Count: acquired.DeliveryCount, Crashes: l.crashes}
+		l.Lock = share.Lock{LeaderEpoch: d.leaderEpoch, Count: acquired.DeliveryCount, Crashes: l.Crashes}
 	}
 
 	l.message.Partition = d.part.Index
-	l.message.Priority = l.member.priority
-	l.message.Deliveries = l.deliveries
-	l.message.Suspect = l.crashes > 0
+	l.message.Priority = d.s.member.priority
+	l.message.Deliveries = int(l.deliveries)
+	l.message.Suspect = l.Crashes > 0
 }
 
 // blockBytes is about how much memory the leases of one block and their records take.
@@ -204,7 +218,7 @@ const blockBytes = 32 << 10
 func (d *partitionDecoder) newLease(record *batch.Record) *lease {
 	size := record.DataBytes()
 	if len(d.blockLeases) == 0 || size > cap(d.blockData)-len(d.blockData) {
-		expected := cap(d.result.leases) - len(d.result.leases)
+		expected := cap(d.leases) - len(d.leases)
 		n := max(min(blockBytes/(leaseBytes+size), expected), 1)
 		if d.s.r.q.cfg.onlyForwards() {
 			n = 1
@@ -222,7 +236,7 @@ func (d *partitionDecoder) newLease(record *batch.Record) *lease {
 // skip adds a verdict on offsets that no handler gets, unless their range is empty.
 func (d *partitionDecoder) skip(first, last int64, kind int8) {
 	if first <= last {
-		d.result.skipped = append(d.result.skipped, verdict{leaseKey: leaseKey{d.part, first}, lastOffset: last, kind: kind})
+		d.skipped = append(d.skipped, receive.Verdict{Key: receive.Key{Part: d.part, Offset: first}, LastOffset: last, Outcome: receive.Outcome{Kind: kind}})
 	}
 }
 

@@ -217,8 +217,8 @@ func (p *Partition) unlock(e *entry, fate Fate, due int64) {
 // records are then simply released. Otherwise the member may have crashed, or may still be handling them:
 //
 //   - A durable lock, which must hold for its whole time, stays until it expires.
-//   - A lock that the member can reclaim (claimant) becomes a reservation, as it does under a new leader. If this leader
-//     is handing the partition over (window.retired), it leaves that to the next one.
+//   - A lock that the member can reclaim (claimant) becomes a reservation, as it does under a new leader. If this
+//     leader is handing the partition over (window.retired), it leaves that to the next one.
 //   - Any other delivery ends without a verdict, and the record is delivered again.
 func (p *Partition) Leave(now int64, h Holder, closed bool) {
 	if p.settings.DurableLocks && !closed {

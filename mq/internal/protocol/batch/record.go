@@ -1,7 +1,6 @@
 package batch
 
 import (
-	"bytes"
 	"encoding/binary"
 	"fmt"
 )
@@ -14,15 +13,6 @@ type Record struct {
 	Key       []byte
 	Value     []byte
 	Headers   Headers
-}
-
-// Clone returns a copy that does not keep the record's batch in memory.
-func (r *Record) Clone() Record {
-	clone := *r
-	clone.Key = bytes.Clone(r.Key)
-	clone.Value = bytes.Clone(r.Value)
-	clone.Headers.raw = bytes.Clone(r.Headers.raw)
-	return clone
 }
 
 // DataBytes returns how many bytes MoveTo appends.

@@ -40,8 +40,8 @@ type week struct {
 	ledger *ledger
 }
 
-// Jobs fail, wait, crash and run long, while nodes are killed, deployed and restored, workers keep dying, and connections
-// break. The healthy jobs go on (R27).
+// Jobs fail, wait, crash and run long, while nodes are killed, deployed and restored, workers keep dying, and
+// connections break. The healthy jobs go on (R27).
 func TestBadWeek(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it runs three nodes for half an hour of virtual time")

@@ -23,7 +23,7 @@ type relays struct {
 
 const (
 	watcher = iota // wants the subject eu
-	worker         // wants all, in a group
+	responder         // wants all, in a group
 
 	relayBudget = 600
 )
@@ -85,7 +85,7 @@ func (h *relays) act(c *client) {
 		c.stalled = h.now() + h.rng.Int64N(1000)
 	case !c.subscribed[id] && sim.Chance(h.rng, 0.3):
 		c.subscribed[id] = true
-		h.request(c, []relay.Op{{ID: watcher, Body: []byte(`{"subjects":["eu"]}`)}, {ID: worker, Meta: []byte("shop")}}[id])
+		h.request(c, []relay.Op{{ID: watcher, Body: []byte(`{"subjects":["eu"]}`)}, {ID: responder, Meta: []byte("shop")}}[id])
 	case h.drawFault(0.1):
 		c.subscribed[id] = false
 		h.request(c, relay.Op{Kind: relay.Unsubscribe, ID: uint64(id)})
@@ -98,7 +98,7 @@ func (h *relays) ask(c *client, subject string) {
 	n, q := len(h.requests), &relayRequest{calm: h.engine.Now() > faultPhase+2*time.Second}
 	for i := range h.clients {
 		other := &h.clients[i]
-		q.workers = q.workers || other.subscribed[worker]
+		q.workers = q.workers || other.subscribed[responder]
 		if other.subscribed[watcher] && subject == "eu" {
 			other.owed, q.watchers = append(other.owed, n), q.watchers+1
 		}
@@ -151,7 +151,7 @@ func (h *relays) read(c *client) {
 
 func (h *relays) answer(c *client, subscription byte, n int, op relay.Op) {
 	q := h.requests[n]
-	if subscription == worker {
+	if subscription == responder {
 		q.worked++
 		h.assert(q.workers && q.worked == 1, "question %d: %+v", n, q)
 	} else {

@@ -33,6 +33,7 @@ func TestSim(t *testing.T) {
 			"requeued", "adopted", "staged aborted", "turn left", "waited for urgent", "answered", "unheard", "dropped", "late answer",
 			"thinned", "purged", "purge spared", "cancelled", "hidden",
 			"suspect waited", "alone", "alone after a leader", "retired", "backlog",
+			"worker crashed", "connection broke", "leader moved", "reclaimed", "last try",
 			"for one member", "receiver config waits", "receiver config lapsed", "keys restored", "skewed", "window not extended", "swept",
 		},
 	}.Test(t)
@@ -51,6 +52,7 @@ type world struct {
 	rng         *rand.Rand
 	faultsEnded bool
 	queues      []*queue
+	fleet       *fleet // may be nil
 	err         error
 }
 
@@ -76,6 +78,10 @@ func run(e *sim.Engine) error {
 			fault("mover", time.Second, d.load), fault("clock", 2*time.Second, d.stepClock),
 		}
 	}
+	if rng := e.Rand("fleet"); sim.Chance(rng, 0.3) {
+		w.fleet = newFleet(w, rng)
+		finals = append(finals, w.fleet.final)
+	}
 	nemesis := sim.NewNemesis(e, faultPhase, 60, faults)
 	check := func() error { return w.err }
 	if err := e.RunUntil(faultPhase, check); err != nil {
@@ -84,7 +90,7 @@ func run(e *sim.Engine) error {
 	nemesis.Stop()
 	w.faultsEnded = true
 	// Last tries are fetched one at a time, so a slow receiver can need several periods for its backlog.
-	for end := faultPhase + healPhase; end == faultPhase+healPhase || (end <= faultPhase+5*healPhase && slices.ContainsFunc(w.queues, (*queue).busy)); end += healPhase {
+	for end := faultPhase + healPhase; end == faultPhase+healPhase || (end <= faultPhase+5*healPhase && w.busy()); end += healPhase {
 		if err := e.RunUntil(end, check); err != nil {
 			return err
 		}
@@ -93,6 +99,10 @@ func run(e *sim.Engine) error {
 		final()
 	}
 	return w.err
+}
+
+func (w *world) busy() bool {
+	return slices.ContainsFunc(w.queues, (*queue).busy) || (w.fleet != nil && w.fleet.busy())
 }
 
 func (w *world) now() int64 { return 1e9 + w.engine.Now().Milliseconds() }

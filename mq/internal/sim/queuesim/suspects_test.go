@@ -8,8 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// This file checks that suspects are found, that they wait, that a last try is fetched alone, and that no record is given
-// up for the crashes of others.
+// This file checks that suspects are found, that they wait, that a last try is fetched alone, and that no record is
+// given up for the crashes of others.
 
 // suspicion is what an observer knows about a record's deliveries to members that know suspects.
 type suspicion struct {

@@ -1,0 +1,91 @@
+package receive
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+)
+
+// Package queuesim runs receivers against share.Partition. These tests are about brokers that it does not have.
+
+const lockMillis = 3000
+
+// olderBroker is one session whose responses lack a notice, with one running lease.
+type olderBroker struct {
+	r     *Receiver
+	s     *Session
+	lease *Lease
+	now   int64
+}
+
+func newOlderBroker(t *testing.T, onVivarium bool) *olderBroker {
+	b := &olderBroker{r: New(0, Config{Handlers: 1, Concurrency: 1, OnVivarium: onVivarium}), lease: new(Lease)}
+	b.r.AddMember(0)
+	b.r.Route(0, 0, Topic{Partitions: []Placement{{Leader: 1}}})
+	b.s = b.r.NextEvent().Session
+	b.s.Connect(false)
+	b.r.BeginIdle(0)
+	require.Nil(t, b.s.Apply(0, b.s.NextRequest(0), &Response{LockMillis: lockMillis, Leases: []*Lease{b.lease}}))
+	b.r.EndIdle(0)
+	l, _ := b.r.Next(0)
+	require.Same(t, b.lease, l)
+	return b
+}
+
+// awaitVerdict confirms renewals, and returns the first other verdict.
+func (b *olderBroker) awaitVerdict(t *testing.T) Verdict {
+	for ; b.now < 60*second; b.now += TickPeriod {
+		b.r.Tick(b.now)
+		req := b.s.NextRequest(b.now)
+		if req == nil {
+			continue
+		}
+		if len(req.Verdicts) > 0 && !isRenewal(req.Verdicts[0]) {
+			return req.Verdicts[0]
+		}
+		require.Nil(t, b.s.Apply(b.now, req, new(Response)))
+	}
+	require.FailNow(t, "no verdict was sent")
+	return Verdict{}
+}
+
+func TestClientWaitsWhereTheBrokerCannot(t *testing.T) {
+	const wait = 3 * lockMillis
+	for name, c := range map[string]struct {
+		onVivarium bool
+		outcome    Outcome
+		sentAt     int64
+	}{
+		"Apache, a failure":            {false, release(share.Remark{Wait: wait}), wait * millisecond},
+		"Apache, the last failure":     {false, Outcome{Kind: share.Release, Remark: share.Remark{Wait: wait}, Last: true}, 0},
+		"an early release, a failure":  {true, release(share.Remark{Wait: wait}), 0},
+		"an early release, a Postpone": {true, release(share.Remark{Wait: wait, Untouched: true}), wait * millisecond},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := newOlderBroker(t, c.onVivarium)
+			b.lease.EndBody() // the lock must be renewed all the same
+			require.Equal(t, Taken, b.r.Settle(0, b.lease, c.outcome))
+			require.Equal(t, Repeated, b.r.Settle(0, b.lease, c.outcome))
+			v := b.awaitVerdict(t)
+			require.Equal(t, c.sentAt, b.now)
+			require.Equal(t, share.Release, v.Kind)
+			require.Equal(t, c.outcome.Untouched, v.Untouched)
+		})
+	}
+}
+
+func TestClosingEndsTheClientsWait(t *testing.T) {
+	b := newOlderBroker(t, true)
+	b.r.Settle(0, b.lease, release(share.Remark{Wait: lockMillis, Untouched: true}))
+	b.r.Close(Ending{})
+	require.Equal(t, share.Remark{Untouched: true}, b.awaitVerdict(t).Remark)
+	require.Zero(t, b.now)
+}
+
+func TestLockThatCannotBeReclaimedEndsWithItsConnection(t *testing.T) {
+	b := newOlderBroker(t, false)
+	b.s.Disconnect(0, nil)
+	require.Equal(t, TooLate, b.r.Settle(0, b.lease, Outcome{Kind: share.Accept}))
+}

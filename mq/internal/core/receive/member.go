@@ -1,0 +1,105 @@
+package receive
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+)
+
+// member is the receiver's part for the topic of one priority.
+type member struct {
+	r        *Receiver
+	priority int
+	started  int64
+	topic    Topic
+	sessions []*Session // by ascending broker
+	orphans  map[Key]*orphan
+
+	ready           []*Lease // the fetched messages, oldest first, and some that have ended since
+	awaitingHandler int      // the leases in the state fetched
+	balance         share.Balance
+}
+
+// Topic is what the caller knows of the topic of one priority.
+type Topic struct {
+	// Partitions are those that the group has assigned to the member, in ascending order.
+	Partitions []Placement
+	// Refused says that the member may not read the topic, which then counts as empty.
+	Refused bool
+	// Deleted says that the topic is known not to exist. ID is that of the topic with its name, or zero if not known.
+	Deleted bool
+	ID      [16]byte
+}
+
+// Placement is a partition with its leader, which is NoLeader if that is not known.
+type Placement struct {
+	share.Part
+	Leader, LeaderEpoch int32
+}
+
+// NoLeader is a Placement.Leader.
+const NoLeader = -1
+
+// AddMember adds the member for the next higher priority.
+func (r *Receiver) AddMember(now int64) {
+	r.advance(now)
+	m := &member{r: r, priority: len(r.members), started: r.now, orphans: map[Key]*orphan{}}
+	m.balance.Now = func() int64 { return r.now }
+	r.members = append(r.members, m)
+}
+
+// Route gives each partition of a priority to the session with its leader.
+func (r *Receiver) Route(now int64, priority int, topic Topic) {
+	r.advance(now)
+	if r.stage >= cancelled {
+		return
+	}
+	m := r.members[priority]
+	m.topic = topic
+	for _, s := range m.sessions {
+		s.assigned = nil
+	}
+	for _, p := range topic.Partitions {
+		if p.Leader != NoLeader {
+			s := m.sessionWith(p.Leader)
+			s.assigned = append(s.assigned, p.Part)
+		}
+	}
+	m.wakeSessions()
+}
+
+// sessionWith returns the member's session with a broker, which it adds if there is none.
+func (m *member) sessionWith(broker int32) *Session {
+	i, found := slices.BinarySearchFunc(m.sessions, broker, func(s *Session, broker int32) int { return cmp.Compare(s.Broker, broker) })
+	if found {
+		return m.sessions[i]
+	}
+
+	s := &Session{Priority: m.priority, Broker: broker, r: m.r, member: m, leases: map[Key]*Lease{}}
+	s.expectBacklog() // until the first response, the broker may have messages
+	m.sessions = slices.Insert(m.sessions, i, s)
+	m.r.sessionCount++
+	m.r.emit(Event{Kind: EventOpen, Session: s})
+	return s
+}
+
+// leaderEpoch returns the latest known epoch of a partition, or -1.
+func (t *Topic) leaderEpoch(part share.Part) int32 {
+	i, found := slices.BinarySearchFunc(t.Partitions, part, Placement.Compare)
+	if !found {
+		return -1
+	}
+	return t.Partitions[i].LeaderEpoch
+}
+
+// gone reports whether a partition's topic has been deleted, or replaced by another of its name.
+func (t *Topic) gone(part share.Part) bool {
+	replaced := t.ID != [16]byte{} && t.ID != part.Topic
+	return replaced || t.Deleted
+}
+
+// fullyRouted reports whether the member has partitions, and a session for each.
+func (t *Topic) fullyRouted() bool {
+	return len(t.Partitions) > 0 && !slices.ContainsFunc(t.Partitions, func(p Placement) bool { return p.Leader == NoLeader })
+}
