@@ -103,6 +103,8 @@ type Node struct {
 //   - A majority with its data at new addresses, and the same new list, serves there under a new identity. So a copy of
 //     the directories becomes a cluster of its own.
 //   - A node that was removed fails with ErrNodeRemoved, unless its directory is empty.
+//   - A node whose directory has another history than its peers', as after a roll-back that has gone on, fails and
+//     changes nothing. One that is merely behind catches up.
 //
 // ctx bounds the start only; if it ends, the error says what the node was waiting for. On an error nothing is left
 // running. [The page on nodes] has more.

@@ -39,7 +39,8 @@ type Config struct {
 	// server that finds itself at a new address dials only Servers, and is refused by members that know it elsewhere,
 	// until a reconfiguration has moved it. A majority that starts with the same new list needs no reconfiguration: it
 	// stores the list, and takes a new identity, since it may be a copy whose original still runs. The other members
-	// then join when they are started with that list.
+	// then join when they are started with that list. A server with Relocate also stops, instead of waiting, if it
+	// starts beside servers with another history and cannot serve without them.
 	Relocate bool
 	// OnMembership is called with the configuration in force, as Server.Membership returns it: at the start, and
 	// whenever it may have changed. It must not block. It may be nil.

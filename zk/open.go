@@ -202,12 +202,16 @@ func openMember(ctx context.Context, addr address.Address, cfg ClientConfig) (*C
 	cfg.Network = NewMemoryNetwork()
 	serverConfig.Clients = append(serverConfig.Clients, Endpoint{Network: cfg.Network, Address: memberInMemory})
 
-	server, err := StartServer(ctx, serverConfig)
+	nodeConfig := serverConfig.internal()
+	nodeConfig.InNode = true
+	server, err := startServer(ctx, nodeConfig)
 	if err != nil {
 		return nil, err
 	}
 	if err := server.Ready(ctx); err != nil {
-		err = fmt.Errorf("waiting for the other members: %w: %v", err, server.Health())
+		if server.Err() == nil {
+			err = fmt.Errorf("waiting for the other members: %w: %v", err, server.Health())
+		}
 		return nil, errors.Join(err, server.Close())
 	}
 	return newConnector(cfg, server, server), nil

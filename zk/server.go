@@ -9,6 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/starthook"
 	"github.com/vivarium-go/vivarium/zk/internal/report"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // Version is the version that a server reports to ZooKeeper's tools, which infer from it what behaviour to expect.
@@ -45,7 +46,11 @@ type ServerStatus struct {
 // A full or failing disk is no error: the server waits for it, and Health says so. Damaged files are an error only if
 // no other server has a vote.
 func StartServer(ctx context.Context, cfg Config) (*Server, error) {
-	s, err := server.Start(ctx, cfg.internal())
+	return startServer(ctx, cfg.internal())
+}
+
+func startServer(ctx context.Context, cfg servercfg.Config) (*Server, error) {
+	s, err := server.Start(ctx, cfg)
 	if err != nil {
 		return nil, err
 	}

@@ -93,7 +93,7 @@ func RepairDataDir(fsys vfs.FS, dataDir, dataLogDir string, apply bool) (out Dat
 		out.Advice = "Start the server: it mends this by itself. Nothing was changed."
 		return out, nil
 	case hasPeers:
-		out.Advice = "Start the server: it copies the znodes from the others, and nothing is lost. " + MajorityRemedy + "."
+		out.Advice = "Start the server: it copies the znodes from the others, and nothing is lost. If no majority is whole, see " + servercfg.NoLeaderPage
 	default:
 		out.Advice = "After the repair a lone server starts with what is kept. One that has others copies the znodes from them."
 	}

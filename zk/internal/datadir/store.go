@@ -112,10 +112,10 @@ func IsOnlyCopy(cfg *servercfg.Config) bool {
 	return !cfg.OthersVote() || slices.Equal(voters, []zab.ServerID{zab.ServerID(cfg.ID)})
 }
 
-// MajorityRemedy tells an operator what to do when the files of a majority are damaged.
+// MajorityRemedy tells an operator how to begin when the files of a majority are damaged. servercfg.NoLeaderPage has
+// the rest.
 const MajorityRemedy = "If no majority is whole, a person decides what may be lost: with the servers stopped, vivarium repair DIR shows how far each " +
-	"damaged directory reaches, and keeps that with -apply; -survivor (zk.Recover) then makes the directory with the highest zxid " +
-	"the whole truth, and the other servers start with their directories moved away"
+	"damaged directory reaches"
 
 // ExplainDamage adds the remedy to the error of damage that the server cannot repair. It returns other errors as they
 // are.

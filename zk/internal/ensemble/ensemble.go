@@ -137,7 +137,8 @@ func (e *Ensemble) awaitStart(ctx context.Context) error {
 	// A damaged server needs a leader to copy from, so without an intact majority the wait would never end. With
 	// reconfiguration the voters may differ from ids, and this count proves nothing.
 	if 2*len(damaged) >= len(ids) && !e.members[ids[0]].cfg.ReconfigEnabled {
-		return fmt.Errorf("zk: the files in %s are damaged, and the other servers are no majority of %d. %s", strings.Join(damaged, " and "), len(ids), datadir.MajorityRemedy)
+		return fmt.Errorf("zk: the files in %s are damaged, and the other servers are no majority of %d. %s; see %s",
+			strings.Join(damaged, " and "), len(ids), datadir.MajorityRemedy, servercfg.NoLeaderPage)
 	}
 	for _, id := range ids {
 		if err := e.Server(id).ReadyUnlessDiskFails(ctx); err != nil {

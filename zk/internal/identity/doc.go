@@ -10,5 +10,7 @@
 //  3. Servers that start at new addresses may be copies of servers that still run at the old ones. So when a majority
 //     does that, it commits a Move: a change to a new id.
 //
+// Copies of a directory that go different ways keep the same id. Their Lineage tells them apart (R31).
+//
 // A starting server reads the id from its snapshot (OfTree), and then from its log (State.FindID, State.FindMoves).
 package identity

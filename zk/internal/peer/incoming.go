@@ -77,6 +77,13 @@ func (r *receivers) remove(from zab.ServerID, c net.Conn) bool {
 	return true
 }
 
+// has reports whether a peer has an identified connection.
+func (r *receivers) has(from zab.ServerID) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.conns[from] != nil
+}
+
 func (r *receivers) close() {
 	r.mu.Lock()
 	defer r.mu.Unlock()

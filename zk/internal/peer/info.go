@@ -14,7 +14,7 @@ import (
 // after a change:
 //
 //	length(2) flags(1) incarnation(8) serial(4) ensemble(16) votersHash(8) accepted(4) current(4) last(8)
-//	voters(1) id(1)… directoryLength(2) directory [moves(1) move… [features(1)]]
+//	voters(1) id(1)… directoryLength(2) directory [moves(1) move… [features(1) [committed(8) marks(1) mark…]]]
 //
 // Later versions may add flags, or append fields, which length includes.
 type Info struct {
@@ -34,6 +34,7 @@ type Info struct {
 	Directory string          // for error messages
 	Moves     []identity.Move // the changes of the ensemble's id, one for each move to new addresses
 	Features  byte
+	Lineage   identity.Lineage // valid only with FeatureLineage
 }
 
 // The bits of Info.Flags.
@@ -49,8 +50,11 @@ const (
 	InfoJoinSecret = 1 << 7 // the server has a Config.PeerJoinSecret
 )
 
-// FeatureClocks is a bit of Info.Features: the server reads reports of clocks among the heartbeats.
-const FeatureClocks = 1
+// The bits of Info.Features.
+const (
+	FeatureClocks  = 1 << iota // the server reads reports of clocks among the heartbeats
+	FeatureLineage             // the Info has a Lineage
+)
 
 const (
 	infoHead         = 1 + 8 + 4 + 16 + 8 + 4 + 4 + 8 + 1 // the least number of bytes after the length
@@ -84,6 +88,10 @@ func (info *Info) append(dst []byte) []byte {
 	if info.Features != 0 {
 		dst = append(dst, info.Features)
 	}
+	if info.Features&FeatureLineage != 0 {
+		dst = binary.BigEndian.AppendUint64(dst, uint64(info.Lineage.Committed))
+		dst = identity.AppendMarks(append(dst, byte(len(info.Lineage.Marks))), info.Lineage.Marks)
+	}
 	binary.BigEndian.PutUint16(dst[start:], uint16(len(dst)-start-2))
 	return dst
 }
@@ -95,6 +103,9 @@ func readInfo(r io.Reader) (*Info, error) {
 		return nil, err
 	}
 	n := int(binary.BigEndian.Uint16(head[:]))
+	if n == refusalMark {
+		return nil, readRefusal(r)
+	}
 	if n < infoHead || n > infoBytesMax {
 		return nil, fmt.Errorf("%w: peer information of %d bytes", errPeerFrame, n)
 	}
@@ -138,8 +149,22 @@ func decodeInfo(b []byte) (*Info, error) {
 		info.Moves = identity.DecodeMoves(b[1:end])
 		if end < len(b) {
 			info.Features = b[end]
+			b = b[end+1:]
 		}
 	}
+	if info.Features&FeatureLineage == 0 {
+		return info, nil
+	}
+
+	const lineageHead = 8 + 1
+	if len(b) < lineageHead {
+		return nil, short
+	}
+	marksEnd := lineageHead + int(b[lineageHead-1])*identity.MarkBytes
+	if len(b) < marksEnd {
+		return nil, short
+	}
+	info.Lineage = identity.Lineage{Committed: zab.Zxid(binary.BigEndian.Uint64(b)), Marks: identity.DecodeMarks(b[lineageHead:marksEnd])}
 	return info, nil
 }
 
@@ -148,7 +173,8 @@ func (info *Info) SameAs(o *Info) bool {
 	sameVoters := info.VotersHash == o.VotersHash && slices.Equal(info.Voters, o.Voters)
 	// Peers use the accepted epoch only of a server without data; see MayVoteWithoutData.
 	epochChanged := info.Has(InfoEmpty) && info.Accepted != o.Accepted
-	return info.Flags == o.Flags && info.Ensemble == o.Ensemble && sameVoters && !epochChanged
+	sameHistory := info.Ensemble == o.Ensemble && slices.Equal(info.Lineage.Marks, o.Lineage.Marks)
+	return info.Flags == o.Flags && sameHistory && sameVoters && !epochChanged
 }
 
 // isForeignTo reports whether the two servers have committed different ensemble ids.
@@ -170,5 +196,10 @@ func (info *Info) vote() zab.Vote { return zab.Vote{Epoch: info.Current, Zxid: i
 // HoldsAll reports whether the sender, whose id is given, is certain to hold every acknowledged write: it was the sole
 // voter, or no server has voted yet. One of several voters may lack writes that the others have acknowledged.
 func (info *Info) HoldsAll(id int64) bool {
-	return info.Has(InfoVoters) && (len(info.Voters) == 0 || (len(info.Voters) == 1 && info.Voters[0] == zab.ServerID(id)))
+	return info.Has(InfoVoters) && (len(info.Voters) == 0 || info.isSoleVoter(zab.ServerID(id)))
+}
+
+// isSoleVoter reports whether only the vote of the sender, whose id is given, counts for its history.
+func (info *Info) isSoleVoter(id zab.ServerID) bool {
+	return len(info.Voters) == 1 && info.Voters[0] == id
 }

@@ -2,11 +2,13 @@ package peer
 
 import (
 	"bytes"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/zk/internal/identity"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
 // FuzzPeerInfo reads peerInfos that anybody may have written: no more memory than they have
@@ -15,7 +17,9 @@ func FuzzPeerInfo(f *testing.F) {
 	f.Add((&Info{Flags: InfoCommitted | InfoVoters, Incarnation: 1, Serial: 2, VotersHash: 3, Ensemble: identity.EnsembleID{4}, Directory: "/data"}).append(nil))
 	f.Add((&Info{}).append(nil))
 	f.Add((&Info{Flags: InfoCommitted | InfoMoving, Ensemble: identity.EnsembleID{2}, Moves: []identity.Move{{From: identity.EnsembleID{1}, To: identity.EnsembleID{2}, At: 3}}}).append(nil))
+	f.Add((&Info{Features: FeatureLineage, Lineage: identity.Lineage{Committed: 5, Marks: []identity.Mark{{Epoch: 1, After: 2, Nonce: 3}}}}).append(nil))
 	f.Add([]byte{0, 38})
+	f.Add([]byte{0xff, 0xff, 2, 'n', 'o'})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		c, err := readInfo(bytes.NewReader(b))
 		if err != nil {
@@ -26,4 +30,13 @@ func FuzzPeerInfo(f *testing.F) {
 		require.Equal(t, c, again)
 		require.False(t, c.isForeignTo(again))
 	})
+}
+
+// Earlier releases hang up on an Info of more than 8 KiB.
+func TestLargestInfoFitsEarlierReleases(t *testing.T) {
+	info := &Info{
+		Voters: make([]zab.ServerID, 255), Directory: strings.Repeat("d", 1<<16), Moves: identity.DecodeMoves(make([]byte, 1<<16)),
+		Features: FeatureLineage, Lineage: identity.Lineage{Marks: identity.DecodeMarks(make([]byte, 1<<16))},
+	}
+	require.LessOrEqual(t, len(info.append(nil)), 8<<10)
 }

@@ -49,7 +49,7 @@ type Transport struct {
 	info             atomic.Pointer[Info] // this server's own
 	admission        *admission.Gate      // nil without Config.PeerJoinSecret
 	claimedAddresses sync.Map             // by zab.ServerID: the address that the peer gave in its last hello
-	foreignReasons   sync.Map             // by zab.ServerID: why a peer of another ensemble is refused
+	foreigners       sync.Map             // by zab.ServerID: a *Foreigner
 	refusals         refusals
 }
 
@@ -79,6 +79,9 @@ func (t *Transport) Announce(info *Info) {
 	}
 }
 
+// Refresh replaces this server's Info for later handshakes, without telling the connected peers.
+func (t *Transport) Refresh(info *Info) { t.info.Store(info) }
+
 // Len returns the number of links.
 func (t *Transport) Len() int { return len(*t.links.Load()) }
 
@@ -89,12 +92,8 @@ func (t *Transport) DropIncoming() {
 	}
 }
 
-// Foreign reports whether a peer is refused because it holds another ensemble's data, and explains that for operators.
-func (t *Transport) Foreign(id zab.ServerID) (explanation string, refused bool) {
-	text, _ := t.foreignReasons.Load(id)
-	explanation, refused = text.(string)
-	return explanation, refused
-}
+// Hears reports whether a peer has a connection to this server.
+func (t *Transport) Hears(id zab.ServerID) bool { return t.receivers.has(id) }
 
 // claimedAddress returns the address that a peer gave in its last hello, or "".
 func (t *Transport) claimedAddress(id zab.ServerID) string {

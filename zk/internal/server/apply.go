@@ -122,7 +122,7 @@ func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
 	t.Apply(int64(e.Zxid), &s.appliedTxn, &s.appliedResult)
 	s.digests.Record(e.Zxid, t.Digest())
 	if s.appliedTxn.Kind == tree.KindSetProperty {
-		s.noteProperty(s.appliedTxn.Name, s.appliedTxn.Value)
+		s.noteProperty(e.Zxid, s.appliedTxn.Name, s.appliedTxn.Value)
 	}
 
 	s.disk.spaceLedger.Applied(len(e.Data))
@@ -288,6 +288,7 @@ func (s *loop) afterApplying() {
 	s.answerRefused()
 	s.passFence() // submissions to a new leader wait until its earlier proposals are applied
 	s.checkServing()
+	s.ensureMark()
 	s.retryBacklog()
 	s.snapshots.checkSpaceAfterWrites()
 	s.digests.AnswerPolls()
@@ -303,6 +304,7 @@ func (s *loop) replaceTree(t *tree.Tree) {
 	s.digests.Reset()
 	s.digests.Record(s.applied, t.Digest())
 	s.identity = identity.OfTree(t)
+	s.lineage = identity.LineageOf(t, nil)
 	if t.Applied() == 0 {
 		s.moveState = moveState{noStoredConfig: true} // for Config.Relocate: an empty tree has no addresses of servers
 	}

@@ -27,7 +27,7 @@
 //	loop.go loop_sleep.go                                         event dispatch, ticks and idle periods
 //	loop_state.go request.go leader.go lease_leader.go apply.go   the loop's state and its event handlers
 //	  reconfig.go relocate.go voting.go catchup.go serving.go
-//	  disk.go diverged.go repair.go rewrite.go
+//	  disk.go diverged.go forks.go repair.go rewrite.go
 //	  leader_sessions.go members.go identity.go leaderless.go
 //	state.go                                                      type Server, which holds the parts below
 //	lease.go                                                      keeping sessions alive

@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/vivarium-go/vivarium/zk/internal/diskhealth"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // Ready waits until the server serves clients, which takes a leader.
@@ -66,7 +67,7 @@ func (s *Server) Health() error {
 		err = fmt.Errorf("%w, and %w", err, problem)
 	}
 	if why := s.noLeaderReason.Load(); why != nil {
-		err = fmt.Errorf("%w: %s", err, *why)
+		err = fmt.Errorf("%w: %s; see %s", err, *why, servercfg.NoLeaderPage)
 	}
 	return err
 }

@@ -26,7 +26,7 @@ import (
 // identity.Imported is set, and a hash of the tree serves as the id.
 //
 // Only a "move" replaces a committed id: an ensemble that starts at new addresses may be a copy, and so takes a new id
-// by an entry that sets MovesProperty (relocate.go).
+// by an entry that sets MovesProperty (relocate.go). Copies that keep the id are told apart by forks.go.
 
 // recoverIdentity determines which ensemble the stored history belongs to. It also loads what voting.go needs:
 // bootstrapVote, and the voters, which are the servers whose votes have ever counted for that history.
@@ -41,6 +41,7 @@ func (s *loop) recoverIdentity(rec *zab.Recovered) (err error) {
 	s.identity = identity.OfTree(s.tree.Load())
 	s.identity.FindID(rec.Entries)
 	s.identity.FindMoves(rec.Entries)
+	s.lineage = identity.LineageOf(s.tree.Load(), rec.Entries)
 
 	s.voters, s.votersKnown, err = txnlog.Voters(s.cfg.FS, s.cfg.DataDir)
 	if d, ok := errors.AsType[*txnlog.Damage](err); ok {
@@ -51,7 +52,7 @@ func (s *loop) recoverIdentity(rec *zab.Recovered) (err error) {
 		s.votersKnown = true // the list is empty: there has been no leader since the import
 	}
 	if s.votersKnown && len(s.voters) == 0 && s.cfg.OthersVote() {
-		s.log.Info("this server holds what was imported, restored or recovered (vivarium zk -import, -restore, -survivor), and no ensemble has voted on it yet: servers that start without data take it over")
+		s.log.Info("this server holds what was imported, restored or recovered, and no ensemble has voted on it yet: servers that start without data take it over")
 	}
 	return err
 }
@@ -79,8 +80,8 @@ func (s *loop) updateIdentityAfterWrite(w *zab.Write) {
 // mayStillMove reports whether a move can still replace this server's id.
 func (s *loop) mayStillMove() bool { return s.members.Relocation.Load() != membership.InPlace }
 
-// noteProperty updates the identity after a property has been applied.
-func (s *loop) noteProperty(name string, value []byte) {
+// noteProperty updates the identity after the entry z has set a property.
+func (s *loop) noteProperty(z zab.Zxid, name string, value []byte) {
 	if id, ok := identity.PropertyID(name, value); ok && !s.identity.Committed {
 		s.identity.ID = id
 		s.identity.SetAt = 0 // the id now comes from the tree, and not from an entry of the log
@@ -92,6 +93,9 @@ func (s *loop) noteProperty(name string, value []byte) {
 		s.identity.ApplyMoves(value)
 		s.announceInfo()
 		s.publishStatus()
+	}
+	if name == identity.MarksProperty {
+		s.noteMarks(z, value)
 	}
 }
 
@@ -113,7 +117,7 @@ func (s *loop) announceInfo() {
 	info := &peer.Info{
 		Ensemble: s.identity.ID, VotersHash: membership.VotersHash(&membership.Membership{Servers: s.cfg.Servers}), Voters: s.voters,
 		Accepted: max(st.AcceptedEpoch, s.acceptingEpoch), Current: st.CurrentEpoch, Last: st.LastZxid, Directory: s.cfg.DataDir,
-		Moves: s.identity.Moves, Features: peer.FeatureClocks,
+		Moves: s.identity.Moves, Features: peer.FeatureClocks | peer.FeatureLineage, Lineage: s.lineage,
 	}
 	s.updateMoveEpoch(st.CurrentEpoch) // tells the transport which moves of its peers this server may still join
 
@@ -141,16 +145,19 @@ func (s *loop) announceInfo() {
 	set(peer.InfoConfigured, historyHasMembership)
 
 	// Incarnation identifies this process, and Serial orders its announcements.
-	if old := s.peers.Info(); old != nil {
-		if info.SameAs(old) {
-			return
-		}
-		info.Incarnation = old.Incarnation
-		info.Serial = old.Serial + 1
-	} else {
+	old := s.peers.Info()
+	if old == nil {
 		info.Incarnation = s.rand.Uint64()
+		s.peers.Announce(info)
+		return
 	}
-	s.peers.Announce(info)
+	info.Incarnation = old.Incarnation
+	info.Serial = old.Serial + 1
+	if !info.SameAs(old) {
+		s.peers.Announce(info)
+	} else if info.Lineage.Committed != old.Lineage.Committed {
+		s.peers.Refresh(info)
+	}
 }
 
 // repeatInfo sends the peer.Info again while there is no leader. A peer may learn of an old connection's end after

@@ -11,6 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/datadir"
 	"github.com/vivarium-go/vivarium/zk/internal/membership"
 	"github.com/vivarium-go/vivarium/zk/internal/peer"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
@@ -66,9 +67,7 @@ func (s *loop) reportNoLeader(now time.Duration) {
 	if err := s.missingPeerErrs(); err != nil {
 		log = log.With("err", err)
 	}
-	log.Warn("no leader yet: "+why, "directory", s.cfg.DataDir,
-		"cure", "start the servers that are down, give all the same list of servers, and let them reach each other's peer ports; "+
-			"on a slow disk raise InitLimit and SyncLimit")
+	log.Warn("no leader yet: "+why, "directory", s.cfg.DataDir, "cure", "see "+servercfg.NoLeaderPage)
 	s.noLeaderLoggedAt = now
 }
 
@@ -101,7 +100,10 @@ func (s *loop) missingPeerErrs() error {
 // peerFindings groups the other servers by what may keep them from electing a leader. The lists hold text for people.
 type peerFindings struct {
 	foreign        []string // belong to another ensemble
+	refusing       []string // run, but do not accept this server, or are not accepted by it
 	missing        []string // are not connected
+	notDialing     []string // accept this server's connection, but open none to it
+	unreachable    []string // have a connection to this server, which cannot open one to them
 	otherConfig    []string // were started with other voters
 	withoutData    []string // are voters with no history, or an incomplete one
 	withSharedData int      // how many voters have data for which they may not have been the only voter
@@ -113,15 +115,22 @@ func (s *loop) classifyPeers() (found peerFindings) {
 			continue
 		}
 		id := zab.ServerID(spec.ID)
-		if text, foreign := s.peers.Foreign(id); foreign {
-			found.foreign = append(found.foreign, text)
+		if foreign := s.peers.Foreign(id); foreign != nil {
+			found.foreign = append(found.foreign, foreign.Reason)
 			continue
 		}
 
-		info, connected := s.peerInfos[id]
-		switch {
-		case !connected:
-			found.missing = append(found.missing, fmt.Sprintf("%d (%s)", spec.ID, s.peers.Link(id).Describe()))
+		link := s.peers.Link(id)
+		info := s.peerInfos[id]
+		switch refusal := link.Refusal(); {
+		case refusal != nil:
+			found.refusing = append(found.refusing, fmt.Sprintf("server %d (%s) runs, but %v", spec.ID, link.Describe(), refusal))
+		case !link.IsConnected() && !s.peers.Hears(id):
+			found.missing = append(found.missing, fmt.Sprintf("%d (%s)", spec.ID, link.Describe()))
+		case !s.peers.Hears(id):
+			found.notDialing = append(found.notDialing, fmt.Sprint(spec.ID))
+		case !link.IsConnected():
+			found.unreachable = append(found.unreachable, fmt.Sprintf("%d (%s)", spec.ID, link.Describe()))
 		case info != nil && info.VotersHash != s.peers.Info().VotersHash:
 			found.otherConfig = append(found.otherConfig, fmt.Sprint(spec.ID))
 		}
@@ -138,7 +147,7 @@ func (s *loop) classifyPeers() (found peerFindings) {
 	return found
 }
 
-// whyNoLeader describes what is missing and, where only an operator can decide, the remedies.
+// whyNoLeader describes what is missing. It names a remedy that gives up data only if no wait can help.
 func (s *loop) whyNoLeader() string {
 	if s.role.Established { // a quorum has synchronized with the leader
 		return fmt.Sprintf("server %d is elected but commits nothing, so a disk of its quorum may hang", s.role.Leader)
@@ -146,7 +155,6 @@ func (s *loop) whyNoLeader() string {
 
 	var why []string
 	say := func(format string, args ...any) { why = append(why, fmt.Sprintf(format, args...)) }
-	own := s.peers.Info()
 	peers := s.classifyPeers()
 
 	if s.members.Relocation.Load() == membership.Confined {
@@ -155,6 +163,14 @@ func (s *loop) whyNoLeader() string {
 	if len(peers.foreign) > 0 {
 		say("%s: %s", strings.Join(peers.foreign, "; "), peer.ForeignRemedy)
 	}
+	why = append(why, peers.refusing...)
+	if len(peers.notDialing) > 0 {
+		say("server %s runs, but does not reach this server at %s: check that name, the address that this server listens at, and the firewall",
+			strings.Join(peers.notDialing, ", "), s.members.OwnPeerAddress(s.cfg.ID))
+	}
+	if len(peers.unreachable) > 0 {
+		say("server %s runs, but this server cannot reach it there", strings.Join(peers.unreachable, ", "))
+	}
 	if len(peers.missing) > 0 {
 		say("not heard of yet: server %s, which must run and have this server in its configuration", strings.Join(peers.missing, ", "))
 	}
@@ -162,25 +178,67 @@ func (s *loop) whyNoLeader() string {
 		say("server %s was started with other servers in its configuration than this one", strings.Join(peers.otherConfig, ", "))
 	}
 
-	// A voter that has lost its data may have acknowledged writes that it no longer has. So it must not vote
-	// (Status().Voter is false) until it has a copy again.
-	lacksData := own.Has(peer.InfoEmpty) || own.Has(peer.InfoPartial)
-	switch damaged := s.underRepair(); {
-	case len(damaged) > 0:
-		say("server %s found damaged files, and votes again when a leader that is elected without it has given it a copy. %s", strings.Join(damaged, ", "), datadir.MajorityRemedy)
-	case !lacksData && len(peers.withoutData) > 0:
-		say("server %s has no data, or not all yet, and may have had a vote in what this server holds. If its disk is lost for good, and this server has the newest of what is left, "+
-			"stop this server, make what it holds the whole truth by vivarium zk -survivor (zk.Recover), and start it again", strings.Join(peers.withoutData, ", "))
-	case lacksData && !s.zab.Status().Voter && peers.withSharedData > 0:
-		say("this server has no data, or not all yet, and may have had a vote: it gets its state from the others before it votes again; they are no majority without it")
-	case own.Has(peer.InfoEmpty) && !s.zab.Status().Voter:
-		say("this server has no data: either the others give it theirs, or the ensemble begins as soon as all of its servers are there and none has any. " +
-			"Only if those that are missing have no data either may a majority begin without them: each of its servers then is started once with -new (Config.Bootstrap)")
+	if lack := s.describeLackOfData(&peers); lack != "" {
+		why = append(why, lack)
 	}
 	if len(why) == 0 {
 		return "the servers have not agreed upon one"
 	}
 	return strings.Join(why, "; ")
+}
+
+// describeLackOfData says which servers must not vote, or returns "". A voter that has lost its data may have
+// acknowledged writes that it no longer has, so it gets a copy before it votes again.
+func (s *loop) describeLackOfData(peers *peerFindings) string {
+	own := s.peers.Info()
+	lacksData := own.Has(peer.InfoEmpty | peer.InfoPartial)
+	withoutData := strings.Join(peers.withoutData, ", ")
+	switch damaged := s.underRepair(); {
+	case len(damaged) > 0:
+		text := "server " + strings.Join(damaged, ", ") + " found damaged files, and votes again when a leader that is elected without it has given it a copy"
+		if s.hasLostMajority() {
+			text += ". " + datadir.MajorityRemedy
+		}
+		return text
+	case !lacksData && s.hasLostMajority():
+		command := "vivarium zk -survivor"
+		if s.cfg.InNode {
+			command = "vivarium node … -survivor"
+		}
+		return fmt.Sprintf("server %s has lost its data, and the rest are no majority. If those disks are gone for good, %s (zk.Recover) "+
+			"goes on without the writes that only they had", withoutData, command)
+	case !lacksData && withoutData != "":
+		return fmt.Sprintf("server %s has no data, or not all yet, and gets a copy when the others are there", withoutData)
+	case lacksData && !s.zab.Status().Voter && peers.withSharedData > 0:
+		return "this server has no data, or not all yet, and may have had a vote: it gets its state from the others before it votes again; " +
+			"they are no majority without it"
+	case own.Has(peer.InfoEmpty) && !s.zab.Status().Voter:
+		return "this server has no data: either the others give it theirs, or the ensemble begins as soon as all of its servers are there and none has any"
+	}
+	return ""
+}
+
+// hasLostMajority reports whether so many of the history's voters have lost their data that the rest can elect nobody.
+func (s *loop) hasLostMajority() bool {
+	voters := s.voters
+	if !s.votersKnown { // the list was damaged, or an earlier release has kept none
+		for _, spec := range s.expectedServers() {
+			if !spec.Observer {
+				voters = append(voters, zab.ServerID(spec.ID))
+			}
+		}
+	}
+	lost := 0
+	for _, id := range voters {
+		info := s.peerInfos[id]
+		if int64(id) == s.cfg.ID {
+			info = s.peers.Info()
+		}
+		if info != nil && info.Has(peer.InfoEmpty|peer.InfoPartial) {
+			lost++
+		}
+	}
+	return lost > 0 && 2*lost >= len(voters)
 }
 
 // expectedServers returns the servers that this one was started with, and the voters that only the history names.

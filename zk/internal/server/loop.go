@@ -306,7 +306,9 @@ func (s *loop) housekeep(now time.Duration) {
 	s.correctMembership()
 	s.advanceMove()
 	s.logAwaitedVoters()
+	s.advanceLineage()
 	s.repeatInfo()
+	s.refuseStartIfForked(now)
 	s.reportNoLeader(now)
 	s.hasOldVersions = s.tree.Load().Sweep(sweepPerTick)
 

@@ -55,6 +55,7 @@ type loop struct {
 
 	votingState   // what is known of this server's history and its peers'
 	moveState     // for a move of the ensemble to new addresses
+	forkState     // for copies of the history that have gone another way
 	divergedState // for histories that differ between servers
 	repairState   // for damaged files
 

@@ -23,6 +23,7 @@ import (
 func (s *loop) onRole(r *zab.Role) {
 	was := s.role
 	s.role = *r
+	s.hasHadRole = s.hasHadRole || r.Established
 	s.log.Info("role", "state", r.State.String(), "leader", r.Leader, "epoch", r.Epoch, "established", r.Established)
 	if r.State == zab.Failed {
 		switch divergence := s.recoverableDivergence(r.Err); {

@@ -124,6 +124,9 @@ type Internal struct {
 	// ShortHistory is set for a single server in memory. Its history serves no peer and fills the host's heap, so the
 	// server keeps the history in proportion to its tree.
 	ShortHistory bool
+	// InNode is set for the server of an mq.Node, which is known by Relocate, or of a node: address. It refuses every
+	// fork of its history, and its advice names the commands for nodes.
+	InNode bool
 	// Killed becomes true when a test kills the server. A restart will not find later writes. It may be nil.
 	Killed *atomic.Bool
 }
@@ -160,6 +163,7 @@ func (c Config) WithDefaults() (Config, error) {
 	if memory, ok := c.FS.(*vfs.Mem); ok {
 		c.Memory = memory
 	}
+	c.InNode = c.InNode || c.Relocate
 	c.ShortHistory = c.Memory != nil && len(c.Servers) <= 1 && !c.ReconfigEnabled && !snapshotsChosen
 	if c.DataDir == "" {
 		c.DataDir = "zk-" + strconv.FormatInt(c.ID, 10)
@@ -235,6 +239,9 @@ func (c *Config) Self() membership.ServerSpec {
 	i := slices.IndexFunc(c.Servers, func(s membership.ServerSpec) bool { return s.ID == c.ID })
 	return c.Servers[i]
 }
+
+// NoLeaderPage is the page of the manual that messages name when servers cannot elect a leader by themselves.
+const NoLeaderPage = "https://github.com/vivarium-go/vivarium/blob/main/zk/docs/operations/no-leader.md"
 
 // With ShortHistory, log segments and the history in memory have ShortHistoryBytes. A snapshot is due when the writes
 // since the last one exceed both ShortHistoryBytes and ShortHistoryFactor times the tree's size.

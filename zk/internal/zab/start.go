@@ -1,6 +1,9 @@
 package zab
 
-import "math"
+import (
+	"math"
+	"slices"
+)
 
 // A server may start from an older copy of its disk, and cannot tell. Its vote could then elect a leader that lacks
 // committed entries. So until its first synchronization, a voter supports a leader only in one of these cases:
@@ -105,13 +108,24 @@ func (p *Peer) reviewReports(v Vote) (accepted uint32, allAgree bool) {
 	allAgree = true
 	for i := range p.others {
 		r := &p.others[i].report
-		if p.isVoterAt(i) { // by the configuration, whether or not it may vote now
+		if p.mayHoldMore(i) {
 			aheadOfLeader := r.voter && r.history.ahead(v)
 			allAgree = allAgree && r.heard && !aheadOfLeader
 			accepted = max(accepted, r.accepted)
 		}
 	}
 	return accepted, allAgree
+}
+
+// mayHoldMore reports whether a starting server must hear contact i. That is so for the configuration's voters, whether
+// or not they may vote now. A sole voter also waits for those of Config.Initial: its disk may be a copy from before
+// they got their votes, and it would then begin a second history all by itself.
+func (p *Peer) mayHoldMore(i int) bool {
+	if p.isVoterAt(i) {
+		return true
+	}
+	isSoleVoter := p.isQuorum(func(at int) bool { return at == self })
+	return isSoleVoter && slices.ContainsFunc(p.cfg.Initial.Members, func(m Member) bool { return m.ID == p.others[i].id && !m.Observer })
 }
 
 // skipEpochs returns a random epoch far above accepted. It never skips into the upper half of the epochs, which is
@@ -169,7 +183,7 @@ func (p *Peer) Awaited() (ids []ServerID) {
 		return nil
 	}
 	for i := range p.others {
-		if p.isVoterAt(i) && !p.others[i].report.heard {
+		if p.mayHoldMore(i) && !p.others[i].report.heard {
 			ids = append(ids, p.others[i].id)
 		}
 	}
