@@ -66,7 +66,7 @@ func sections() []section {
 			{"mqtt-user", mqttcli.User, "hash a password, and print the user's line for the file of -mqtt-config", "ann >> mqtt.conf"},
 			{"elect", kafkacli.Elect, "elect preferred leaders, or unclean ones", local + "-all"},
 			script("reassign-partitions", "move replicas between brokers and directories", local+"--list"),
-			{"secret", nodecli.Secret, "make the secret that closes a cluster's ports", "bus.secret"},
+			{"secret", nodecli.Secret, "make the secret that closes a cluster's ports, or its PEM files for other languages", "bus.secret"},
 			{"remove-node", nodecli.Remove, "move a node's partitions to the others, and take its vote", local + "-id 4"},
 			{"spread", nodecli.Spread, "even out the partitions over the brokers, as after growth", "-server localhost:9092"},
 			script("log-dirs", "print the size of each replica", local+"--describe"),

@@ -1,6 +1,7 @@
 package secret
 
 import (
+	"crypto"
 	"crypto/ed25519"
 	"crypto/hkdf"
 	"crypto/rand"
@@ -29,19 +30,12 @@ const (
 // certificate authority. The first one signs this process's certificate, and all are trusted, so that a secret can be
 // rotated. With hosts, the process can also serve, under these names and on loopback.
 func TLS(file string, hosts ...string) (*tls.Config, error) {
-	secrets, err := read(file)
+	authorities, err := readAuthorities(file)
 	if err != nil {
 		return nil, err
 	}
-
-	var authorities []authority
 	trusted := x509.NewCertPool()
-	for _, secret := range secrets {
-		a, err := deriveAuthority(secret)
-		if err != nil {
-			return nil, fmt.Errorf("deriving an authority from the secret: %w", err)
-		}
-		authorities = append(authorities, a)
+	for _, a := range authorities {
 		trusted.AddCert(a.cert)
 	}
 
@@ -64,6 +58,22 @@ type authority struct {
 	key  ed25519.PrivateKey
 }
 
+// readAuthorities returns the authority of each secret in file.
+func readAuthorities(file string) (authorities []authority, _ error) {
+	secrets, err := read(file)
+	if err != nil {
+		return nil, err
+	}
+	for _, secret := range secrets {
+		a, err := deriveAuthority(secret)
+		if err != nil {
+			return nil, fmt.Errorf("deriving an authority from the secret: %w", err)
+		}
+		authorities = append(authorities, a)
+	}
+	return authorities, nil
+}
+
 func deriveAuthority(secret []byte) (authority, error) {
 	seed, err := hkdf.Key(sha256.New, secret, nil, derivationInfo, ed25519.SeedSize)
 	if err != nil {
@@ -74,12 +84,12 @@ func deriveAuthority(secret []byte) (authority, error) {
 	template.IsCA = true
 	template.MaxPathLenZero = true
 	a := authority{cert: template, key: ed25519.NewKeyFromSeed(seed)}
-	a.cert, err = a.sign(template, a.key)
+	a.cert, err = a.sign(template, a.key.Public())
 	return a, err
 }
 
-// issue makes a certificate with a new key.
-func (a authority) issue(hosts []string) (tls.Certificate, error) {
+// holderTemplate returns the certificate of a client. With hosts, it can also serve, under these names and on loopback.
+func holderTemplate(hosts []string) *x509.Certificate {
 	template := newTemplate(holderName, x509.KeyUsageDigitalSignature)
 	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
 	if len(hosts) > 0 {
@@ -93,29 +103,33 @@ func (a authority) issue(hosts []string) (tls.Certificate, error) {
 			template.DNSNames = append(template.DNSNames, strings.TrimSuffix(host, "."))
 		}
 	}
+	return template
+}
 
+// issue makes a certificate with a new key.
+func (a authority) issue(hosts []string) (tls.Certificate, error) {
 	_, key, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
 		return tls.Certificate{}, err
 	}
-	leaf, err := a.sign(template, key)
+	leaf, err := a.sign(holderTemplate(hosts), key.Public())
 	if err != nil {
 		return tls.Certificate{}, err
 	}
 	return tls.Certificate{Certificate: [][]byte{leaf.Raw}, PrivateKey: key, Leaf: leaf}, nil
 }
 
-// sign returns a certificate for the public half of key.
-func (a authority) sign(template *x509.Certificate, key ed25519.PrivateKey) (*x509.Certificate, error) {
-	der, err := x509.CreateCertificate(rand.Reader, template, a.cert, key.Public(), a.key)
+// sign returns a certificate for a public key.
+func (a authority) sign(template *x509.Certificate, key crypto.PublicKey) (*x509.Certificate, error) {
+	der, err := x509.CreateCertificate(rand.Reader, template, a.cert, key, a.key)
 	if err != nil {
 		return nil, err
 	}
 	return x509.ParseCertificate(der)
 }
 
-// newTemplate returns a certificate that is valid at any date. An expiry would protect nothing: the certificate's key
-// exists only in a process that can read the secret.
+// newTemplate returns a certificate that is valid at any date. Whoever has its key could read the secret, or was
+// given all its rights. So a change of the secret ends a certificate, and no date does.
 func newTemplate(name string, usage x509.KeyUsage) *x509.Certificate {
 	return &x509.Certificate{
 		Subject:               pkix.Name{CommonName: name},
