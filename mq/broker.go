@@ -190,6 +190,10 @@ func (c *Cluster) Health() error {
 
 // HealthDetails returns the HealthDetails of all running brokers.
 func (c *Cluster) HealthDetails() (details []string) {
+	if c.node != nil {
+		return c.node.HealthDetails()
+	}
+
 	for _, id := range c.IDs() {
 		if b := c.Broker(id); b != nil {
 			details = append(details, b.HealthDetails()...)

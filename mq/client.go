@@ -110,6 +110,8 @@ type Client struct {
 	stopAccepting context.CancelFunc    // ends untilShutdown
 	loops         loopSet               // the running calls that Shutdown waits for
 	embedded      embeddedCluster       // nil unless Open has started a cluster
+	sessions      sessionSource         // nil unless ConnectZookeeper works
+	checkServers  func() error          // Serving of the servers in this process; nil without any
 	nodeErr       atomic.Pointer[error] // see Err
 
 	mu struct {
@@ -132,8 +134,13 @@ type clientChild interface {
 // embeddedCluster is what Open has started for a client. A field of the concrete type would link the broker into
 // programs that only connect.
 type embeddedCluster interface {
-	// releaseSessions ends the sessions of Client.ConnectZookeeper gracefully.
-	releaseSessions(ctx context.Context) error
+	lacksMajority() bool
+	Shutdown(ctx context.Context) error
+	Close() error
+}
+
+// sessionSource is the zk.Connector of Client.ConnectZookeeper. Both methods end the sessions that are still open.
+type sessionSource interface {
 	Shutdown(ctx context.Context) error
 	Close() error
 }
@@ -380,6 +387,9 @@ func (c *Client) close(endCluster func(embeddedCluster)) {
 		c.cancel()
 		c.pool.Close()
 		c.stopLog()
+		if c.sessions != nil {
+			_ = c.sessions.Close() // it has no server, so it cannot fail
+		}
 		if c.embedded != nil {
 			endCluster(c.embedded)
 		}

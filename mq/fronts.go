@@ -64,6 +64,7 @@ type brokerIdentity interface {
 
 type brokerReports interface {
 	HealthDetails() []string
+	CaughtUp() error
 	Stats() broker.Stats
 	CompactionStats() replicahost.CompactionStats
 	Replicas(topic string) ([]replicahost.ReplicaStatus, error)
@@ -138,7 +139,13 @@ func (c clusterAdapter) metricsHandler() http.Handler {
 type nodeImpl interface {
 	stoppable
 	monitored
+	nodeProbes
 	Seeds() []string
 	Access() (brokercfg.Network, *tls.Config, *sasl.Login)
 	Zookeeper() zk.ClientConfig
+}
+
+type nodeProbes interface {
+	Serving() error
+	HealthDetails() []string
 }

@@ -141,6 +141,9 @@ func (n *Node) ConnectWith(ctx context.Context, cfg ClientConfig) (*Client, erro
 		return nil, err
 	}
 	client.timestampClock = n.broker.broker.Clock()
+	if len(cfg.Seeds) == 0 {
+		client.checkServers = n.Serving
+	}
 	return client, nil
 }
 
@@ -153,11 +156,19 @@ func (n *Node) ZookeeperConfig() zk.ClientConfig { return n.node.Zookeeper() }
 // ErrNotServing with the reason. It does not block.
 func (n *Node) Health() error { return n.node.Health() }
 
-// HealthDetails are those of the node's broker.
-func (n *Node) HealthDetails() []string { return n.broker.HealthDetails() }
+// HealthDetails are those of the node's broker. In a cluster of several nodes they also say if no node may fail, as with
+// two hosts or with voters that are down, and name the cure.
+func (n *Node) HealthDetails() []string { return n.node.HealthDetails() }
+
+// Serving returns nil if the node is healthy and has caught up, as [Broker.Ready] demands. A node that joins also needs
+// its vote and its replicas. Other nodes may be down or late, so this suits a readiness probe. Errors are as those of
+// Health, and it does not block.
+func (n *Node) Serving() error { return n.node.Serving() }
 
 // Ready waits until the broker is Ready and the cluster has finished growing: all Hosts have joined, and have their
-// votes and replicas. When three nodes are ready, any one of them may fail. Errors are as those of Broker.Ready.
+// votes and replicas. When all of three or more nodes are ready, any one of them may fail. One node that is late or has
+// died while it joined keeps all from being ready, so a load balancer should use Serving. Errors are as those of
+// Broker.Ready.
 func (n *Node) Ready(ctx context.Context) error { return n.node.Ready(ctx) }
 
 // Done is closed when the node has ended, whatever the reason; see Err.

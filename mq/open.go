@@ -31,6 +31,7 @@ import (
 //	id=N              this node's place in hosts, from 1; default: the entry with this machine's host name
 //	listen=IP         default: all interfaces, unless the entry is an IP address or localhost
 //	port=PORT         without hosts, the port for Kafka's clients in place of 9092
+//	unlisted=client   a machine that is none of the hosts runs no node, and is their client; its DIR must have no data
 //	network=custom    listen and dial on the ClientConfig.Network of [OpenWith] instead of TCP
 //
 // A secured cluster's address is like kafka://user:password@a:9093?tls=true. In the login, write ? as %3F and % as %25.
@@ -77,13 +78,13 @@ func OpenWith(ctx context.Context, addr string, cfg ClientConfig) (*Client, erro
 }
 
 // Embedded returns the cluster that [Open] has started for this client, for its health and metrics, the console and
-// gateways. It returns nil for a kafka:// address, and for a client that Open did not make.
+// gateways. It returns nil for a kafka:// address, on an unlisted host, and for a client that Open did not make.
 //
 // Under a node: address the cluster stands for this process's node. It has that one broker, the node's Health and
 // Ready, and no Ensemble. Calls that start or stop one broker return errors.ErrUnsupported.
 func (c *Client) Embedded() *Cluster {
-	owned, _ := c.embedded.(ownedCluster)
-	return owned.cluster
+	cluster, _ := c.embedded.(*Cluster)
+	return cluster
 }
 
 // ConnectZookeeper starts a new session with the ensemble of the bus that [Open] has started, for locks and leaders.
@@ -94,16 +95,16 @@ func (c *Client) Embedded() *Cluster {
 // The session's root is the znode /application, so it sees none of the brokers' znodes. Shutdown ends the sessions that
 // are still open after the handlers, as [zk.Connector.Shutdown] does; the recipes then return zk.ErrClosed.
 //
-// Any other client returns errors.ErrUnsupported. A process outside the nodes reaches the same znodes with [zk.Open]
-// and zk://a,b,c/application?secret-file=FILE.
+// It also works on an unlisted host with unlisted=client. Any other client returns errors.ErrUnsupported. [zk.Open]
+// reaches the same znodes at zk://a,b,c/application?secret-file=FILE.
 func (c *Client) ConnectZookeeper(ctx context.Context) (*zk.Client, error) {
-	owned, ok := c.embedded.(ownedCluster)
+	sessions, ok := c.sessions.(*zk.Connector)
 	if !ok {
 		err := fmt.Errorf("%w: %w", errors.ErrUnsupported, zk.ErrUnimplemented) // ErrUnimplemented stops the recipes' retries
-		return nil, &OpError{Op: "connect to ZooKeeper", Detail: "the bus is not in this process, so use zk.Open", Err: err}
+		return nil, &OpError{Op: "connect to ZooKeeper", Detail: "the bus is not in this process, so use zk.Open, or the nodes' address with unlisted=client", Err: err}
 	}
 
-	session, err := owned.sessions.Connect(ctx)
+	session, err := sessions.Connect(ctx)
 	if err != nil && c.Err() != nil {
 		return nil, fmt.Errorf("%w: %w", zk.ErrClosed, c.Err())
 	}
@@ -163,12 +164,10 @@ func openEmbedded(ctx context.Context, dir string, cfg ClientConfig) (*Client, e
 // connectAsOwner returns a client whose Close or Shutdown also stops the cluster. After an error it closes the cluster.
 func connectAsOwner(ctx context.Context, cluster *Cluster, cfg ClientConfig) (*Client, error) {
 	ensemble := cluster.ZookeeperConfig()
-	sessions, err := zk.OpenWith(ctx, "zk://"+strings.Join(ensemble.Servers, ",")+applicationRoot,
-		zk.ClientConfig{Network: ensemble.Network, Logger: cfg.Logger})
+	sessions, err := openSessions(ctx, zk.ClientConfig{Servers: ensemble.Servers, Network: ensemble.Network, Logger: cfg.Logger})
 	if err != nil {
 		return nil, errors.Join(err, cluster.Close())
 	}
-	owned := ownedCluster{cluster, sessions}
 
 	hasRemoteSettings := cfg.Network != nil || cfg.TLS != nil || cfg.SASL != nil
 	cfg.Network = nil
@@ -176,9 +175,13 @@ func connectAsOwner(ctx context.Context, cluster *Cluster, cfg ClientConfig) (*C
 	cfg.SASL = nil
 	client, err := cluster.ConnectWith(ctx, cfg)
 	if err != nil {
-		return nil, errors.Join(err, owned.Close())
+		return nil, errors.Join(err, sessions.Close(), cluster.Close())
 	}
-	client.embedded = owned
+	client.embedded = cluster
+	client.sessions = sessions
+	if cluster.node == nil { // a node's client has the node's check
+		client.checkServers = cluster.checkCaughtUp
+	}
 	if hasRemoteSettings {
 		unused := "ClientConfig.Network, TLS and SASL"
 		if cluster.node != nil { // openNode has dealt with the Network
@@ -192,16 +195,9 @@ func connectAsOwner(ctx context.Context, cluster *Cluster, cfg ClientConfig) (*C
 // applicationRoot is the chroot of Client.ConnectZookeeper. Programs have their znodes there, so it cannot change.
 const applicationRoot = "/application"
 
-// ownedCluster implements embeddedCluster.
-type ownedCluster struct {
-	cluster  *Cluster
-	sessions *zk.Connector
+// openSessions returns the source of Client.ConnectZookeeper, for the servers of cfg.
+func openSessions(ctx context.Context, cfg zk.ClientConfig) (*zk.Connector, error) {
+	addr := "zk://" + strings.Join(cfg.Servers, ",") + applicationRoot
+	cfg.Servers = nil
+	return zk.OpenWith(ctx, addr, cfg)
 }
-
-func (o ownedCluster) releaseSessions(ctx context.Context) error { return o.sessions.Shutdown(ctx) }
-
-func (o ownedCluster) Shutdown(ctx context.Context) error {
-	return errors.Join(o.sessions.Close(), o.cluster.Shutdown(ctx))
-}
-
-func (o ownedCluster) Close() error { return errors.Join(o.sessions.Close(), o.cluster.Close()) }

@@ -26,16 +26,24 @@ func openNode(ctx context.Context, addr address.Address, cfg ClientConfig) (*Cli
 	if err := addr.Node.CheckNetwork(cfg.Network != nil, loglimit.OrDefault(cfg.Logger)); err != nil {
 		return nil, fmt.Errorf("mq: open: %w", err)
 	}
+	isClient, err := addr.IsUnlistedClient()
+	if err != nil {
+		return nil, fmt.Errorf("mq: open: %w", err)
+	}
+	if isClient {
+		return openUnlisted(ctx, addr, cfg)
+	}
 	member, err := addr.Member()
+	if errors.Is(err, address.ErrUnlisted) {
+		return nil, fmt.Errorf("mq: open: %w, or open kafka://HOST,HOST…?secret-file=FILE", err)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("mq: open: %w", err)
 	}
 
 	// Server.Bootstrap stays unset: empty nodes must wait for the one that may have the data.
 	nodeConfig := NodeConfig{ID: int32(member.ID), DataDir: addr.Dir, ListenHost: member.Listen, TLS: member.TLS, Logger: cfg.Logger}
-	for _, host := range addr.Node.Hosts {
-		nodeConfig.Hosts = append(nodeConfig.Hosts, host.String())
-	}
+	nodeConfig.Hosts = addr.Node.Entries()
 	if addr.Node.CustomNetwork {
 		nodeConfig.Network = cfg.Network
 	}
@@ -80,6 +88,9 @@ func (c *Client) closeAfterNode(cause error) {
 	c.cancel()
 	_ = c.Close()
 }
+
+// lacksMajority reports whether the cluster stands for a node whose server has no leader.
+func (c *Cluster) lacksMajority() bool { return c.node != nil && c.node.server.Status().Leader == 0 }
 
 // nodeAsCluster is the clusterImpl of Client.Embedded under a node: address. Its one broker is the node's.
 type nodeAsCluster struct{ *node.Node }

@@ -5,7 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
 // A loop is a running call that passes work to the program's code, such as Receive, Handle or Records. A client's
@@ -36,6 +39,9 @@ const closingTimeMax = 2 * time.Second
 // it cancels their contexts and goes on; their messages come again. The error names all that was cut short, and wraps
 // the context's error. When ctx ends, the rest closes abruptly in the background, and [Client.Close] waits for that.
 //
+// When all nodes stop, the last one has no majority, and can store no progress. It gives step 3 up after 2 s, and logs
+// that those records and messages come again. That is no error.
+//
 // A second call waits for the first. From one of the client's handlers or callbacks Shutdown fails at once.
 func (c *Client) Shutdown(ctx context.Context) error {
 	if c.calledFromHandler() {
@@ -45,7 +51,7 @@ func (c *Client) Shutdown(ctx context.Context) error {
 	s := shutdown{client: c}
 	if c.beginShutdown() {
 		s.finishHandlers(ctx, c.loops.stop(), childrenOf[*Relay](c))
-		s.releaseSessions(ctx, c.embedded)
+		s.releaseSessions(ctx, c.sessions)
 		flushed := s.flush(ctx, childrenOf[*Producer](c))
 		if !flushed { // no commit may cover a record whose output is lost
 			for _, consumer := range childrenOf[*Consumer](c) {
@@ -55,7 +61,7 @@ func (c *Client) Shutdown(ctx context.Context) error {
 		if ctx.Err() != nil {
 			c.cancel() // the time is up, so the remaining steps must not wait for brokers
 		}
-		s.stopReceiving(ctx, childrenOf[*Queue](c), childrenOf[*Consumer](c))
+		s.stopReceivingWhilePossible(ctx)
 		s.run(ctx, shutdownTask{"closing the client", func() error { return c.closeWithin(ctx) }})
 	}
 	closed := awaitClosed(ctx, c.closing.done)
@@ -85,7 +91,10 @@ func (c *Client) beginShutdown() bool {
 // callback which never returns does not keep the directory locked.
 func (c *Client) closeWithin(ctx context.Context) (err error) {
 	if c.embedded != nil {
-		defer context.AfterFunc(ctx, func() { _ = c.embedded.Close() })()
+		defer context.AfterFunc(ctx, func() {
+			_ = c.sessions.Close()
+			_ = c.embedded.Close()
+		})()
 	}
 	c.close(func(cluster embeddedCluster) { err = cluster.Shutdown(ctx) })
 	return err
@@ -182,9 +191,9 @@ func (s *shutdown) finishHandlers(ctx context.Context, loops []*loop, relays []*
 
 // releaseSessions ends the sessions of Client.ConnectZookeeper. Their holders get a third of ctx's time at most, so
 // that a forgotten session does not cost the producers their flush.
-func (s *shutdown) releaseSessions(ctx context.Context, embedded embeddedCluster) {
-	if embedded == nil || ctx.Err() != nil {
-		return // closing the cluster ends them
+func (s *shutdown) releaseSessions(ctx context.Context, sessions sessionSource) {
+	if sessions == nil || ctx.Err() != nil {
+		return // closing the client ends them
 	}
 
 	releasing := ctx
@@ -193,7 +202,7 @@ func (s *shutdown) releaseSessions(ctx context.Context, embedded embeddedCluster
 		releasing, cancel = context.WithTimeout(ctx, time.Until(deadline)/3)
 		defer cancel()
 	}
-	s.run(ctx, shutdownTask{"ending the sessions with ZooKeeper", func() error { return embedded.releaseSessions(releasing) }})
+	s.run(ctx, shutdownTask{"ending the sessions with ZooKeeper", func() error { return sessions.Shutdown(releasing) }})
 }
 
 // flush reports whether all buffered records were written.
@@ -207,6 +216,43 @@ func (s *shutdown) flush(ctx context.Context, producers []*Producer) bool {
 		tasks = append(tasks, shutdownTask{name, func() error { return p.flushAll(ctx) }})
 	}
 	return s.run(ctx, tasks...)
+}
+
+// majorityWait is how long a stopping node waits for a majority, which an election may have taken only for a moment.
+const majorityWait = 2 * time.Second
+
+// stopReceivingWhilePossible is stopReceiving, but gives up if the client's node has lost its majority.
+func (s *shutdown) stopReceivingWhilePossible(ctx context.Context) {
+	c := s.client
+	storing, giveUp := context.WithCancel(ctx)
+	var watch sync.WaitGroup
+	if c.embedded != nil {
+		watch.Go(func() {
+			defer giveUp()
+			awaitLostMajority(storing, c.embedded)
+		})
+	}
+	earlierErrs := len(s.errs)
+	s.stopReceiving(storing, childrenOf[*Queue](c), childrenOf[*Consumer](c))
+	giveUp()
+	watch.Wait()
+
+	if len(s.errs) > earlierErrs && ctx.Err() == nil && c.embedded != nil && c.embedded.lacksMajority() {
+		c.cfg.Logger.Warn("the other nodes have stopped, so the latest progress is not stored: its records and messages come again",
+			"err", oneLine(s.errs[earlierErrs:]...))
+		s.errs = s.errs[:earlierErrs]
+	}
+}
+
+// awaitLostMajority returns when the cluster has lacked its majority for majorityWait, or ctx ends.
+func awaitLostMajority(ctx context.Context, cluster embeddedCluster) {
+	const poll = 100 * time.Millisecond
+	for lacked := time.Duration(0); lacked < majorityWait && retry.Sleep(ctx, poll) == nil; {
+		lacked += poll
+		if !cluster.lacksMajority() {
+			lacked = 0
+		}
+	}
 }
 
 // stopReceiving closes the queues and the groups' consumers. Other consumers have nothing to store.

@@ -187,8 +187,8 @@ func (c *Connector) ownsNothing(session *Client) bool {
 	return err == nil && len(paths) == 0
 }
 
-// Server returns the server that Open has started, for its health, metrics and backups, or nil for a zk:// address. If
-// a directory has several servers, it returns the first.
+// Server returns the server that Open has started, for its health, metrics and backups, or nil for a zk:// address and
+// on an unlisted host. If a directory has several servers, it returns the first.
 func (c *Connector) Server() *Server { return c.server }
 
 // Shutdown ends the sessions that are still open, and then stops the server gracefully. Their locks and leaderships

@@ -48,6 +48,7 @@ const (
 //	id=N              this member's place in hosts, from 1; default: the entry with this machine's host name
 //	listen=IP         default: all interfaces, unless the entry is an IP address or localhost
 //	port=PORT         without hosts, the port for clients
+//	unlisted=client   a machine that is none of the hosts runs no server, and is their client as under zk://
 //	network=custom    listen and dial on the ClientConfig.Network of [OpenWith] instead of TCP
 //
 // Under file: Open ends the sessions of an earlier run, so that their locks are free. A server that Open starts permits
@@ -185,7 +186,17 @@ func openMember(ctx context.Context, addr address.Address, cfg ClientConfig) (*C
 		log.Warn("ClientConfig.TLS is not used, since the members derive theirs from the secret")
 	}
 
+	isClient, err := addr.IsUnlistedClient()
+	if err != nil {
+		return nil, err
+	}
+	if isClient {
+		return openUnlisted(addr, cfg)
+	}
 	serverConfig, err := memberConfig(addr, cfg.Logger)
+	if errors.Is(err, address.ErrUnlisted) {
+		return nil, fmt.Errorf("%w, or open zk://HOST,HOST…?secret-file=FILE", err)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -215,6 +226,21 @@ func openMember(ctx context.Context, addr address.Address, cfg ClientConfig) (*C
 		return nil, errors.Join(err, server.Close())
 	}
 	return newConnector(cfg, server, server), nil
+}
+
+// openUnlisted returns a source of sessions with the members of a node: address, for a machine that is not among them.
+func openUnlisted(addr address.Address, cfg ClientConfig) (*Connector, error) {
+	for _, host := range addr.Node.Hosts {
+		if host.Name != address.Removed {
+			client, _ := memberPorts(host)
+			addr.Seeds = append(addr.Seeds, net.JoinHostPort(host.Name, client))
+		}
+	}
+	cfg.TLS = nil
+	if !addr.Node.CustomNetwork {
+		cfg.Network = nil
+	}
+	return openRemote(addr, cfg)
 }
 
 func memberConfig(addr address.Address, log *slog.Logger) (Config, error) {

@@ -101,6 +101,7 @@ func newShop(ctx context.Context, bus *mq.Client) (*shop, error) {
 // serve runs the shop until signaled ends or one of its loops fails.
 func (s *shop) serve(signaled context.Context, listener net.Listener) error {
 	routes := http.NewServeMux()
+	routes.HandleFunc("GET /serving", s.getServing)
 	routes.HandleFunc("POST /orders", s.postOrder)
 	routes.HandleFunc("PUT /prices/{item}", s.putPrice)
 	server := &http.Server{Handler: http.MaxBytesHandler(routes, 64<<10), ReadTimeout: 10 * time.Second}
@@ -128,6 +129,13 @@ func (s *shop) serve(signaled context.Context, listener net.Listener) error {
 		return err // without waiting for a handler that is stuck
 	}
 	return loops.Wait()
+}
+
+// getServing is the readiness probe.
+func (s *shop) getServing(w http.ResponseWriter, r *http.Request) {
+	if err := s.bus.Serving(r.Context()); err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+	}
 }
 
 // postOrder makes a single write, from which all else follows. So a kill cannot leave an order without its mail.

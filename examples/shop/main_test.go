@@ -92,6 +92,7 @@ func (p *process) terminate(t *testing.T) {
 func TestShop(t *testing.T) {
 	for _, id := range []string{"first", "second"} {
 		p := startShop(t, *busFlag)
+		testwait.Until(t, "the probe passes", func() bool { return p.request("GET", "/serving", "") == http.StatusOK })
 		require.Equal(t, http.StatusBadRequest, p.order("", "tea"))
 		require.Equal(t, http.StatusNotFound, p.order(id, "cake"))
 		require.Equal(t, http.StatusOK, p.order(id, "tea"))

@@ -68,6 +68,9 @@ func (a Address) isOwnName(name string) bool {
 
 // ownID returns n.ID if it is set, or else the position, from 1, of the only entry with the machine's host name.
 func (n *Node) ownID(hostname func() (string, error)) (int, error) {
+	if n.ID != 0 && !n.isListed(n.ID) {
+		return 0, n.unlistedIDError()
+	}
 	if n.ID != 0 {
 		return n.ID, nil
 	}
@@ -84,7 +87,8 @@ func (n *Node) ownID(hostname func() (string, error)) (int, error) {
 		}
 	}
 	if len(fitting) == 0 {
-		return 0, fmt.Errorf("none of the hosts %v has this machine's host name %q: list that name, or %s", n.Hosts, machine, cure)
+		return 0, fmt.Errorf("none of the hosts %v has this machine's host name %q. If it is one of them under another name, %s. Otherwise, %w",
+			n.Hosts, machine, cure, ErrUnlisted)
 	}
 	if len(fitting) > 1 {
 		return 0, fmt.Errorf("the hosts at the places %v all have this machine's host name %q: %s", fitting, machine, cure)
@@ -124,7 +128,7 @@ func (n *Node) CheckNetwork(hasNetwork bool, log *slog.Logger) error {
 		return errors.New("the address has network=custom, but ClientConfig.Network is nil: pass one to OpenWith, or leave the option out for TCP")
 	}
 	if hasNetwork && !n.CustomNetwork {
-		log.Warn("ClientConfig.Network is not used, and this node opens TCP ports", "cure", "add network=custom to the address")
+		log.Warn("ClientConfig.Network is not used, and this process uses TCP", "cure", "add network=custom to the address")
 	}
 	return nil
 }

@@ -24,6 +24,16 @@ type Node struct {
 	Listen string
 	// CustomNetwork is set by network=custom: the node listens and dials on the program's Network instead of TCP.
 	CustomNetwork bool
+	// UnlistedClient is set by unlisted=client: a machine that is none of the Hosts is their client.
+	UnlistedClient bool
+}
+
+// Entries returns the Hosts as text.
+func (n *Node) Entries() (entries []string) {
+	for _, h := range n.Hosts {
+		entries = append(entries, h.String())
+	}
+	return entries
 }
 
 // Host is an entry of a list of nodes.
@@ -83,7 +93,7 @@ func (h Host) String() string {
 }
 
 // optionPattern finds options that have become part of the directory's name, because the "?" is missing.
-var optionPattern = lazy.Regexp{Expr: `hosts=|secret-file=|&(id|listen|port|network)=`}
+var optionPattern = lazy.Regexp{Expr: `hosts=|secret-file=|&(id|listen|port|network|unlisted)=`}
 
 // readNode reads what follows "node:". A host's entry gives no port, only the clients' port, or all.
 func (a *Address) readNode(text string, portsPerNode int) (err error) {
@@ -112,6 +122,9 @@ func (a *Address) readNode(text string, portsPerNode int) (err error) {
 		if n.ID > 1 || n.Listen != "" {
 			return errors.New(`the options "id" and "listen" need "hosts"`)
 		}
+		if n.UnlistedClient {
+			return errors.New(`option "unlisted" needs "hosts"`)
+		}
 		n.ID = 1
 		return nil
 	}
@@ -120,8 +133,8 @@ func (a *Address) readNode(text string, portsPerNode int) (err error) {
 		return errors.New(`option "hosts" needs secret-file=FILE, with the same output of "vivarium secret" on every host`)
 	case options.Has("port"):
 		return errors.New(`option "port" does not go with "hosts": write HOST:PORT there`)
-	case n.ID > len(n.Hosts), n.ID > 0 && n.Hosts[n.ID-1].Name == Removed:
-		return fmt.Errorf("id=%d is the place of none of the %d hosts", n.ID, len(n.Hosts))
+	case n.ID > 0 && !n.isListed(n.ID) && !n.UnlistedClient:
+		return n.unlistedIDError()
 	}
 	return nil
 }
@@ -139,7 +152,7 @@ func (a *Address) setNodeOption(name, value string) error {
 		}
 		a.Node.Hosts = []Host{host}
 	case "id":
-		id, err := strconv.ParseUint(value, 10, 8)
+		id, err := strconv.ParseUint(value, 10, 16)
 		if err != nil || id == 0 {
 			return errors.New("is not this node's place among the hosts, from 1")
 		}
@@ -150,13 +163,18 @@ func (a *Address) setNodeOption(name, value string) error {
 			return errors.New("is not an IP address")
 		}
 		a.Node.Listen = ip.String()
+	case "unlisted":
+		if value != "client" {
+			return errors.New(`is not "client": leave it out to refuse a machine that is none of the hosts`)
+		}
+		a.Node.UnlistedClient = true
 	case "network":
 		if value != "custom" {
 			return errors.New(`is not "custom": leave it out for TCP`)
 		}
 		a.Node.CustomNetwork = true
 	default:
-		return errors.New("is none of hosts, secret-file, id, listen, port and network")
+		return errors.New("is none of hosts, secret-file, id, listen, port, unlisted and network")
 	}
 	return nil
 }

@@ -10,6 +10,8 @@ import (
 	"net/http"
 	"strconv"
 	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/mq"
 )
 
 // monitor serves metrics and health over HTTP. It listens before the service starts, so that a probe can tell a slow
@@ -24,7 +26,7 @@ type monitor struct {
 // newMonitor adds the flag -metrics.
 func newMonitor(set *flag.FlagSet) *monitor {
 	m := new(monitor)
-	set.Func("metrics", "serve /metrics, /health, /ready and /live at `[HOST:]PORT`, without a password; a port alone is on 127.0.0.1", func(at string) (err error) {
+	set.Func("metrics", "serve /metrics, /live, /health, /serving and /ready at `[HOST:]PORT`, without a password; a port alone is on 127.0.0.1", func(at string) (err error) {
 		m.address, err = hostAndPort(at)
 		return err
 	})
@@ -64,7 +66,7 @@ func (m *monitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		respondToProbe(w, errors.New("starting"))
 	case !m.probesOnly:
 		routes.ServeHTTP(w, r)
-	case r.URL.Path == "/health", r.URL.Path == "/ready":
+	case r.URL.Path == "/health", r.URL.Path == "/serving", r.URL.Path == "/ready":
 		routes.ServeHTTP(withoutBody{w}, r)
 	default:
 		http.Error(w, "a node with -secret-file serves only probes, unless it has -metrics-allow-insecure", http.StatusForbidden)
@@ -93,14 +95,7 @@ func (m *monitor) attach(s healthChecker, metrics http.Handler) *http.ServeMux {
 			fmt.Fprintln(w, "warning:", detail)
 		}
 	})
-	routes.HandleFunc("GET /ready", func(w http.ResponseWriter, r *http.Request) {
-		// With a cancelled context, Ready checks once and does not wait.
-		once, cancel := context.WithCancel(r.Context())
-		cancel()
-		err := s.Ready(once)
-		if both, ok := err.(interface{ Unwrap() []error }); ok {
-			err = both.Unwrap()[0] // drop the error of the cancelled context
-		}
+	respondIfReady := func(w http.ResponseWriter, err error) {
 		respondToProbe(w, err)
 		if err != nil {
 			return
@@ -108,9 +103,33 @@ func (m *monitor) attach(s healthChecker, metrics http.Handler) *http.ServeMux {
 		if fault := s.Health(); fault != nil { // a gateway's fault leaves the broker ready
 			fmt.Fprintln(w, "warning: /health fails:", fault)
 		}
-	})
+	}
+	routes.HandleFunc("GET /serving", func(w http.ResponseWriter, r *http.Request) { respondIfReady(w, checkServing(r.Context(), s)) })
+	routes.HandleFunc("GET /ready", func(w http.ResponseWriter, r *http.Request) { respondIfReady(w, checkReady(r.Context(), s)) })
 	m.routes.Store(routes)
 	return routes
+}
+
+// checkServing differs from checkReady only for a node, whose Ready also waits for the other nodes.
+func checkServing(ctx context.Context, s healthChecker) error {
+	if wrapper, ok := s.(withGateways); ok {
+		s = wrapper.healthChecker
+	}
+	if node, ok := s.(*mq.Node); ok {
+		return node.Serving()
+	}
+	return checkReady(ctx, s)
+}
+
+// checkReady is Ready without the waiting: with a cancelled context, Ready checks once.
+func checkReady(ctx context.Context, s healthChecker) error {
+	once, cancel := context.WithCancel(ctx)
+	cancel()
+	err := s.Ready(once)
+	if both, ok := err.(interface{ Unwrap() []error }); ok {
+		return both.Unwrap()[0] // drop the error of the cancelled context
+	}
+	return err
 }
 
 func respondToProbe(w http.ResponseWriter, err error) {

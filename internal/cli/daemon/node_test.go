@@ -19,6 +19,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/cli/command"
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
 	"github.com/vivarium-go/vivarium/internal/testtools/testport"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -98,7 +99,12 @@ func TestNodeProcesses(t *testing.T) {
 		}
 	}
 
-	second, third := start(2, t.TempDir(), hosts), start(3, t.TempDir(), hosts)
+	second := start(2, t.TempDir(), hosts)
+	testwait.Until(t, "the second node has joined", func() bool {
+		return strings.Contains(second.answers(t, "/serving", http.StatusServiceUnavailable), "its vote")
+	})
+	first.answers(t, "/serving", http.StatusOK)
+	third := start(3, t.TempDir(), hosts)
 	third.answers(t, "/ready", http.StatusOK)
 	require.Contains(t, third.answers(t, "/metrics/zookeeper", http.StatusOK), "znode_count")
 	kill(first)

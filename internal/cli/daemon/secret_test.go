@@ -14,6 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/cli/command"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/internal/testtools/testport"
+	"github.com/vivarium-go/vivarium/mq"
 )
 
 func TestSecretClosesANodeAndAdmitsCommands(t *testing.T) {
@@ -42,9 +43,17 @@ func TestSecretClosesANodeAndAdmitsCommands(t *testing.T) {
 	run(2, node+"-check -secret-file=")
 
 	p := startProcess(t, strings.Fields(node+"-metrics 0 -mqtt 0 -mqtt-allow-insecure")...)
-	require.Empty(t, p.answers(t, "/ready", http.StatusOK))
+	require.Empty(t, p.answers(t, "/ready", http.StatusOK)+p.answers(t, "/serving", http.StatusOK))
 	p.answers(t, "/metrics", http.StatusForbidden)
 	p.answers(t, "/metrics/zookeeper", http.StatusForbidden)
+
+	pems := filepath.Join(dir, "pems")
+	run(2, "secret -pem "+pems)
+	require.Contains(t, run(0, "secret -secret-file "+file+" -pem "+pems), "as powerful as the secret")
+	require.Contains(t, run(1, "secret -secret-file "+other+" -pem "+pems), "name a new directory")
+	holder, err := mq.Open(t.Context(), fmt.Sprintf("kafka://localhost:%d?ca=%s/ca.pem&cert=%[2]s/client.pem", ports[0], pems))
+	require.NoError(t, err)
+	require.NoError(t, holder.Close())
 
 	expand := strings.NewReplacer(
 		"KAFKA", fmt.Sprintf("localhost:%d -secret-file %s", ports[0], file),

@@ -168,6 +168,7 @@ func TestReplicasShareOneAddress(t *testing.T) {
 	r.awaitLine("not heard of yet: server 1 (shop-0.bus:2888), which", third)
 	r.run(r.address, first)
 	r.order(third, "grown")
+	r.call(third, "GET", r.find(`readinessProbe:\s+httpGet: \{path: (\S+),`)[0], "")
 	r.awaitThreeCopies()
 
 	second.kill()

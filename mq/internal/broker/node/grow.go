@@ -163,16 +163,28 @@ func defaultFactor(c *brokercfg.Config, topic string) int {
 	return int(cmp.Or(factor, brokercfg.DefaultReplicas))
 }
 
-// planMoreReplicas plans more replicas for partitions that have fewer than usual only because the cluster was too
-// small: those with a replica on every node that the cluster had, and those of internal topics. lacking counts all such
-// partitions, including those that are being copied or wait their turn.
-func planMoreReplicas(c *brokercfg.Config, img *metadata.Image, formerSize int, nodes []int32) (moves []controller.Move, lacking int) {
-	wantedFactor := map[string]int{}
+// wantedFactors returns the replication factor of each topic whose partitions may be due more replicas.
+func wantedFactors(c *brokercfg.Config, img *metadata.Image, formerSize int, nodes []int32) map[string]int {
+	wanted := map[string]int{}
 	for name := range img.Topics.Keys() {
 		if !img.Deleting[name] && (formerSize < len(nodes) || topicname.Internal(name)) {
-			wantedFactor[name] = min(defaultFactor(c, name), len(nodes))
+			wanted[name] = min(defaultFactor(c, name), len(nodes))
 		}
 	}
+	return wanted
+}
+
+// isDueReplicas reports whether a partition has fewer replicas than usual only because the cluster was too small: it
+// has one on every node that the cluster had, or belongs to an internal topic.
+func isDueReplicas(t *metadata.Topic, partition int32, wantedFactor, formerSize int) bool {
+	wasOnAllNodes := t.Factor(partition) >= formerSize
+	return t.Factor(partition) < wantedFactor && (wasOnAllNodes || topicname.Internal(t.Name))
+}
+
+// planMoreReplicas plans more replicas for the partitions that are due some. lacking counts all such partitions,
+// including those that are being copied or wait their turn.
+func planMoreReplicas(c *brokercfg.Config, img *metadata.Image, formerSize int, nodes []int32) (moves []controller.Move, lacking int) {
+	wantedFactor := wantedFactors(c, img, formerSize, nodes)
 
 	// Find the partitions that can get replicas now, and count the load that all other partitions put on each node.
 	load := nodeLoad{replicas: map[int32]int{}, preferredLeaders: map[int32]int{}}
@@ -181,8 +193,7 @@ func planMoreReplicas(c *brokercfg.Config, img *metadata.Image, formerSize int, 
 		t := img.Topics.Get(name)
 		for i := range int32(len(t.Partitions)) {
 			p := &t.Partitions[i]
-			wasOnAllNodes := t.Factor(i) >= formerSize
-			needsReplicas := t.Factor(i) < wantedFactor[name] && (wasOnAllNodes || topicname.Internal(name))
+			needsReplicas := isDueReplicas(t, i, wantedFactor[name], formerSize)
 			moving := len(t.Adding[i])+len(t.Removing[i]) > 0
 			lacking += oneIf(needsReplicas)
 			copying += oneIf(needsReplicas && moving)
@@ -209,6 +220,19 @@ func planMoreReplicas(c *brokercfg.Config, img *metadata.Image, formerSize int, 
 func countLackingInternal(c *brokercfg.Config, img *metadata.Image, nodes []int32) int {
 	const formerSize = nodesMax // as if the cluster had not grown, which leaves out the other topics
 	_, lacking := planMoreReplicas(c, img, formerSize, nodes)
+	return lacking
+}
+
+// countLackingAt counts the partitions that are due more replicas, and have none in sync on the node id.
+func countLackingAt(id int32, c *brokercfg.Config, img *metadata.Image, formerSize int, nodes []int32) (lacking int) {
+	for name, factor := range wantedFactors(c, img, formerSize, nodes) {
+		t := img.Topics.Get(name)
+		for i := range int32(len(t.Partitions)) {
+			p := &t.Partitions[i]
+			isHere := slices.Contains(p.State.ISR, id) || (!p.HasState() && slices.Contains(p.Replicas, id))
+			lacking += oneIf(isDueReplicas(t, i, factor, formerSize) && !isHere)
+		}
+	}
 	return lacking
 }
 

@@ -64,6 +64,22 @@ func parseHost(text string) (nodeHost, error) {
 	return h, nil
 }
 
+// ClientAddresses returns where the brokers and the ZooKeeper servers of Config.Hosts serve clients.
+func ClientAddresses(hosts []string) (brokers, servers []string, _ error) {
+	for i, text := range hosts {
+		if text == removedHost {
+			continue
+		}
+		h, err := parseHost(text)
+		if err != nil {
+			return nil, nil, fmt.Errorf("host %d, %q: %w", i+1, text, err)
+		}
+		brokers = append(brokers, peer.HostPort(h.name, h.kafka))
+		servers = append(servers, peer.HostPort(h.name, h.zookeeper))
+	}
+	return brokers, servers, nil
+}
+
 // spec is the host's line in the ensemble's configuration.
 func (h nodeHost) spec() zk.ServerSpec {
 	s := zk.ServerSpec{ID: configkeys.ServerID(h.id), Peer: peer.HostPort(h.name, h.quorum)}

@@ -27,6 +27,7 @@ const maintainPeriod = time.Second
 func (n *Node) maintain() {
 	largestSize := len(n.hosts)
 	lastWarning := ""
+	var spare spareLog
 	for n.ctx.Err() == nil {
 		period := maintainPeriod
 		err := n.asSuperUser(n.ctx, func(ctx context.Context, members zk.Membership) error {
@@ -49,6 +50,9 @@ func (n *Node) maintain() {
 			lastWarning = err.Error()
 			n.log.Warn("a change of the cluster's nodes failed, and is tried again", "err", err,
 				"cure", "check that all nodes run with the same list of hosts, and that they reach each other")
+		}
+		if err == nil {
+			n.logLackOfSpare(&spare)
 		}
 		_ = retry.Sleep(n.ctx, period)
 	}

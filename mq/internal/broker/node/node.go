@@ -271,44 +271,6 @@ func (n *Node) Zookeeper() zk.ClientConfig {
 	return zk.ClientConfig{Servers: []string{brokercfg.OwnServer}, Network: n.cfg.Broker.Zookeeper.Network, Logger: n.cfg.Logger}
 }
 
-// Health reports the health of the server and the broker.
-func (n *Node) Health() error {
-	if err := n.Err(); err != nil {
-		return err
-	}
-	if err := n.Server.Health(); err != nil {
-		return fmt.Errorf("%w: %w", broker.ErrNotServing, err)
-	}
-	return n.Broker.Health()
-}
-
-// Ready waits until the broker is ready, and the cluster has finished growing.
-func (n *Node) Ready(ctx context.Context) error {
-	return broker.AwaitServing(ctx, n.log, func() error {
-		if err := n.Health(); err != nil {
-			return err
-		}
-		members := n.Server.Membership()
-		if want := len(members.Servers) + n.countUnjoined(members); int(n.settledSize.Load()) < want {
-			return fmt.Errorf("%w: the cluster is growing to %d nodes, of which %d have joined", broker.ErrNotServing, want, len(members.Servers))
-		}
-		img := n.Broker.View().Image()
-		if lacking := countLackingInternal(n.Broker.Config(), img, n.liveNodes(members, img)); lacking > 0 {
-			return fmt.Errorf("%w: %d partitions of internal topics are being copied", broker.ErrNotServing, lacking)
-		}
-		return n.Broker.CaughtUp()
-	})
-}
-
-// countUnjoined counts the hosts that have yet to join.
-func (n *Node) countUnjoined(members zk.Membership) (count int) {
-	gone := n.departures.Load()
-	for _, h := range n.hosts {
-		count += oneIf(!hasServerOf(members, h.id) && !gone.has(h.id))
-	}
-	return count
-}
-
 // Done is closed when the node has ended.
 func (n *Node) Done() <-chan struct{} { return n.ended }
 

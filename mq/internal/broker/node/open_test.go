@@ -101,6 +101,7 @@ func TestEmbeddedAddressesAreUsedAlike(t *testing.T) {
 		cluster := bus.Embedded()
 		require.NoError(t, cluster.Ready(s.ctx))
 		require.NoError(t, cluster.Health())
+		require.NoError(t, bus.Serving(s.ctx))
 		require.Equal(t, []int32{cluster.Leader("prices", 0)}, cluster.InSync("prices", 0))
 		page := httptest.NewRecorder()
 		cluster.MetricsHandler().ServeHTTP(page, httptest.NewRequest("GET", "/", nil))
@@ -152,6 +153,7 @@ func TestEachPortNeedsTheSecret(t *testing.T) {
 	require.NoError(t, err)
 	remote := fmt.Sprintf("kafka://localhost:%d?secret-file=", s.ports[0])
 	worker := s.open(remote + ownFile)[0]
+	require.NoError(t, worker.Serving(s.ctx))
 	var file bytes.Buffer
 	_, err = backup.Write(s.ctx, worker, &file, backup.Config{})
 	require.NoError(t, err)
