@@ -1,5 +1,5 @@
-# Three replicas of the shop, each with a node inside. NOT RUN: no Kubernetes has run this file. Only its BUS and its
-# host names have been tried, on processes in network namespaces. See mq/docs/start/three-replicas.md.
+# Three replicas of the shop, each with a node inside. Further replicas are their clients. No Kubernetes has run these
+# pods: mq/docs/operations/containers.md says what has been tried, and how to update and to come from file:.
 #
 #   vivarium secret | kubectl create secret generic bus --from-file=secret=/dev/stdin
 apiVersion: v1
@@ -37,9 +37,9 @@ metadata:
   name: shop
 spec:
   serviceName: bus
-  replicas: 3
+  replicas: 3 # or more, but never fewer than the hosts
   podManagementPolicy: Parallel # a new cluster waits for all its nodes
-  minReadySeconds: 30 # time to catch up; a probe that calls bus.Embedded().Ready needs no such guess
+  updateStrategy: {type: RollingUpdate} # may stop a pod while another is not ready: update only while all are
   selector:
     matchLabels: {app: shop}
   template:
@@ -61,10 +61,12 @@ spec:
           resources:
             requests: {cpu: 500m, memory: 1Gi}
           env:
-            - {name: BUS, value: "node:/var/lib/shop?hosts=shop-0.bus,shop-1.bus,shop-2.bus&secret-file=/run/secrets/bus/secret"}
+            - {name: BUS, value: "node:/var/lib/shop?hosts=shop-0.bus,shop-1.bus,shop-2.bus&secret-file=/run/secrets/bus/secret&unlisted=client"}
             - {name: LISTEN, value: ":8080"}
           readinessProbe:
-            tcpSocket: {port: 8080}
+            httpGet: {path: /serving, port: 8080}
+            periodSeconds: 2
+            timeoutSeconds: 2
           volumeMounts:
             - {name: data, mountPath: /var/lib/shop}
             - {name: secret, mountPath: /run/secrets/bus, readOnly: true}

@@ -1,4 +1,4 @@
-# Three nodes on Kubernetes 1.31 or later. No Kubernetes has run this file: see mq/docs/operations/containers.md.
+# Three nodes on Kubernetes 1.31 or later. No Kubernetes has run these pods: see mq/docs/operations/containers.md.
 apiVersion: v1
 kind: Service
 metadata:
@@ -29,6 +29,7 @@ spec:
   replicas: 3
   ordinals: {start: 1}
   podManagementPolicy: Parallel
+  updateStrategy: {type: RollingUpdate} # may stop a pod while another is not ready: update only while all are
   selector:
     matchLabels: {app: mq}
   template:
@@ -77,7 +78,7 @@ spec:
             httpGet: {path: /live, port: 9404}
             timeoutSeconds: 5
           readinessProbe:
-            httpGet: {path: /ready, port: 9404}
+            httpGet: {path: /serving, port: 9404}
             periodSeconds: 2
             timeoutSeconds: 2
           volumeMounts:
