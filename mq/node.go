@@ -156,8 +156,8 @@ func (n *Node) ZookeeperConfig() zk.ClientConfig { return n.node.Zookeeper() }
 // ErrNotServing with the reason. It does not block.
 func (n *Node) Health() error { return n.node.Health() }
 
-// HealthDetails are those of the node's broker. In a cluster of several nodes they also say if no node may fail, as with
-// two hosts or with voters that are down, and name the cure.
+// HealthDetails are those of the node's broker. In a cluster of several nodes they also say if no node may fail, as
+// with two hosts or with voters that are down, and name the cure.
 func (n *Node) HealthDetails() []string { return n.node.HealthDetails() }
 
 // Serving returns nil if the node is healthy and has caught up, as [Broker.Ready] demands. A node that joins also needs

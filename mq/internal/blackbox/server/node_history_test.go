@@ -293,7 +293,7 @@ func (s *service) runThree(late int32) {
 			s.shutDown(s.Nodes[id])
 			s.Kill(id)
 			s.Start(id)
-			awaitReady(s.Machines, id)
+			s.awaitReady(id)
 		}
 		s.work(s.Nodes[1], s.histories[1], allNodes...)
 	}
@@ -331,12 +331,44 @@ func (s *service) start(late int32) (serving []int32) {
 	}
 
 	h := s.histories[s.newest(serving)]
+	if slices.ContainsFunc(allNodes, func(id int32) bool { return !slices.Equal(s.histories[id].steps, h.steps) }) {
+		s.electWhereLeaderless(s.Nodes[serving[0]])
+	}
 	if len(serving) == len(allNodes) {
-		awaitReady(s.Machines, allNodes...)
+		s.awaitReady(allNodes...)
 		h.grown = true
 	}
 	s.work(s.Nodes[serving[0]], h, serving...)
 	return serving
+}
+
+func (s *service) awaitReady(ids ...int32) {
+	ctx, cancel := context.WithTimeout(s.Ctx, time.Minute)
+	defer cancel()
+	for _, id := range ids {
+		require.NoError(s, s.Nodes[id].Ready(ctx))
+	}
+}
+
+// electWhereLeaderless runs the unclean election that Health asks for. When all nodes stop gracefully, the last is
+// alone in sync, so its partitions wait for a person if that volume is then lost, older or refused.
+func (s *service) electWhereLeaderless(n *mq.Node) {
+	testwait.Sleep(12 * time.Second) // the former sessions end, and the replicas compare their logs
+	client, err := n.Connect(s.Ctx)
+	require.NoError(s, err)
+	defer client.Close()
+	topics, err := client.Topics(s.Ctx)
+	require.NoError(s, err)
+
+	var leaderless []mq.TopicPartition
+	for _, topic := range topics {
+		for _, p := range topic.Partitions {
+			if p.Leader < 0 {
+				leaderless = append(leaderless, mq.TopicPartition{Topic: topic.Name, Partition: p.Partition})
+			}
+		}
+	}
+	require.NoError(s, client.ElectLeaders(s.Ctx, mq.ElectUnclean, leaderless...))
 }
 
 func (s *service) hasFork(ids []int32) bool {

@@ -141,6 +141,7 @@ func TestThreeOfFiveNodesSayThatNoneMayFail(t *testing.T) {
 		testwait.Sleep(20 * time.Second)
 		require.Regexp(m, `the voters \[3\] of 3 are down`, strings.Join(m.Nodes[1].HealthDetails(), ""))
 		require.Equal(m, logged, log.Count("no node may fail"), "a deploy is not logged")
-		testwait.Until(m.T, "a lasting absence is logged", func() bool { return log.Count("no node may fail") > logged })
+		testwait.Sleep(time.Minute)
+		require.Equal(m, logged+2, log.Count("no node may fail"), "a lasting absence is")
 	})
 }
