@@ -25,7 +25,7 @@ import (
 
 var (
 	// ErrNoResponders is returned by Relay.Request when no subscription matches the request.
-	ErrNoResponders = errors.New("mq: no subscription wants the question")
+	ErrNoResponders = errors.New("mq: no subscription wants the request")
 	// ErrMessagesLost means that a Relay may have lost messages: a connection broke, or a subscriber fell too far
 	// behind.
 	ErrMessagesLost = errors.New("mq: relayed messages may have been lost")

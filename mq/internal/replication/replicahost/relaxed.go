@@ -46,7 +46,8 @@ func (rt *relaxedTopics) listOnDisk(img *metadata.Image, topics []string) {
 	}
 
 	if err := rt.dirs.NoteRelaxed(relaxed); err != nil {
-		rt.log.Error("records are synced before they are acknowledged, against the configuration of their topics: these cannot be noted", "topics", len(relaxed), "err", err)
+		rt.log.Error("the data directory cannot record which topics relax flushing, so their records are still synced before they are acknowledged",
+			 "topics", len(relaxed), "err", err)
 	}
 }
 
