@@ -50,7 +50,7 @@ func (l *lease) beginLocked() bool {
 	if r.q.cfg.HandlerTimeout > 0 {
 		l.limitTime()
 	}
-	if l.IsLastTry() { // the process may not live to name the message afterwards
+	if l.IsLastTry() && l.Crashes.Count() >= share.CrashesToWait { // the process may not live to name the message afterwards
 		r.q.c.alerts.Warn("a message has one of its last tries, and is given up if the process keeps ending", l.attrs("crashes", l.Crashes.Count())...)
 	}
 	return true

@@ -43,7 +43,7 @@ type Message struct {
 	Offset    int64
 	Timestamp time.Time
 	// Deliveries is a received message's delivery count, including this delivery. A delivery that a crash, a lost
-	// connection or a leader change cuts short counts only if the message ran alone, or with
+	// connection or a leader change cuts short counts only after several crashes (see Queue.Receive), or with
 	// QueueConfig.DurableLocks. The count stops at 32,766.
 	Deliveries int
 	// Suspect reports that a received message may have had a delivery which Deliveries does not count, because it may

@@ -173,6 +173,22 @@ func TestBrokenConnectionIsNoCrash(t *testing.T) {
 	})
 }
 
+func TestQueueIsNotEmptyWhileADeadWorkersJobIsReserved(t *testing.T) {
+	withWorker(t, jobQueues(1, "exports"), func(s *service) {
+		s.send("exports", "long", 1, time.Hour)
+		s.live(time.Second)
+		cfg := s.configs[0]
+		cfg.WaitMax = -1
+		s.configs = nil
+		s.crash()
+		for m, err := range s.Queue(cfg).Messages(s.Ctx) {
+			require.NoError(s, err)
+			require.Equal(s, "long0", m.ID)
+			break
+		}
+	})
+}
+
 func TestWaitBecauseOfCrashesIsTold(t *testing.T) {
 	withService(t, jobQueues(8, "exports"), func(s *service) {
 		s.send("exports", "long", 1, time.Hour)

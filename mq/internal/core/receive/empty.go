@@ -63,7 +63,7 @@ func (s *Session) emptyCheckPending() bool { return s.lastEmptyFetch < s.r.empty
 func (s *Session) applyEmptyFetch(req *Request, resp *Response, backlogUntilBefore int64) {
 	r := s.r
 	if s.emptyCheckPending() && resp.Notice.Reserved {
-		// A new leader reserves messages for their earlier holders. They may become free, so the session asks again.
+		// The leader reserves messages for their earlier holders. They may become free, so the session asks again.
 		s.pausedUntilTick = true
 		return
 	}

@@ -6,10 +6,10 @@ import "github.com/vivarium-go/vivarium/mq/internal/core/share"
 // one last try at a time, beside all its other work.
 //
 //  1. A broker reports that a last try is ready. The session goes on fetching other messages.
-//  2. When the session has a free handler and can take the client's Permit, it fetches in the mode Alone.
+//  2. When the session next fetches and can take the client's Permit, it fetches in the mode Alone.
 //  3. The end of that message's lease releases the Permit, and so does a fetch that brings none.
 //
-// A released broker lets no suspect wait, and reports each that was in two crashes. The same steps serve it.
+// A released broker lets no suspect wait, and reports each that it would have run alone. The same steps serve it.
 
 // Permit is the right to run a last try.
 type Permit interface {

@@ -52,7 +52,7 @@ type Fetch struct {
 	Held Held
 	// Reclaimable reports that the member can ask a later leader for the locks that it has got.
 	Reclaimable bool
-	// Reserved reports that the last leader has crashed, and that records are held back for members to reclaim.
+	// Reserved reports that records may be held back for members to reclaim.
 	Reserved bool
 	// RetriesLeft reports that the partition may have retries which the pass has not taken.
 	RetriesLeft bool
@@ -85,7 +85,7 @@ type Delivery struct {
 // NextReadOffset returns the offset that the next page of a fetch must include, or false if the fetch is complete.
 func (p *Partition) NextReadOffset(f *Fetch) (int64, bool) {
 	p.noteWorker(f)
-	f.Reserved = p.window.reservedUntil != 0
+	f.Reserved = p.window.reservedUntil != 0 || p.mayHaveReservedEntries(f.Now)
 	suspended := p.settings.Paused || p.Requeuing()
 	if f.complete || !p.hasCapacity(f) || suspended {
 		return 0, false
@@ -334,6 +334,8 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers qu
 	f.Reclaimable = e.claimant != 0
 	e.since = now
 	e.mode = f.Mode
+	e.jobRule = p.suspects.jobQueue
+	e.waitEnded = e.due == dueAtOnce
 	e.waitReported = false
 	p.provisional = Provisional{} // from now on, new settings do not apply to records that were read ahead
 	f.Change = max(f.Change, p.extendLock(now, e))
@@ -349,7 +351,7 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers qu
 
 	d := Delivery{Record: r, Count: e.deliveries + 1}
 	if f.Mode != Plain {
-		d.Crashes = e.crashes
+		d.Crashes = f.crashesFor(e)
 		d.Retry = e.retry
 	}
 	f.Got = append(f.Got, d)

@@ -351,12 +351,12 @@ func EncodeMode(mode Mode, w Worker) []byte {
 	return appendNumbers([]byte{byte(mode), 0}, numberOf(w.JobQueue), w.Uptime)
 }
 
-// ParseMode reads the value of wire.ModeTag. It returns Plain for a mode that it does not know. Released clients
-// report no Uptime.
+// ParseMode reads the value of wire.ModeTag. It returns Plain for a mode that it does not know.
 func ParseMode(b []byte) (Mode, Worker) {
 	r := &reader{binread.New(b, errFormat)}
 	mode := Mode(r.optional(int64(Relaying)))
 	w := Worker{JobQueue: r.optional(math.MaxUint8) == jobQueueOfRelease}
+	w.Released = r.Len() == 0
 	if r.optional(1) == 1 {
 		w.JobQueue = true
 	}

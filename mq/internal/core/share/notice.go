@@ -6,15 +6,15 @@ type Notice struct {
 	// NoLetterTopic reports dead letters that wait because their topic is missing or refuses dead letters.
 	NoLetterTopic bool
 	// Suspects reports that a suspect is ready for a last try, which the member gets by a fetch in the mode Alone.
-	// Released brokers report every record that was in flight during two crashes.
+	// Release 7e23e7a3 reports every record that was in flight during two crashes, and earlier ones every suspect.
 	Suspects bool
 	// DeliveriesMax is how often the group delivers a record before it gives up. It is sent if the share session has
 	// not been told it yet, or if the request reports a failed delivery. Otherwise it is 0.
 	DeliveriesMax int16
 	// Retries reports that the fetch has left records behind whose backoff after a failure is over.
 	Retries bool
-	// Reserved reports that a new leader may be holding records back for the members that had locked them under its
-	// predecessor. An empty response then does not mean that the queue is empty.
+	// Reserved reports that the leader may be holding records back for the members that had locked them, under its
+	// predecessor or on a broken connection. An empty response then does not mean that the queue is empty.
 	Reserved bool
 	// AcceptDelay is for how many milliseconds the member may wait before it acknowledges the response's records as
 	// done, so that the broker can save several acknowledgements with one write.

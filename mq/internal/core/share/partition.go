@@ -88,6 +88,8 @@ type entry struct {
 	deferredFate     Fate // Done or Expired, if decided while it was held or blocked; else Open; not saved
 	mode             Mode // locked: that of its fetch
 	crashes          Crashes
+	jobRule          bool // locked: its member has a job queue
+	waitEnded        bool // locked: an administrator had ended its wait as a suspect
 	waitReported     bool // a fetch has reported that it waits because of crashes; not saved
 	cancelled        bool // the record is not to be delivered again
 	retry            bool // locked: it was retryable
@@ -134,6 +136,8 @@ type Partition struct {
 	idsReadTo    int64 // ids have been read up to here; below firstUnread only while they are reread
 	provisional  Provisional
 	currentRules int64 // the Settings.readingRules that apply to provisional records
+
+	lastReservationEnd int64 // of any entry
 
 	wakeAt     int64 // no lock or backoff ends earlier
 	nextScanAt int64 // backoffs wake Tick no earlier than this plus clockLevel; see entriesPerMilli
@@ -284,6 +288,7 @@ func (p *Partition) enterOpenPhase(now int64, e *entry) {
 	switch {
 	case e.claimant != 0 && p.dueOf(e) > now: // reserved for a member that may still be running it
 		e.phase = waiting
+		p.lastReservationEnd = max(p.lastReservationEnd, p.dueOf(e))
 		p.wakeForWait(p.dueOf(e))
 	case e.cancelled && !p.mayBeRunning(now, e):
 		p.setFate(e, Done, noDue)
@@ -333,7 +338,7 @@ func (p *Partition) setFate(e *entry, fate Fate, due int64) {
 		fate = Done
 	}
 	// dueInThisRound is a time long past, for a retry that a member has given back unhandled.
-	if fate == Open && (due == noDue || due == dueInThisRound) { // the record needs no wait once it is saved
+	if fate == Open && (due == noDue || due == dueInThisRound || due == dueAtOnce) { // the record needs no wait once it is saved
 		p.requeueChange = p.sentChange + 1
 	}
 	if e.phase == free {

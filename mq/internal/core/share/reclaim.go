@@ -77,6 +77,13 @@ func (p *Partition) reservationEnd(now int64) int64 {
 	return now + min(ReclaimWait, p.settings.LockDuration)
 }
 
+// mayHaveReservedEntries reports whether the last reservation has yet to end. It leaves out durable locks, which may
+// last for days, and an end that a step of the clock has moved away.
+func (p *Partition) mayHaveReservedEntries(now int64) bool {
+	left := p.lastReservationEnd - now
+	return left > 0 && left <= ReclaimWait && !p.settings.DurableLocks
+}
+
 // reserveInherited reserves an entry that the last leader had locked. The end is saved, so that leaders that come and
 // go do not keep the record from everybody.
 func (p *Partition) reserveInherited(now int64, e *entry) {
@@ -166,6 +173,7 @@ func (p *Partition) Reclaim(now int64, h Holder, claimant Claimant, r Reclaim) (
 	e.holder = h
 	e.claimant = claimant
 	e.mode = StopAtSuspect // any mode that counts crashes
+	e.jobRule = p.suspects.jobQueue
 
 	if e.cancelled {
 		p.noteCancelledLock(e)

@@ -74,9 +74,9 @@ func TestStoredFormatOfColumns(t *testing.T) {
 
 func TestModeOfEachRelease(t *testing.T) {
 	for value, want := range map[string]Worker{
-		"\x01":                 {},               // 9cc9fadb
-		"\x01\x10":             {},               // 7e23e7a3
-		"\x01\x03":             {JobQueue: true}, // likewise
+		"\x01":                 {Released: true},                 // 9cc9fadb
+		"\x01\x10":             {Released: true},                 // 7e23e7a3
+		"\x01\x03":             {JobQueue: true, Released: true}, // likewise
 		"\x01\x00\x01\xac\x02": {JobQueue: true, Uptime: 300},
 	} {
 		mode, worker := ParseMode([]byte(value))

@@ -46,7 +46,7 @@ const (
 
 // Crashes counts the crashes during which a record may have been in flight. It is stored and sent as two counts of four
 // bits. Release 7e23e7a3 raises the upper one when a record has run by itself, and gives the record up at 3. This
-// release raises the lower one, and sets the upper one to 3 at the last crash. Either way a crash raises the value.
+// release raises the lower one, and fills the upper one at the last crash. Either way a crash raises the value.
 type Crashes uint8
 
 const (
@@ -55,7 +55,7 @@ const (
 	// crashUpper is the unit of the upper count.
 	crashUpper Crashes = crashCountMax + 1
 	// crashesFatal is the lowest value at which a job queue gives a record up.
-	crashesFatal = 3 * crashUpper
+	crashesFatal = crashCountMax * crashUpper
 )
 
 func (c Crashes) lower() uint8 { return uint8(c % crashUpper) }
@@ -89,6 +89,9 @@ func (m Mode) countsCrashes() bool { return m != Plain && m != Relaying }
 type Worker struct {
 	JobQueue bool  // its configuration is that of a job queue
 	Uptime   int64 // for how many milliseconds its client has run
+	// Released says that it is of release 7e23e7a3 or earlier. Such a member reports no Uptime. It pauses its client's
+	// other queues for a last try, and the longer the more crashes it is told of.
+	Released bool
 }
 
 // ReasonCrashed is the LetterReason of a suspect that has crashed too often, or has used up its deliveries.
@@ -122,20 +125,39 @@ func (p *Partition) noteWorker(f *Fetch) {
 	}
 }
 
+// crashesFor returns the count that the member of a fetch is told.
+func (f *Fetch) crashesFor(e *entry) Crashes {
+	if f.Released {
+		return min(e.crashes, CrashesToWait)
+	}
+	return e.crashes
+}
+
+// hasJobRule reports whether the rule of job queues applies to an entry. Members may differ, as during a deploy. A
+// delivery goes by the rule of its own member.
+func (p *Partition) hasJobRule(e *entry) bool {
+	if e.phase == locked {
+		return e.jobRule
+	}
+	return p.suspects.jobQueue
+}
+
 // isLastTry reports whether an entry's present or next delivery is a last try.
 func (p *Partition) isLastTry(e *entry) bool {
-	if p.suspects.jobQueue {
+	if p.hasJobRule(e) {
 		return e.crashes.Count() >= jobCrashesToLastTry
 	}
 	return e.crashes.Count() >= CrashesToWait
 }
 
 // limitsCrashes reports whether jobCrashesMax applies. A queue without dead letters would lose the record.
-func (p *Partition) limitsCrashes() bool { return p.suspects.jobQueue && p.settings.DeadLetters != "" }
+func (p *Partition) limitsCrashes(e *entry) bool {
+	return p.hasJobRule(e) && p.settings.DeadLetters != ""
+}
 
 // crashedTooOften reports whether a record is to be given up instead of running again.
 func (p *Partition) crashedTooOften(e *entry) bool {
-	return e.crashes >= crashesFatal && p.limitsCrashes()
+	return e.crashes >= crashesFatal && p.limitsCrashes(e)
 }
 
 // waitsForCrashes reports whether a suspect is free, but goes only to a member for which its wait is over.
@@ -230,7 +252,7 @@ func (p *Partition) blames(e *entry) bool { return e.mode.countsCrashes() && !p.
 
 // nextCrashIsFatal reports whether a locked entry would reach jobCrashesMax.
 func (p *Partition) nextCrashIsFatal(e *entry) bool {
-	return p.limitsCrashes() && e.crashes.Count() >= jobCrashesMax-1
+	return p.limitsCrashes(e) && e.crashes.Count() >= jobCrashesMax-1
 }
 
 // crashesIfInterrupted returns the crash count of a locked entry after its delivery has ended without a verdict.
@@ -239,7 +261,7 @@ func (p *Partition) crashesIfInterrupted(e *entry) Crashes {
 	case !p.blames(e):
 		return e.crashes
 	case p.nextCrashIsFatal(e):
-		return max(e.crashes, crashesFatal+Crashes(e.crashes.lower()))
+		return e.crashes | crashesFatal
 	case e.crashes.lower() == crashCountMax:
 		return e.crashes
 	}
@@ -251,7 +273,7 @@ func (p *Partition) crashesIfInterrupted(e *entry) Crashes {
 // the waits short.
 func (p *Partition) deliveriesIfInterrupted(e *entry) int16 {
 	counted := min(e.deliveries, countMax-1) + 1
-	tryCounts := p.nextCrashIsFatal(e) || (p.isLastTry(e) && !p.limitsCrashes())
+	tryCounts := p.nextCrashIsFatal(e) || (p.isLastTry(e) && !p.limitsCrashes(e))
 	if (tryCounts && p.blames(e)) || !e.mode.countsCrashes() {
 		return counted
 	}

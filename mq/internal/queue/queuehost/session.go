@@ -60,15 +60,15 @@ type session struct {
 	}
 }
 
-// worker is the member's share.Worker, with a start in place of its uptime.
+// worker is the member's share.Worker, with the start from which its uptime counts.
 type worker struct {
-	jobQueue bool
-	started  time.Time
+	share.Worker
+	started time.Time
 }
 
 // noteWorker stores what a member has reported. A released client reports no uptime, so its session's age stands in.
 func (m *session) noteWorker(reported share.Worker) {
-	w := &worker{reported.JobQueue, time.Now().Add(-time.Duration(reported.Uptime) * time.Millisecond)}
+	w := &worker{reported, time.Now().Add(-time.Duration(reported.Uptime) * time.Millisecond)}
 	if known := m.worker.Load(); known != nil && known.started.Before(w.started) {
 		w.started = known.started
 	}
@@ -81,7 +81,9 @@ func (m *session) workerNow() share.Worker {
 	if w == nil {
 		return share.Worker{}
 	}
-	return share.Worker{JobQueue: w.jobQueue, Uptime: time.Since(w.started).Milliseconds()}
+	now := w.Worker
+	now.Uptime = time.Since(w.started).Milliseconds()
+	return now
 }
 
 // sessionFor returns a request's session, and advances its epoch. A member that reopens its session keeps its locks.

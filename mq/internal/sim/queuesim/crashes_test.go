@@ -70,14 +70,41 @@ func TestRuleASuspectWaitsLongerAfterEachCrash(t *testing.T) {
 	}
 }
 
-// Release 7e23e7a3 has stored up to 15 crashes in company, and up to 2 of a job that ran alone.
+// Release 7e23e7a3 has stored up to 15 crashes in company, and others of a job that ran alone.
 func TestRuleStoredCrashesCondemnNoJobWithoutALastTry(t *testing.T) {
-	for _, crashes := range []share.Crashes{15, 0x22, 0x2f} {
+	for _, crashes := range []share.Crashes{15, 0x22, 0x32, 0x7f} {
 		b := newBench(share.Settings{DeadLetters: "dead"}, share.State{Next: 1, Recall: 1, Runs: []share.Run{{Crashes: crashes}}})
 		b.now = 1e9
 		b.add(1, "")
 		waits, _ := b.crashUntilGivenUp(t, true, func(sinceCrash int64) int64 { return sinceCrash })
 		require.EqualValues(t, 1800, waits[len(waits)-1], "%#x", crashes)
+	}
+}
+
+func TestRuleACrashGoesByTheRuleOfItsOwnMember(t *testing.T) {
+	b := newBench(share.Settings{DeadLetters: "dead"}, share.State{Next: 1, Recall: 1, Runs: []share.Run{{Crashes: 6}}})
+	b.now = 1e9
+	b.add(1, "")
+	got, _ := b.fetchAs(share.Worker{Uptime: share.CrashWaitMin, Released: true})
+	require.EqualValues(t, share.CrashesToWait, got[0].Crashes, "a released member would pause its other queues for an hour")
+
+	b.fetchAs(share.Worker{JobQueue: true})
+	b.p.Leave(b.now, 1, false)
+	b.accept()
+	b.fetchAs(share.Worker{JobQueue: true})
+	require.False(t, b.p.HasLetters(), "the job has not had its long waits")
+}
+
+func TestRuleGivingASuspectBackDoesNotUndoRetryNow(t *testing.T) {
+	b := newBench(share.Settings{}, share.State{Next: 1, Recall: 1, Runs: []share.Run{{Crashes: 4}}})
+	b.now = 1e9
+	b.add(1, "")
+	b.p.RetryNow(b.now, func(int64) bool { return true })
+	for range 2 {
+		got, _ := b.fetchAs(share.Worker{JobQueue: true})
+		require.Len(t, got, 1)
+		b.p.Acknowledge(b.now, 1, []share.Ack{{Verdicts: []int8{share.Release}, Remark: share.Remark{Untouched: true, Surplus: true}}})
+		b.accept()
 	}
 }
 

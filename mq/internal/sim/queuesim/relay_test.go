@@ -22,8 +22,8 @@ type relays struct {
 }
 
 const (
-	watcher = iota // wants the subject eu
-	responder         // wants all, in a group
+	watcher   = iota // wants the subject eu
+	responder        // wants all, in a group
 
 	relayBudget = 600
 )
