@@ -315,9 +315,10 @@ func (c *Consumer) Rewind(r *Record) error {
 }
 
 // Shutdown makes a last automatic commit if AutoCommitInterval is set or Handle runs, leaves the group, and closes. ctx
-// bounds the commit and the leaving. A running handler of Handle gets half of ctx's time to finish, or a second if ctx
-// has no deadline, and then its context ends. Shutdown does not wait for the body of a loop. From OnAssigned,
-// OnRevoked, OnLost or an Assignor it only commits; the consumer leaves and closes once that callback has returned.
+// bounds the commit and the leaving. With a Group, a running handler of Handle gets half of ctx's time to finish, or a
+// second if ctx has no deadline, and then its context ends. Shutdown does not wait for the body of a loop. From
+// OnAssigned, OnRevoked, OnLost or an Assignor it only commits; the consumer leaves and closes once that callback has
+// returned.
 func (c *Consumer) Shutdown(ctx context.Context) error {
 	c.mu.Lock()
 	if c.mu.closed {
@@ -338,7 +339,9 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 	c.beginClose()
 	c.awaitHandler(ctx)
 	err := c.commitLast(ctx)
-	c.endHandlers(c.Assignment())
+	if c.cfg.Group != "" { // without one, nobody else gets the record
+		c.endHandlers(c.Assignment())
+	}
 	c.cancel()
 	// The rest waits for the goroutines that run the callbacks. If a callback has called Shutdown, that would deadlock,
 	// so closing.run then does the rest in the background.

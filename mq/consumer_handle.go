@@ -48,8 +48,8 @@ const (
 // partition pauses and the others continue. With a Group, handled and dead-lettered records are committed every second,
 // before a partition goes to another member, and when Handle returns.
 //
-// The handler's context also ends, with the cause ErrNotAssigned, when the consumer loses the record's partition: the
-// group has removed this member, the consumer closes, or a rebalance has waited half of RebalanceTimeout for the
+// The handler's context also ends, with the cause ErrNotAssigned, when a Group's member loses the record's partition:
+// the group has removed the member, the consumer closes, or a rebalance has waited half of RebalanceTimeout for the
 // handler. A failure then uses up no delivery, and the next owner gets the record.
 //
 // Handle returns the first error that Records yields, the error of a record that is given up and cannot be

@@ -39,12 +39,13 @@ const (
 
 // consumerChunk is one partition's batches from one fetch.
 type consumerChunk struct {
-	pp        *consumerPartition
-	seekCount int    // of the partition when the chunk was fetched
-	bytes     []byte // whole batches
-	size      int    // as counted in Consumer.mu.bufferedBytes
-	aborted   []abortedTxn
-	inTurn    bool // Consumer.turn runs for it; only the iterating goroutine uses this
+	pp         *consumerPartition
+	seekCount  int    // of the partition when the chunk was fetched
+	bytes      []byte // whole batches
+	size       int    // as counted in Consumer.mu.bufferedBytes
+	aborted    []abortedTxn
+	verifiedTo int64 // the checksums of the batches below this offset are verified
+	inTurn     bool  // Consumer.turn runs for it; only the iterating goroutine uses this
 }
 
 // outOfDateLocked reports whether the partition has been sought or revoked since the chunk was fetched.
@@ -277,8 +278,11 @@ func (y *chunkYielder) yieldBatch(h batch.Header, b []byte, filter *abortFilter)
 		filter.advance(&h, b)
 		return nil
 	}
-	if err := h.VerifyCRC(b); err != nil {
-		return err
+	if h.NextOffset() > y.chunk.verifiedTo { // once only, since a handler may have changed its record's bytes
+		if err := h.VerifyCRC(b); err != nil {
+			return err
+		}
+		y.chunk.verifiedTo = h.NextOffset()
 	}
 
 	filter.advance(&h, b)

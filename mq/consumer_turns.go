@@ -33,12 +33,12 @@ func (t *turnTimer) begin(chunk *consumerChunk) {
 		return
 	}
 	chunk.inTurn = true
+	t.over.Store(false) // first, or it could erase the end of this turn
 	if t.timer == nil {
 		t.timer = time.AfterFunc(t.length, func() { t.over.Store(true) })
 	} else {
 		t.timer.Reset(t.length)
 	}
-	t.over.Store(false)
 }
 
 func (t *turnTimer) stop() {

@@ -163,3 +163,38 @@ func testHandlerEnds(t *harness.QueueTest, network *zk.MemoryNetwork, protocol m
 	_, err := t.Client.DescribeTopic(t.Ctx, "dead")
 	require.ErrorIs(t, err, mq.ErrUnknownTopicOrPartition, "the failure uses up no delivery")
 }
+
+// Record forbids the change, but a turn that ends within a batch must not make the log look corrupt.
+func TestHandlerThatChangesItsRecordGoesOnInTheNextTurn(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		const records = 50
+		fillTopic(t, "busy", 1, records)
+		consumer := harness.Must(t.Client.NewConsumer(mq.ConsumerConfig{Topics: []string{"busy"}}))
+		ctx, cancel := context.WithTimeout(t.Ctx, 10*time.Second)
+		defer cancel()
+		handled := 0
+		require.NoError(t, consumer.Handle(ctx, mq.HandleConfig{}, func(_ context.Context, r *mq.Record) error {
+			r.Value[0] = 1
+			handled++
+			testwait.Sleep(100 * time.Millisecond)
+			return nil
+		}))
+		require.Equal(t, records, handled)
+	})
+}
+
+func TestConsumerWithoutAGroupLetsItsLastHandlerFinish(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		fillTopic(t, "busy", 1, 1)
+		consumer := harness.Must(t.Client.NewConsumer(mq.ConsumerConfig{Topics: []string{"busy"}}))
+		ended := make(chan error, 1)
+		go consumer.Handle(t.Ctx, mq.HandleConfig{}, func(ctx context.Context, _ *mq.Record) error {
+			testwait.Sleep(2 * time.Second)
+			ended <- ctx.Err()
+			return nil
+		})
+		testwait.Sleep(time.Second)
+		require.NoError(t, consumer.Shutdown(t.Ctx))
+		require.NoError(t, <-ended)
+	})
+}
