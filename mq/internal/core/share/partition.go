@@ -137,7 +137,9 @@ type Partition struct {
 	provisional  Provisional
 	currentRules int64 // the Settings.readingRules that apply to provisional records
 
-	lastReservationEnd int64 // of any entry
+	// anyReserved says that an entry was reserved at the last Tick or since. It leaves out durable locks, which may last
+	// for days.
+	anyReserved bool
 
 	wakeAt     int64 // no lock or backoff ends earlier
 	nextScanAt int64 // backoffs wake Tick no earlier than this plus clockLevel; see entriesPerMilli
@@ -288,15 +290,14 @@ func (p *Partition) enterOpenPhase(now int64, e *entry) {
 	switch {
 	case e.claimant != 0 && p.dueOf(e) > now: // reserved for a member that may still be running it
 		e.phase = waiting
-		p.lastReservationEnd = max(p.lastReservationEnd, p.dueOf(e))
-		p.wakeForWait(p.dueOf(e))
+		p.keepWaiting(e)
 	case e.cancelled && !p.mayBeRunning(now, e):
 		p.setFate(e, Done, noDue)
 	case e.deferredFate != Open:
 		p.setFate(e, e.deferredFate, noDue)
 	case p.dueOf(e) > now:
 		e.phase = waiting
-		p.wakeForWait(p.dueOf(e))
+		p.keepWaiting(e)
 	case countedInAdvance && e.deliveries >= p.settings.DeliveriesMax:
 		p.setFate(e, Exhausted, noDue)
 	case e.due != noDue && !e.suspect() && e.claimant == 0: // the wait before an ordinary retry is over
@@ -363,6 +364,12 @@ func (p *Partition) WakeAt() int64 { return p.wakeAt }
 // entries, no retry wakes Tick for a second. The retries of that second come late, and share their reads and writes.
 const entriesPerMilli = 256
 
+// keepWaiting notes an entry in the phase waiting, until the next Tick.
+func (p *Partition) keepWaiting(e *entry) {
+	p.anyReserved = p.anyReserved || (e.reserved() && !p.settings.DurableLocks)
+	p.wakeForWait(p.dueOf(e))
+}
+
 // wakeForWait schedules a Tick for the end of an entry's wait, or for the next allowed scan if that is later.
 func (p *Partition) wakeForWait(end int64) {
 	p.wakeAt = min(p.wakeAt, max(end, p.nextScanAt+p.clockLevel))
@@ -374,6 +381,7 @@ func (p *Partition) Tick(now int64) {
 		return
 	}
 	p.wakeAt = Never
+	p.anyReserved = false
 	p.nextScanAt = now - p.clockLevel + int64((len(p.entries)-p.goneCount)/entriesPerMilli)
 	// The records that the last leader may have handed out are reserved. End that if it is due, or set wakeAt for it.
 	p.reserveWindow(now, p.window.reservedUntil)
@@ -381,7 +389,7 @@ func (p *Partition) Tick(now int64) {
 	for i := range p.entries {
 		switch e := &p.entries[i]; {
 		case e.phase == waiting && p.dueOf(e) > now:
-			p.wakeForWait(p.dueOf(e))
+			p.keepWaiting(e)
 		case e.phase == waiting:
 			if e.claimant > anyClaimant { // its member has not come to reclaim it
 				p.stats.noteFailure(e.offset, reasonVanished)

@@ -77,13 +77,6 @@ func (p *Partition) reservationEnd(now int64) int64 {
 	return now + min(ReclaimWait, p.settings.LockDuration)
 }
 
-// mayHaveReservedEntries reports whether the last reservation has yet to end. It leaves out durable locks, which may
-// last for days, and an end that a step of the clock has moved away.
-func (p *Partition) mayHaveReservedEntries(now int64) bool {
-	left := p.lastReservationEnd - now
-	return left > 0 && left <= ReclaimWait && !p.settings.DurableLocks
-}
-
 // reserveInherited reserves an entry that the last leader had locked. The end is saved, so that leaders that come and
 // go do not keep the record from everybody.
 func (p *Partition) reserveInherited(now int64, e *entry) {
