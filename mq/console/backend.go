@@ -26,7 +26,7 @@ const (
 )
 
 // backend holds the resources that exist only while the console has viewers: the clients, and the latest results of
-// two polling goroutines, which all viewers share.
+// three polling goroutines, which all viewers share.
 type backend struct {
 	*Handler
 	// A broker serves a connection's requests in order, so a slow request delays those behind it. Each kind of work
@@ -36,9 +36,10 @@ type backend struct {
 	shareClient  *onDemand[*mq.Client] // for the offsets of share groups, which block while their store is offline
 
 	zookeeper *onDemand[*zk.Client]
-	samples   *feed[*sample]  // snapshots of the topics and groups
-	machines  *feed[pageRows] // the status of servers and brokers
-	scanSlots chan struct{}   // a semaphore of size readersMax
+	samples   *feed[*sample]      // snapshots of the topics and groups
+	machines  *feed[pageRows]     // the status of servers and brokers
+	gateways  *feed[gatewayKinds] // reaches the viewers with the machines
+	scanSlots chan struct{}       // a semaphore of size readersMax
 	// settingChanges counts the viewers' changes, after which the cached settings of queues are read again.
 	settingChanges atomic.Int64
 	cancelBackend  context.CancelFunc
@@ -77,6 +78,7 @@ func (h *Handler) startBackend() *backend {
 		Handler: h, cancelBackend: cancel, scanSlots: make(chan struct{}, readersMax),
 		kafka: newOnDemand(h.connectKafka), sampleClient: newOnDemand(h.connectKafka), shareClient: newOnDemand(h.connectKafka),
 		zookeeper: newOnDemand(h.connectZookeeper), samples: newFeed[*sample](), machines: newFeed[pageRows](),
+		gateways: newFeed[gatewayKinds](),
 	}
 
 	be.idle = time.AfterFunc(linger, be.endIfIdle)
@@ -84,6 +86,9 @@ func (h *Handler) startBackend() *backend {
 		var feeds sync.WaitGroup
 		if h.cfg.hasKafka() {
 			feeds.Go(func() { be.samples.run(ctx, time.Second, be.takeSample) })
+		}
+		if h.cfg.hasZookeeper() {
+			feeds.Go(func() { be.gateways.run(ctx, gatewaysPause, be.pollGateways) })
 		}
 		pause := time.Second / 2
 		if len(h.cfg.Zookeeper.Servers) > 0 { // each poll is a new connection to each server

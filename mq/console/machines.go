@@ -44,6 +44,9 @@ func (be *backend) pollMachines(ctx context.Context) pageRows {
 	for _, status := range all {
 		out[fmt.Sprint(status.Kind, "/", status.ID)] = encodeJSON(status)
 	}
+	if kinds, _ := be.gateways.latest(); kinds != (gatewayKinds{}) {
+		out["gateways"] = encodeJSON(kinds)
+	}
 	return out
 }
 

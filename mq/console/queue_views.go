@@ -132,6 +132,8 @@ type listedRow struct {
 	Time       jsonInt64       `json:"time"` // when it is due, began to run, or was given up; negative if it has no such time
 	Deliveries int             `json:"deliveries"`
 	Reason     *blob           `json:"reason"`
+	ID         *blob           `json:"id"`
+	Subject    *blob           `json:"subject"`
 	Key        *blob           `json:"key"`
 	Value      *blob           `json:"value"`
 	State      mq.MessageState `json:"state"`
@@ -159,21 +161,27 @@ func collect(list iter.Seq2[*mq.ListedMessage, error]) (out messageList) {
 		if err != nil || len(out.Messages) == listedMax {
 			break
 		}
-		var reason *blob
-		if text := cmp.Or(m.Reason, m.Cause); text != "" {
-			reason = newBlob([]byte(text), 4*listedBytesMax)
-		}
 		out.Messages = append(out.Messages, listedRow{
 			Ref:        m.Ref,
 			Time:       jsonInt64(cmp.Or(m.DeliverAt, m.Timestamp).UnixMilli()),
 			Deliveries: m.Deliveries,
-			Reason:     reason,
+			Reason:     textBlob(cmp.Or(m.Reason, m.Cause), 4*listedBytesMax),
+			ID:         textBlob(m.ID, listedBytesMax),
+			Subject:    textBlob(m.Subject, listedBytesMax),
 			Key:        newBlob(m.Key, listedBytesMax),
 			Value:      newBlob(m.Value, listedBytesMax),
 			State:      m.State,
 		})
 	}
 	return out
+}
+
+// textBlob returns nil for an empty text.
+func textBlob(text string, bytesMax int) *blob {
+	if text == "" {
+		return nil
+	}
+	return newBlob([]byte(text), bytesMax)
 }
 
 type queuePage struct {

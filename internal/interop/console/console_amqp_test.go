@@ -13,11 +13,14 @@ import (
 )
 
 func (s *consoleStage) testAMQP(t *testing.T) {
-	s.press("8")
+	s.visit("amqp", "")
 	s.sees("main", "No gateway for AMQP")
 	gateway, err := amqp.Start(t.Context(), amqp.Config{Cluster: s.cluster, Address: "127.0.0.1:0"})
 	require.NoError(t, err)
 	defer gateway.Close()
+	s.press("1")
+	s.sees("nav a[aria-current]", "Topics")
+	s.use("nav a", "AMQP")
 	require.Eventually(t, func() bool { return gateway.Health() == nil }, browserPatience, 10*time.Millisecond)
 	conn, err := net.Dial("tcp", gateway.Addr())
 	require.NoError(t, err)

@@ -26,7 +26,7 @@ func TestConsoleOnApache(t *testing.T) {
 	s.run(t, "queue", url, s.testQueue)
 	s.run(t, "ensemble", url, s.testEnsemble)
 	s.run(t, "brokers", url, func(t *testing.T) {
-		s.press("3")
+		s.press("4")
 		s.sees("[aria-label=Storage] tr", "KiB")
 		require.Empty(t, s.eval(`all('.notice').map(e => e.innerText)`))
 		s.sound()

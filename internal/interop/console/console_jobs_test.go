@@ -3,6 +3,7 @@ package console
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -21,7 +22,7 @@ func TestConsoleShowsFailingJobs(t *testing.T) {
 		for _, value := range []string{"reject", "fail", "fail", "fail", "hang"} {
 			require.NoError(t, q.Send(t.Context(), &mq.Message{Value: []byte(value)}))
 		}
-		s.press("6")
+		s.press("2")
 		s.sees("td .bad", "no receiver")
 
 		go q.Receive(t.Context(), func(ctx context.Context, m *mq.Message) error {
@@ -111,6 +112,53 @@ func TestConsoleFindsAndCancelsJobs(t *testing.T) {
 		s.eval(`new Promise(requestAnimationFrame)`)
 		s.use(retries+" button", "Cancel these")
 		s.sees(retries, "Cancelled 1 message", "No message waits")
+		s.sound()
+	})
+}
+
+func TestConsoleListsIDsAndSubjects(t *testing.T) {
+	s := newConsoleStage(t, startChromium(t), 1)
+	s.run(t, "lists", s.url, func(t *testing.T) {
+		cfg := mq.JobQueue("customer-notifications")
+		cfg.Concurrency = 4
+		q, err := s.client.NewQueue(cfg)
+		require.NoError(t, err)
+		defer q.Close()
+		long := strings.Repeat("W", 200)
+		for _, outcome := range []string{"reject", "fail", "hang", "wait"} {
+			for _, m := range []*mq.Message{
+				{ID: outcome + markup, Subject: "mail" + markup, Key: []byte("acme")},
+				{ID: outcome + long, Subject: long, Key: []byte(long)},
+			} {
+				m.Value = []byte(long + long)
+				if outcome == "wait" {
+					m.Delay = time.Hour
+				}
+				require.NoError(t, q.Send(t.Context(), m))
+			}
+		}
+		go q.Receive(t.Context(), func(ctx context.Context, m *mq.Message) error {
+			switch {
+			case strings.HasPrefix(m.ID, "reject"):
+				return mq.Reject(errors.New(long))
+			case strings.HasPrefix(m.ID, "fail"):
+				return mq.RetryAfter(time.Hour, errors.New(long))
+			}
+			<-ctx.Done()
+			return nil
+		})
+
+		s.visit("queue", cfg.Name)
+		for list, outcome := range map[string]string{"Dead letters": "reject", "Waiting for a retry": "fail", "Running": "hang", "Delayed messages": "wait"} {
+			s.sees("[aria-label='"+list+"'] tr", outcome+markup, "mail"+markup, "acme")
+			s.sees("[aria-label='"+list+"'] tr", outcome+long)
+		}
+		s.submit("Find by ID", "Find", map[string]string{"message": "fail" + markup})
+		s.sees("[aria-label='Find a message'] tr", "mail"+markup, "acme")
+
+		require.Empty(t, s.eval(`all('.scroll').filter(e => e.scrollWidth > e.clientWidth).map(e => e.closest('.card').ariaLabel)`), "too wide")
+		const linesOfKeys = `all('td span', 'acme').map(e => { const r = new Range(); r.selectNodeContents(e); return r.getClientRects().length }).join('')`
+		require.Equal(t, "11111", s.eval(linesOfKeys))
 		s.sound()
 	})
 }

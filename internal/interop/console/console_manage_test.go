@@ -52,7 +52,7 @@ func (s *consoleStage) testFirstTopic(t *testing.T) {
 
 func (s *consoleStage) testManagingAQueue(t *testing.T) {
 	name := "m" + markup
-	s.press("6")
+	s.press("2")
 	s.use("summary", "Declare a queue")
 	s.submit("Declare a queue", "Declare", map[string]string{"queue": name, "topic": "work", "letters": "work.dead", "priorities": "2"})
 	s.sees("form .good", name)

@@ -12,11 +12,17 @@ import (
 )
 
 func (s *consoleStage) testMQTT(t *testing.T) {
-	s.press("7")
+	s.until(`all('nav a').map(e => e.innerText).join(' ') === 'Topics Queues Groups Brokers Ensemble Znodes'`)
+	s.visit("mqtt", "")
 	s.sees("main", "No MQTT gateway")
 	gateway, err := mqtt.Start(t.Context(), mqtt.Config{Cluster: s.cluster, Address: "127.0.0.1:0"})
 	require.NoError(t, err)
 	defer gateway.Close()
+	s.press("1")
+	s.sees("nav a[aria-current]", "Topics")
+	s.sees("nav a", "MQTT")
+	require.Empty(t, s.eval(`all('nav a', 'AMQP').length`))
+	s.press("7")
 	s.sees("[aria-label='Connected clients']", "0 clients")
 	require.Eventually(t, func() bool { return gateway.Health() == nil }, browserPatience, 10*time.Millisecond)
 	for _, id := range []string{"id/" + markup, "plain"} {

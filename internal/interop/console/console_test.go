@@ -147,7 +147,7 @@ func (s *consoleStage) testLag(t *testing.T) {
 	defer consumer.Close()
 	s.sees("[aria-label=Members] tr", markup, "127.0.0.1")
 	s.sound()
-	s.press("2")
+	s.press("3")
 	s.sees("[aria-label^=Consumer] tr", markup, topic)
 	s.sound()
 	s.use("a", "__proto__")
@@ -242,11 +242,11 @@ func (s *consoleStage) testEnsemble(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, z.AddWatch(t.Context(), "/watched"+markup, 0, func(zk.Event) {}))
 	session := fmt.Sprintf("0x%x", uint64(z.SessionID()))
-	s.press("4")
+	s.press("5")
 	s.sees("tr", session, "/watched"+markup, "/"+markup)
 	s.until(`all('.machine', 'zxid 0x').some(e => /leader|standalone/.test(e.innerText))`)
 	s.sound()
-	s.press("5")
+	s.press("6")
 	s.sees(".children", "zookeeper", markup)
 	s.press("/")
 	s.write("<IMG")
@@ -294,7 +294,7 @@ func (s *consoleStage) testReadOnly(t *testing.T) {
 
 func (s *consoleStage) testFaults(t *testing.T) {
 	s.create("hardy")
-	s.press("3")
+	s.press("4")
 	s.sees(".machine", "rack "+markup)
 	s.sees("[aria-label=Storage] td")
 	for fault, cure := range map[string]string{"Kill": "Restart", "Cut off": "Heal"} {
@@ -308,7 +308,7 @@ func (s *consoleStage) testFaults(t *testing.T) {
 		s.sees(".heading", "all in sync")
 	}
 	s.sees(".journal", "Broker 2 down")
-	s.press("4")
+	s.press("5")
 	s.sees("h1", "Ensemble")
 	for _, button := range []string{"Slow", "Heal", "Kill", "Restart"} {
 		s.use("[aria-label='Server 1'] button", button)

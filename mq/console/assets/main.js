@@ -20,16 +20,18 @@ import { badge, href, loading, notice } from './widgets.js';
 // A view is a function of the address's query and of a signal that aborts when the viewer leaves. It returns the function that describes it.
 const sections = [
   { title: 'Topics', needs: 'kafka', views: { topics, topic } },
+  { title: 'Queues', needs: 'kafka', views: { queues, queue } },
   { title: 'Groups', needs: 'kafka', views: { groups, group } },
   { title: 'Brokers', needs: 'kafka', views: { brokers } },
   { title: 'Ensemble', needs: 'zookeeper', views: { ensemble } },
   { title: 'Znodes', needs: 'zookeeper', views: { znode } },
-  { title: 'Queues', needs: 'kafka', views: { queues, queue } },
-  { title: 'MQTT', needs: 'zookeeper', views: { mqtt, stored } },
-  { title: 'AMQP', needs: 'zookeeper', views: { amqp } },
+  { title: 'MQTT', needs: 'zookeeper', gateway: 'mqtt', views: { mqtt, stored } },
+  { title: 'AMQP', needs: 'zookeeper', gateway: 'amqp', views: { amqp } },
 ];
 
-const offered = () => sections.filter(section => offers(section.needs));
+// A gateway's section has a tab once such a gateway has run. Its address works without one.
+const hasContent = section => !section.gateway || row('gateways')?.[section.gateway] || section === current.section;
+const offered = () => sections.filter(section => offers(section.needs) && hasContent(section));
 const home = section => href(Object.keys(section.views)[0]);
 const focusMain = () => document.querySelector('main')?.focus({ preventScroll: true });
 let current;

@@ -14,6 +14,9 @@ const beyondCancelling = ['cancelled', 'dying', 'dead'];
 
 const when = m => (timeLabels[m.state] && m.time > 0 ? `${timeLabels[m.state]} ${time(m.time, true)}` : '–');
 
+/** A column for a message's ID, subject or key. It keeps its width, however long the errors and values beside it are. */
+export const labelColumn = (title, name) => ({ title, classes: 'wide', cell: m => (m[name] ? h('span.short.name', inline(m[name])) : '–') });
+
 /** Returns the function that draws the card. */
 export function findCard(queue) {
   const table = new Table({
@@ -21,10 +24,12 @@ export function findCard(queue) {
     none: 'None. The message has finished, was cancelled, or was never sent.',
     columns: [
       { title: 'State', classes: 'whole', cell: m => badge(m.state), order: (a, b) => a.time - b.time },
-      { title: 'When', cell: when },
+      { title: 'When', cell: m => h('span.short', when(m)) },
       { title: 'Deliveries', classes: 'number wide', cell: m => count(m.deliveries) },
       { title: 'Last error', classes: 'name', cell: m => (m.reason ? inline(m.reason) : '–') },
-      { title: 'Ref', classes: 'wide whole', cell: m => m.ref },
+      { title: 'Ref', classes: 'wide', cell: m => h('span.short.name', m.ref) },
+      labelColumn('Subject', 'subject'),
+      labelColumn('Key', 'key'),
       { title: 'Value', classes: 'wide name', cell: m => inline(m.value) },
     ],
   });
@@ -53,7 +58,7 @@ export function findCard(queue) {
     return [
       h('div.body', h('p.name', 'Messages with the ID ', h('b', current.id)),
         cancellable && current.outcome.button('Cancel by ID', { onclick: () => cancel(current) }), notice(problem), current.outcome.draw()),
-      (messages.length > 0 || !problem) && table.draw(messages),
+      (messages.length > 0 || !problem) && h('div.messages', table.draw(messages)),
     ];
   };
   return () => card('Find a message', null,

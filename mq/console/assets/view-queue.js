@@ -4,7 +4,7 @@ import { Action } from './action.js';
 import { inline } from './bytes.js';
 import { h, redraw } from './dom.js';
 import { age, count, plural, time } from './format.js';
-import { findCard } from './queue-find.js';
+import { findCard, labelColumn } from './queue-find.js';
 import { QueueHistory } from './queue-history.js';
 import { offers, row, watch } from './store.js';
 import { Table } from './table.js';
@@ -35,22 +35,25 @@ function messageCard(queue, title, none, columns, tools) {
       else chosen.delete(ref);
       redraw();
     };
-    return offers('writes') ? h('label.check', h('input', { type: 'checkbox', checked: chosen.has(ref), onchange }), ref) : ref;
+    const text = h('span.short.name', ref);
+    return offers('writes') ? h('label.check', h('input', { type: 'checkbox', checked: chosen.has(ref), onchange }), text) : text;
   };
   const table = new Table({
     key: m => m.ref,
     none,
     columns: [
-      { title: 'Ref', classes: 'whole', cell: box, order: (a, b) => a.time - b.time },
+      { title: 'Ref', cell: box, order: (a, b) => a.time - b.time },
+      labelColumn('ID', 'id'),
+      labelColumn('Subject', 'subject'),
       ...columns,
-      { title: 'Key', classes: 'wide name', cell: m => inline(m.key) },
+      labelColumn('Key', 'key'),
       { title: 'Value', classes: columns.length > 1 ? 'wide name' : 'name', cell: m => inline(m.value) }, // a phone shows the error instead
     ],
   });
   return ({ messages = [], problem }, total = 0) => card(title,
     offers('writes') && h('span.buttons', tools(buttons(queue, outcome), messages.map(m => m.ref).filter(ref => chosen.has(ref)), outcome)),
     h('div.outcomes', notice(problem), outcome.draw()),
-    table.draw(messages),
+    h('div.messages', table.draw(messages)),
     messages.length > 0 && total > messages.length && h('footer', `${count(messages.length)} of ${count(total)}. The command vivarium queues lists all.`));
 }
 
@@ -76,7 +79,7 @@ const retryingCard = queue => messageCard(queue, 'Waiting for a retry', 'No mess
   });
 
 const delayedCard = queue => messageCard(queue, 'Delayed messages', 'No message is delayed.',
-  [{ title: 'Due', cell: m => time(m.time, true) }],
+  [{ title: 'Due', classes: 'whole', cell: m => time(m.time, true) }],
   (button, refs) => button('Cancel chosen', 'cancel', answer => `Cancelled ${plural(answer.count, 'message')}.`,
     refs.length > 0 && `Cancel ${plural(refs.length, 'message')}, for all readers of the topic?`, refs));
 
