@@ -33,6 +33,7 @@
 //	events in order                           | Consumer.Handle  | every second, and at the end
 //	events in your own loop, or a replay      | Consumer.Records | by Commit or AutoCommitInterval
 //	events that become events, exactly once   | Producer.Process | in the output's transaction
+//	events that change a key's value, once    | Table.Process    | with the value, events and jobs
 //	the latest value of each key              | package table    | never: each start reads all keys
 //	notices for whoever listens now           | Relay.Subscribe  | never: nothing is stored
 //
@@ -104,6 +105,9 @@
 //
 // [Producer.Transact] commits any records together, to any topics. Consumers see only
 // committed ones under [ReadCommitted].
+//
+// Table.Process of package [github.com/vivarium-go/vivarium/mq/table] adds state: a key's value is committed with the
+// events and jobs that its change causes. The program examples/checkout keeps orders that way, without a database.
 //
 // # Queues
 //

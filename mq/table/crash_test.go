@@ -92,12 +92,12 @@ func countInputs(ctx context.Context, t *testing.T, p *crashtest.Process) error 
 	return err
 }
 
-// TestMutants plants mistakes in Process, which the crashes must find. Without the flag it only checks that they still
+// TestMutants plants mistakes in Process, which its tests must find. Without the flag it only checks that they still
 // apply.
 //
 //	go test ./mq/table -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) {
-	sim.Mutants{Dir: "..", Tests: "TestProcessSurvivesCrashes", Args: []string{"-seeds", "1-200"}}.Test(t)
+	sim.Mutants{Dir: "..", Tests: "TestProcessSurvivesCrashes|TestProcessForgets.*"}.Test(t)
 }
 
 func valuesOf(records []*mq.Record) (values []string) {

@@ -4,13 +4,17 @@
 // the table's key, and a record without a value deletes it. Any producer may write the topic, also in transactions,
 // of which a table sees only the committed ones. The package works on vivarium and on Apache Kafka.
 //
+// [Table.Process] makes a table the state of a service. It applies each record of a topic to the record's key exactly
+// once, and commits the new value together with the events and jobs that follow from it. The program examples/checkout
+// keeps orders that way.
+//
 // # What is promised
 //
 //   - [Open] returns when the table has caught up with the topic.
 //   - After [Table.Put] or [Table.Delete] has returned nil, the write is replicated, and this table's reads see it or a
 //     later one. Other tables see it a moment later, and at the latest when their [Table.Sync] has returned.
-//   - The last write of a key wins. There is no compare-and-set, so give a key that is read and then written one writer
-//     at a time. The records of one transaction appear one by one.
+//   - The last write of a key wins. There is no compare-and-set, so change a key that is read and then written by
+//     [Table.Process], or give it one writer at a time. The records of one transaction appear one by one.
 //   - A watcher never holds up the table. One that falls behind skips to the latest state of each key.
 //   - While the cluster is away, reads return the last state, and [Table.Err] says why it may be old.
 //

@@ -59,6 +59,41 @@ func ExampleTable_Watch() {
 	// {Key:checkout/new Value:false Deleted:true}
 }
 
+func ExampleTable_Process() {
+	ctx, stop := context.WithCancel(context.Background())
+	defer stop()
+	client := must(mq.Open(ctx, "mem:"))
+	defer client.Close()
+	producer := must(client.NewProducer(mq.ProducerConfig{AutoCreateTopics: true}))
+	for _, customer := range []string{"ann", "bob", "ann", "ann"} {
+		check(producer.SendSync(ctx, &mq.Record{Topic: "purchases", Key: []byte(customer)}))
+	}
+
+	stamps := must(table.Open(ctx, client, table.Config[int]{Topic: "stamps"}))
+	vouchers := must(client.NewQueue(mq.JobQueue("vouchers")))
+	done := make(chan error)
+	go func() {
+		done <- stamps.Process(ctx, table.ProcessConfig{Input: "purchases"}, func(tx *mq.Transaction, r *mq.Record, n *int) error {
+			*n++
+			if *n < 3 {
+				return nil
+			}
+			if err := vouchers.SendIn(tx, &mq.Message{Key: r.Key}); err != nil {
+				return err
+			}
+			return table.DeleteKey // the card is full
+		})
+	}()
+
+	check(vouchers.Receive(ctx, func(_ context.Context, m *mq.Message) error {
+		fmt.Printf("a free tea for %s\n", m.Key)
+		stop()
+		return nil
+	}))
+	check(<-done)
+	// Output: a free tea for ann
+}
+
 func must[T any](v T, err error) T {
 	check(err)
 	return v

@@ -22,8 +22,8 @@ type ProcessConfig struct {
 	Input string
 	// HandleConfig says what happens to a record whose function fails.
 	mq.HandleConfig
-	// Partitioner is the one that the input's producers use. Process rejects a record in another partition than this one
-	// chooses, since its key could have two writers. mq.ManualPartitioner turns the check off. Nil:
+	// Partitioner is the one that the input's producers use. Process rejects a record in another partition than this
+	// one chooses, since its key could have two writers. mq.ManualPartitioner turns the check off. Nil:
 	// mq.DefaultPartitioner.
 	Partitioner mq.Partitioner
 }
@@ -41,7 +41,7 @@ type ProcessConfig struct {
 //
 // Process must be the table's only writer. While it runs, Put and Delete of this Table fail. Those of another Table,
 // and records that anybody sends to the table's topic, are not detected, and may be overwritten. Add partitions to the
-// input only while all its records are processed; a record that waits in its key's former partition is rejected.
+// input only while nothing is sent to it; a record or timer that waits in its key's former partition is rejected.
 //
 // The position belongs to the consumer group that is named as the table's topic with ".process" appended, and the
 // transactional ids begin with that name. A group without a position starts at the input's first record.

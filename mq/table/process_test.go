@@ -307,6 +307,30 @@ func TestProcessCatchesUpBeforeItTakesOver(t *testing.T) {
 	})
 }
 
+// whileEvicted keeps the group's only member out of it while fn does what another member would.
+func (s *stage) whileEvicted(fn func()) {
+	s.cluster.Inject(kmsg.Heartbeat, mqtest.Fault{Err: mq.ErrUnknownMemberID})
+	barred := s.cluster.Inject(kmsg.JoinGroup, mqtest.Fault{Err: mq.ErrCoordinatorLoadInProgress, Times: mqtest.Always})
+	testwait.Sleep(20 * time.Second)
+	fn()
+	barred.Remove()
+	s.cluster.WaitMembers("t.process", 1)
+	testwait.Sleep(time.Second)
+}
+
+func TestProcessForgetsItsWritesAtARebalance(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		s.cluster.CreateTopic("in", 1)
+		tb, other := s.open(), s.open()
+		process(s, tb, fromIn, increment)
+		s.input("k")
+		s.processed(tb)
+		s.whileEvicted(func() { require.NoError(s, other.Put(s.ctx, "k", 5)) })
+		s.input("k")
+		require.Equal(s, map[string]int{"k": 6}, s.processed(tb))
+	})
+}
+
 // The function stalls until its member has lost the partition and got it back, and then fails. Meanwhile another member
 // has processed the record.
 func TestProcessZombieDoesNotRewind(t *testing.T) {
@@ -326,17 +350,10 @@ func TestProcessZombieDoesNotRewind(t *testing.T) {
 		s.input("k")
 		testwait.Until(s, "the function stalls", stalled.Load)
 
-		// While the zombie is out of the group, the test does what another member would.
-		cut := s.cluster.Inject(kmsg.Heartbeat, mqtest.Fault{Err: mq.ErrUnknownMemberID})
-		barred := s.cluster.Inject(kmsg.JoinGroup, mqtest.Fault{Err: mq.ErrCoordinatorLoadInProgress, Times: mqtest.Always})
-		testwait.Sleep(20 * time.Second)
-		cut.Remove()
-		require.NoError(s, s.client.CommitOffsets(s.ctx, "t.process", map[mq.TopicPartition]mq.CommittedOffset{{Topic: "in"}: {Offset: 1}}))
-		require.NoError(s, other.Put(s.ctx, "k", 1))
-		barred.Remove()
-		s.cluster.WaitMembers("t.process", 1)
-		testwait.Sleep(time.Second)
-
+		s.whileEvicted(func() {
+			require.NoError(s, s.client.CommitOffsets(s.ctx, "t.process", map[mq.TopicPartition]mq.CommittedOffset{{Topic: "in"}: {Offset: 1}}))
+			require.NoError(s, other.Put(s.ctx, "k", 1))
+		})
 		close(resume)
 		testwait.Sleep(time.Minute)
 		s.input("k")

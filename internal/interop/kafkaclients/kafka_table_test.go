@@ -103,6 +103,106 @@ func TestTableOnApache(t *testing.T) {
 	agree("keys have moved")
 }
 
+// TestTableProcessOnApache counts inputs through retries, a dead letter, a deletion, and members that come and go.
+func TestTableProcessOnApache(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a JVM")
+	}
+	target := &harness.KafkaTarget{Seeds: harness.StartKraftKafkasAs(t, "4.4.0", 1, true).Addrs}
+	client := target.Connect(t)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	require.NoError(t, client.CreateTopic(ctx, mq.TopicSpec{Name: "in", Partitions: 4}))
+	producer, err := client.NewProducer(mq.ProducerConfig{})
+	require.NoError(t, err)
+
+	const keys, rounds = 20, 4
+	stopPrevious := func() {}
+	for round := 1; round <= rounds; round++ {
+		stop := countOnReplica(ctx, t, target.Connect(t))
+		for key := range keys {
+			for _, value := range []string{"reject", "fail once", "count"} {
+				require.NoError(t, producer.Send(ctx, &mq.Record{Topic: "in", Key: []byte(strconv.Itoa(key)), Value: []byte(value)}, nil))
+			}
+		}
+		require.NoError(t, producer.SendSync(ctx, &mq.Record{Topic: "in", Key: []byte("gone"), Value: []byte("count")},
+			&mq.Record{Topic: "in", Key: []byte("gone"), Value: []byte("delete")}))
+		harness.WaitUpTo(t, 2*time.Minute, "the round is processed", func() bool { return committedSum(ctx, client, "counts.process") == int64(round*(3*keys+2)) })
+		stopPrevious()
+		stopPrevious = stop
+	}
+	stopPrevious()
+
+	counts, err := table.Open(ctx, client, table.Config[int]{Topic: "counts"})
+	require.NoError(t, err)
+	require.NoError(t, counts.Sync(ctx))
+	listed := 0
+	for e, err := range counts.List("") {
+		require.NoError(t, err)
+		require.Equal(t, 2*rounds, e.Value, e.Key)
+		listed++
+	}
+	require.Equal(t, keys, listed)
+
+	for topic, want := range map[string]int{"jobs": rounds * (2*keys + 2), "dead": rounds * keys} {
+		require.NoError(t, producer.SendSync(ctx, &mq.Record{Topic: topic, Value: []byte("the end")}))
+		consumer, err := client.NewConsumer(mq.ConsumerConfig{Topics: []string{topic}, Isolation: mq.ReadCommitted})
+		require.NoError(t, err)
+		have := 0
+		for r, err := range consumer.Records(ctx) {
+			require.NoError(t, err)
+			if string(r.Value) == "the end" {
+				break
+			}
+			have++
+		}
+		require.Equal(t, want, have, topic)
+	}
+}
+
+// countOnReplica processes the topic "in" until stop shuts the client down.
+func countOnReplica(ctx context.Context, t *testing.T, client *mq.Client) (stop func()) {
+	counts, err := table.Open(ctx, client, table.Config[int]{Topic: "counts"})
+	require.NoError(t, err)
+	jobs, err := client.NewQueue(mq.QueueConfig{Name: "jobs", Topic: "jobs"})
+	require.NoError(t, err)
+
+	failed := map[[2]int64]bool{}
+	apply := func(tx *mq.Transaction, r *mq.Record, n *int) error {
+		*n++
+		if err := jobs.SendIn(tx, &mq.Message{Value: r.Value}); err != nil {
+			return err
+		}
+		switch at := [2]int64{int64(r.Partition), r.Offset}; {
+		case string(r.Value) == "reject":
+			return mq.Reject(nil)
+		case string(r.Value) == "delete":
+			return table.DeleteKey
+		case string(r.Value) == "fail once" && !failed[at]:
+			failed[at] = true
+			return mq.RetryAfter(time.Millisecond, nil)
+		}
+		return nil
+	}
+	done := make(chan error, 1)
+	go func() {
+		done <- counts.Process(ctx, table.ProcessConfig{Input: "in", HandleConfig: mq.HandleConfig{DeadLetters: "dead"}}, apply)
+	}()
+	return func() {
+		require.NoError(t, client.Shutdown(ctx))
+		require.NoError(t, <-done)
+	}
+}
+
+// committedSum returns the sum of a group's committed offsets, or 0 if they cannot be read.
+func committedSum(ctx context.Context, client *mq.Client, group string) (sum int64) {
+	offsets, _ := client.CommittedOffsets(ctx, group)
+	for _, o := range offsets {
+		sum += o.Offset
+	}
+	return sum
+}
+
 // TestHooksAndTypesOnApache carries a context and a typed value through a retry in a queue, a request, a relay, a
 // producer and a consumer.
 func TestHooksAndTypesOnApache(t *testing.T) {
