@@ -8,6 +8,10 @@ import "fmt"
 //  3. publishLocked advances the segments' ends under the mutex. After an error, the append is instead rolled back, or
 //     the log is poisoned, which makes it refuse all further changes.
 
+// backgroundFlushBytes is how much may be appended before the log flushes unasked. The flush after a roll, for which
+// KeepAsync waits, would otherwise have a whole segment to sync (R32).
+const backgroundFlushBytes = 2 << 20
+
 // Append writes records after the last one, in order. Keys must increase, starting at Next or above. When Append
 // returns, readers see the records and the caller may reuse the payloads; the records are durable after Sync. The
 // records of one call are not atomic: a crash may keep only a prefix of them.
@@ -140,6 +144,10 @@ func (l *Log) publishLocked(w *writer, recs []Record, payload int) {
 	l.stats.Records += uint64(len(recs))
 	l.stats.BytesAppended += uint64(payload)
 
+	l.unflushedBytes += int64(payload) + int64(len(recs))*recHeaderBytes
+	if l.unflushedBytes >= backgroundFlushBytes {
+		l.backgroundFlushDue = true
+	}
 	if l.backgroundFlushDue {
 		l.scheduleFlushLocked()
 	}

@@ -7,7 +7,8 @@
 // readers see when it returns. The caller chooses the keys (offsets, zxids, indexes): they must increase, and may have
 // gaps. [Log.Sync] makes earlier appends durable, with one fsync for all waiting callers; [Log.SyncAsync] does so in
 // the background and calls back. [Log.Commit] appends under the next key and syncs, for many goroutines that each wait
-// for their own record. [Log.Close] seals the log.
+// for their own record. [Log.Close] seals the log. A log also syncs unasked, in the background, when it begins a
+// segment and after 2 MiB without a sync.
 //
 // [Log.NewReader] iterates from a key, forward with [Reader.Next] and backward with [Reader.Prev], and [Reader.Wait]
 // tails the log; [Log.All] and [Log.Backward] wrap a Reader as iterators. [Log.Floor] finds the record at or below a

@@ -113,6 +113,7 @@ type logState struct {
 	syncCallbacks      callbackQueue
 	scheduled          bool  // in the flusher's queue or being served
 	backgroundFlushDue bool  // a flush that nobody waits for
+	unflushedBytes     int64 // appended since the last flush began
 	flusherClosed      bool  // the Flusher was closed before the log, so callers of SyncAsync flush by themselves
 	everAskedToSync    bool  // somebody asked for durability since Open
 	averageSyncBytes   int64 // what recent syncs made durable: a moving average

@@ -6,14 +6,15 @@ import (
 	"slices"
 	"sort"
 
+	"github.com/vivarium-go/vivarium/internal/storage/writeback"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
 // A replacement never changes an existing segment file, so a crash leaves either all old or all new segments.
 //
 //  1. NewReplacement notes the old segments.
-//  2. Append writes new segment files, which the manifest does not list yet.
-//  3. Commit syncs those files, checks that no truncation has changed the old segments, and writes the new manifest.
+//  2. Append writes new segment files, which the manifest does not list yet, and syncs them as it goes.
+//  3. Commit syncs the rest, checks that no truncation has changed the old segments, and writes the new manifest.
 
 // Replacement holds new contents for a run of sealed segments, such as the result of compaction. Append fills it,
 // Commit swaps it in atomically, and Abort discards it. Until Commit the log is unchanged, and appends, reads and syncs
@@ -24,11 +25,11 @@ type Replacement struct {
 	old          []replaced
 	nextKey      uint64 // least key for Append
 	segs         []*segment
-	f            vfs.File // of the last of segs
-	buf          []byte   // not yet written
-	off          int64    // where in the file it goes
-	includesTail bool     // old ends with the segment of the log's last record
-	rollNext     bool     // the next record begins a segment
+	out          *writeback.Writer // to the last of segs; the others are synced
+	buf          []byte            // not yet written
+	off          int64             // where in the file it goes
+	includesTail bool              // old ends with the segment of the log's last record
+	rollNext     bool              // the next record begins a segment
 	ended        bool
 }
 
@@ -94,7 +95,8 @@ func (p *Replacement) SetSegmentBytes(n int64) { p.segmentBytes = min(p.segmentB
 
 // Append adds records to the replacement. Keys must increase and lie within the range of the replaced segments; any or
 // all of the old keys may be left out. The caller may reuse the payloads on return. After ErrKeyOrder or ErrTooLarge
-// nothing was added. A failed write poisons the log, unless the disk was full; in that case Abort frees the space.
+// nothing was added. Append syncs after each MiB, so that the log's own syncs never wait behind more. A failed write or
+// sync poisons the log, unless the disk was full; in that case Abort frees the space.
 func (p *Replacement) Append(recs ...Record) error {
 	if p.ended {
 		return ErrClosed
@@ -125,7 +127,7 @@ func (p *Replacement) add(r *Record) error {
 	size := recordBytes(len(r.Payload))
 	// A segment's first record may exceed segmentBytes, but no record may end beyond segmentEndMax.
 	full := (p.pos()+size > p.segmentBytes && p.pos() > segHeaderBytes) || p.pos()+size > segmentEndMax
-	if p.f == nil || p.rollNext || full {
+	if p.out == nil || p.rollNext || full {
 		if err := p.roll(r.Key); err != nil {
 			return err
 		}
@@ -153,7 +155,7 @@ func (p *Replacement) add(r *Record) error {
 // roll ends the segment being written, and begins the next one in a new file. The manifest does not list that file
 // before Commit, so a crash only leaves an unused file.
 func (p *Replacement) roll(first uint64) error {
-	if err := p.writeBuffer(); err != nil {
+	if err := p.syncSegment(); err != nil {
 		return err
 	}
 
@@ -169,9 +171,10 @@ func (p *Replacement) roll(first uint64) error {
 	}
 
 	s := l.newSegment(num, hdr.id, first)
+	var f vfs.File
 	err := p.runBackgroundIO(func() error {
 		return l.retryWhileExhausted(func() (err error) {
-			p.f, err = l.flusher.files.pin(&s.file, os.O_CREATE|os.O_EXCL)
+			f, err = l.flusher.files.pin(&s.file, os.O_CREATE|os.O_EXCL)
 			return err
 		})
 	})
@@ -182,9 +185,24 @@ func (p *Replacement) roll(first uint64) error {
 	s.sealed = true
 	p.rollNext = false
 	p.segs = append(p.segs, s)
+	p.out = writeback.NewWriter(retryingFile{f, l})
 	p.buf = hdr.append(p.buf)
 	p.off = 0
 	return nil
+}
+
+// retryingFile retries a write while a resource is exhausted. It never retries a sync.
+type retryingFile struct {
+	vfs.File
+	l *Log
+}
+
+func (f retryingFile) WriteAt(b []byte, off int64) (n int, err error) {
+	err = f.l.retryWhileExhausted(func() (err error) {
+		n, err = f.File.WriteAt(b, off)
+		return err
+	})
+	return n, err
 }
 
 // writeBuffer writes the buffered bytes to the file.
@@ -193,10 +211,8 @@ func (p *Replacement) writeBuffer() error {
 		return nil
 	}
 	err := p.runBackgroundIO(func() error {
-		return p.l.retryWhileExhausted(func() error {
-			_, err := p.f.WriteAt(p.buf, p.off)
-			return err
-		})
+		_, err := p.out.WriteAt(p.buf, p.off)
+		return err
 	})
 	if err != nil {
 		return err
@@ -238,7 +254,7 @@ func (p *Replacement) Commit() error {
 		return ErrClosed
 	}
 
-	if err := p.syncFiles(); err != nil {
+	if err := p.syncSegment(); err != nil {
 		p.Abort()
 		return err
 	}
@@ -259,17 +275,15 @@ func (p *Replacement) Commit() error {
 	return nil
 }
 
-// syncFiles makes the contents of the new segments durable. Their files are pinned, and therefore open.
-func (p *Replacement) syncFiles() error {
+// syncSegment makes the contents of the segment being written durable, if there is one.
+func (p *Replacement) syncSegment() error {
+	if p.out == nil {
+		return nil
+	}
 	if err := p.writeBuffer(); err != nil {
 		return err
 	}
-	for _, s := range p.segs {
-		if err := p.runBackgroundIO(s.file.f.Sync); err != nil {
-			return err
-		}
-	}
-	return nil
+	return p.runBackgroundIO(p.out.Sync)
 }
 
 // findOldLocked returns the index in Log.segs of the first old segment. It returns false if a truncation has changed
@@ -353,7 +367,7 @@ func (p *Replacement) end() {
 	p.ended = true
 	p.segs = nil
 	p.buf = nil
-	p.f = nil
+	p.out = nil
 }
 
 // Abort gives the replacement up and removes what it wrote. Idempotent; after

@@ -12,6 +12,7 @@ import (
 	"sort"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/storage/writeback"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -151,7 +152,7 @@ func (r *repairer) rewrite(seg salvageSegment, addCount int) error {
 	w := segmentWriter{entry: manifestEntry{fileNum: r.lastFile, id: randomID(), sealed: true, firstAppend: seg.firstAppend, lastAppend: seg.lastAppend}}
 	name := r.path(segName(r.lastFile))
 	err := vfs.ReplaceFile(r.fs, name, func(f vfs.File) error {
-		w.out = bufio.NewWriterSize(io.NewOffsetWriter(f, 0), scanBufBytes)
+		w.out = bufio.NewWriterSize(writeback.NewStream(f), scanBufBytes)
 		if err := r.merge(&w, seg, addCount); err != nil {
 			return err
 		}
@@ -283,7 +284,7 @@ func (r *repairer) setAside(name string) error {
 	}
 	defer from.Close()
 	return vfs.ReplaceFile(r.fs, r.cfg.Aside(name), func(to vfs.File) error {
-		_, err := io.CopyBuffer(io.NewOffsetWriter(to, 0), io.NewSectionReader(from, 0, size), r.buf)
+		_, err := io.CopyBuffer(writeback.NewStream(to), io.NewSectionReader(from, 0, size), r.buf)
 		return err
 	})
 }

@@ -151,6 +151,7 @@ func (l *Log) runFlushLocked() error {
 		l.unsyncedNames = false
 	}
 	l.backgroundFlushDue = false
+	l.unflushedBytes = 0
 
 	l.mu.Unlock()
 	err := l.syncFiles(dirty, m, unsyncedNames)

@@ -15,7 +15,7 @@ import (
 //  1. A start compares the files with the present boot and mount. Where the system names no boot, they never match.
 //  2. If they differ, the broker leaves the ISRs of its relaxed topics, which acknowledge records before they are
 //     synced. Then NoteBoot writes the files.
-//  3. After a failed write, NoteFailedWrite removes the file boot.
+//  3. After a failed write, NoteFailedWrite removes the file boot. So does noteFailedSync.
 
 // bootBytesMax bounds the files boot and mount when they are read.
 const bootBytesMax = 1 << 10
@@ -86,6 +86,14 @@ func (d *Dir) NoteFailedWrite() error {
 		return nil
 	}
 	return d.forgetBoot()
+}
+
+// noteFailedSync removes the file boot when the sync of a segment has failed. A log also syncs unasked, and its
+// partition learns of that failure only with the next append, which the process may not live to see. The removal goes
+// past the journal, whose own sync may be the caller.
+func (d *Dir) noteFailedSync() {
+	d.ProbeSoon()
+	_ = d.directFS.Remove(d.name(bootFile)) // a disk that refuses this fails the probe too
 }
 
 // forgetBoot removes the file boot. The removal need not be durable: after a power failure the boot differs anyway.

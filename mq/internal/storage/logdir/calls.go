@@ -10,6 +10,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/sendfile"
 	"github.com/vivarium-go/vivarium/internal/base/stall"
+	"github.com/vivarium-go/vivarium/internal/storage/reserve"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -60,6 +61,9 @@ func (d watchedDisk) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File
 		return nil, err
 	}
 	watched := &watchedFile{file: f, detector: d.detectorFor(name), nonVital: &d.condition.nonVital}
+	if reserve.IsSegment(name) {
+		watched.syncFailed = d.condition.segmentSyncFailed
+	}
 	if d.shared {
 		watched.unsynced.Store(bulkBytes) // so that the first sync does not count as vital
 	}
@@ -109,10 +113,11 @@ func (d watchedDisk) SyncDir(name string) error {
 
 // watchedFile is a file of a watchedDisk.
 type watchedFile struct {
-	file     vfs.File
-	detector *stall.Detector // the result of detectorFor
-	nonVital *stall.Detector
-	unsynced atomic.Int64 // bytes that the next sync may have to write
+	file       vfs.File
+	detector   *stall.Detector // the result of detectorFor
+	nonVital   *stall.Detector
+	unsynced   atomic.Int64 // bytes that the next sync may have to write
+	syncFailed func()       // may be nil
 }
 
 func (f *watchedFile) ReadAt(p []byte, off int64) (int, error) {
@@ -132,7 +137,11 @@ func (f *watchedFile) Sync() error {
 		detector = f.nonVital
 	}
 	defer detector.Begin().End()
-	return f.file.Sync()
+	err := f.file.Sync()
+	if err != nil && f.syncFailed != nil {
+		f.syncFailed()
+	}
+	return err
 }
 
 func (f *watchedFile) Truncate(size int64) error {

@@ -189,6 +189,7 @@ func (d *Dir) open(cfg *Config, newID zklayout.ID) (err error) {
 func (d *Dir) prepare(cfg *Config, newID zklayout.ID) (err error) {
 	plain := d.fs
 	d.condition.root = path.Clean(filepath.ToSlash(d.dir)) + "/"
+	d.condition.segmentSyncFailed = d.noteFailedSync
 	d.reserve = openReserve(d.condition.watch(plain), d.name(reserve.FileName), cfg.Logger)
 	if plain == vfs.OS {
 		d.mount = mountid.ID(d.dir)

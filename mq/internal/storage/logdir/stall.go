@@ -29,6 +29,8 @@ type condition struct {
 	root            string         // the directory's path, with slashes and one at the end
 	vital, nonVital stall.Detector // each one's Tick returns the age of its oldest outstanding call, in ticks
 
+	segmentSyncFailed func() // called before the failed sync returns
+
 	// Tick derives these from the age of the oldest vital call.
 	callSlow atomic.Bool // that call has reached half the limit
 	callHung atomic.Bool // that call has reached the limit
