@@ -10,8 +10,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/vivarium-go/vivarium/internal/storage/writeback"
 	"github.com/vivarium-go/vivarium/mq/backup"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -120,32 +119,12 @@ func replaceFile(name string, write func(io.Writer) error) (err error) {
 	return vfs.Rename(vfs.OS, f.Name(), name)
 }
 
-// writeSynced lets write fill f, and syncs f.
-func writeSynced(f *os.File, write func(io.Writer) error) error {
-	w := &syncingWriter{file: f}
-	w.syncs.SetLimit(1)
-	if err := cmp.Or(write(w), w.syncs.Wait()); err != nil {
+// writeSynced lets write fill f. It syncs f as it goes, since a broker may use the same disk, and at the end.
+func writeSynced(f writeback.File, write func(io.Writer) error) error {
+	if err := write(writeback.NewStream(f)); err != nil {
 		return err
 	}
 	return f.Sync()
-}
-
-// syncBytes is how much is written before the next sync may begin.
-const syncBytes = 16 << 20
-
-// syncingWriter syncs a file in the background while the file is written, so that little is left for the last sync.
-type syncingWriter struct {
-	file     *os.File
-	syncs    errgroup.Group
-	unsynced int
-}
-
-func (w *syncingWriter) Write(b []byte) (int, error) {
-	w.unsynced += len(b)
-	if w.unsynced > syncBytes && w.syncs.TryGo(w.file.Sync) {
-		w.unsynced = 0
-	}
-	return w.file.Write(b)
 }
 
 func describeBackup(i backup.Info) string {

@@ -1,12 +1,15 @@
 package kafkacli
 
 import (
+	"io"
 	"os"
 	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/storage/writeback"
+	"github.com/vivarium-go/vivarium/internal/testtools/unsynced"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
@@ -40,4 +43,16 @@ func TestBackupAndRestore(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, left, 2, "a failed backup leaves no file")
 	})
+}
+
+func TestBackupSyncsAsItGoes(t *testing.T) {
+	disk := unsynced.NewDisk()
+	f, err := disk.FS.OpenFile("backup", os.O_RDWR|os.O_CREATE, 0o600)
+	require.NoError(t, err)
+	defer f.Close()
+	require.NoError(t, writeSynced(f, func(w io.Writer) error {
+		_, err := w.Write(make([]byte, 3*writeback.StepBytes))
+		return err
+	}))
+	disk.RequireAtMost(t, writeback.StepBytes)
 }

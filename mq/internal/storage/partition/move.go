@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/storage/writeback"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -21,10 +22,8 @@ import (
 //  3. It opens the copy, and switches to it if the Mover commits.
 
 const (
-	// movePiece is how much is copied at a time. The copy is synced every moveSyncBytes, because other logs' syncs
-	// would wait behind a larger one.
-	movePiece     = 256 << 10
-	moveSyncBytes = 16 << 20
+	// movePiece is how much is copied at a time.
+	movePiece = 256 << 10
 	// Appends wait while the last movePiece is copied, or up to moveRestMax if the copy no longer gains on them.
 	moveRestMax = 32 << 20
 )
@@ -164,18 +163,19 @@ func (m *move) copySegment(s wal.SegmentInfo) (err error) {
 		return dst.Sync()
 	}
 
+	out := writeback.NewWriter(dst)
 	for at := from; at < s.Bytes; {
 		piece := m.buf[:min(movePiece, s.Bytes-at)]
 		if _, err := io.ReadFull(io.NewSectionReader(src, at, movePiece), piece); err != nil {
 			return err
 		}
-		if _, err := dst.WriteAt(piece, at); err != nil {
+		if _, err := out.WriteAt(piece, at); err != nil {
 			return err
 		}
 		at += int64(len(piece))
 		m.size += int64(len(piece))
-		if at == s.Bytes || (at-from)%moveSyncBytes == 0 {
-			if err := dst.Sync(); err != nil {
+		if at == s.Bytes {
+			if err := out.Sync(); err != nil {
 				return err
 			}
 		}

@@ -20,6 +20,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/storage/writeback"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -101,7 +102,7 @@ func (s *Store) Save(log Log, tail Tail, now time.Time) (saved Saved, err error)
 			return err
 		}
 		err := vfs.ReplaceFile(s.fs, saved.Path, func(out vfs.File) (err error) {
-			f.bytes, err = s.copy(out, log, tail, &saved)
+			f.bytes, err = s.copy(writeback.NewWriter(out), log, tail, &saved)
 			return err
 		})
 		if err != nil {
@@ -116,7 +117,7 @@ func (s *Store) Save(log Log, tail Tail, now time.Time) (saved Saved, err error)
 }
 
 // copy writes the tail's batches within the limit, and returns their size. It sets saved.End and saved.Records.
-func (s *Store) copy(out vfs.File, log Log, tail Tail, saved *Saved) (size int64, err error) {
+func (s *Store) copy(out *writeback.Writer, log Log, tail Tail, saved *Saved) (size int64, err error) {
 	var chunk []byte
 	saved.End = tail.From
 	for saved.End < tail.End {

@@ -10,6 +10,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/storage/writeback"
+	"github.com/vivarium-go/vivarium/internal/testtools/unsynced"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -48,6 +50,20 @@ func TestSaveIsDurable(t *testing.T) {
 	data, err := vfs.ReadFile(disk.CrashClone(rand.New(rand.NewPCG(1, 1))), saved.Path, 1<<20)
 	require.NoError(t, err)
 	require.Equal(t, slices.Concat(log[3:8]...), data)
+}
+
+func TestSaveSyncsAsItGoes(t *testing.T) {
+	var log batches
+	for offset := range int64(4) {
+		var b batch.Builder
+		require.NoError(t, b.Append(1, nil, make([]byte, 600<<10), nil))
+		log = append(log, b.Build(batch.NewSpec()))
+		batch.SetBaseOffset(log[offset], offset)
+	}
+	disk := unsynced.NewDisk()
+	_, err := New(disk.FS, "data", 1<<30, time.Hour).Save(log, Tail{End: 4}, day)
+	require.NoError(t, err)
+	disk.RequireAtMost(t, writeback.StepBytes)
 }
 
 func TestLimitOfBytes(t *testing.T) {
