@@ -97,8 +97,8 @@ type Config struct {
 	ClientCnxnsMax      int // connections from one address, loopback and memory exempt; 60, negative: no limit
 	ConnectionsMax      int // connections in all; 10,000
 	PeerQueueBytesMax   int // bytes that a peer has not read, four times as many if it goes on reading, before it starts over; 64 MiB
-	SnapCount           int // writes between snapshots; 100,000
-	SnapBytes           int // bytes of writes between snapshots, which a restart reads into memory; 128 MiB
+	SnapCount           int // most writes between snapshots; 100,000
+	SnapBytes           int // most bytes of writes between snapshots, which a restart reads into memory; 128 MiB
 	SnapRetainCount     int // snapshots kept; 3
 
 	// PurgeInterval is the time between two removals of older snapshots and of the

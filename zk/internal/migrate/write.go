@@ -3,7 +3,6 @@ package migrate
 import (
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"iter"
 	"math/bits"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/internal/storage/sweep"
+	"github.com/vivarium-go/vivarium/internal/storage/writeback"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/apache"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
@@ -81,7 +81,7 @@ func writeSnapshot(path string, t *tree.Tree) error {
 		sessions[s.ID] = s.Timeout
 	}
 	return vfs.ReplaceFile(vfs.OS, path, func(f vfs.File) error {
-		return apache.WriteSnapshot(io.NewOffsetWriter(f, 0), t.Applied(), sessions, apacheNodes(snap))
+		return apache.WriteSnapshot(writeback.NewStream(f), t.Applied(), sessions, apacheNodes(snap))
 	})
 }
 

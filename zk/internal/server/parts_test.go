@@ -62,6 +62,30 @@ func TestSnapshotterSavesOneAtATime(t *testing.T) {
 	}
 }
 
+func TestServersSaveSnapshotsAtDifferentWrites(t *testing.T) {
+	for _, cfg := range []servercfg.Config{{SnapCount: 160}, {SnapBytes: 160}} {
+		var dueAt []int
+		for _, id := range []int64{1, 2, 3, 8, 9} {
+			e := testEnv(t, cfg)
+			e.cfg.ID = id
+			store, _, err := txnlog.Open(datadir.StoreConfig(&e.cfg, e.tree.Store))
+			require.NoError(t, err)
+			snapshots := snapshotter{env: e, disk: new(diskWriter), digests: digest.New(digest.Host{})}
+			snapshots.disk.store.Store(store)
+
+			writes := 0
+			for ; !snapshots.busy; writes++ {
+				snapshots.countEntry(1)
+				snapshots.saveIfDue()
+			}
+			dueAt = append(dueAt, writes)
+			e.goroutines.Wait()
+			require.NoError(t, store.Close())
+		}
+		require.Equal(t, []int{160, 150, 140, 90, 160}, dueAt)
+	}
+}
+
 func TestSpaceGuardLetsAFullTreeShrink(t *testing.T) {
 	guard := spaceGuard{env: testEnv(t, servercfg.Config{TreeBytesMax: 1})}
 	for op, want := range map[jute.OpCode]bool{jute.OpCreate: false, jute.OpDelete: true} {

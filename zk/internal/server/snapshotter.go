@@ -70,12 +70,19 @@ func (s *snapshotter) pin(members *zab.Membership) *snapshot.Handle {
 
 // saveIfDue starts a snapshot when enough has been applied since the last one.
 func (s *snapshotter) saveIfDue() {
-	tooEarly := s.entriesSinceSnapshot < s.cfg.SnapCount && s.bytesSinceSnapshot < s.dueBytes()
+	tooEarly := s.entriesSinceSnapshot < s.stagger(s.cfg.SnapCount) && s.bytesSinceSnapshot < s.stagger(s.dueBytes())
 	if s.busy || s.digests.Disputed() || tooEarly {
 		return
 	}
 	snap := s.begin()
 	s.goroutines.Go(func() { s.save(snap) })
+}
+
+// stagger shortens the interval between snapshots by 0 to 7 sixteenths, according to the server's id. All servers apply
+// the same writes, so with equal intervals they would save at once, and every quorum would have a busy disk (R32).
+func (s *snapshotter) stagger(interval int) int {
+	sixteenths := int((s.cfg.ID - 1) % 8)
+	return interval - interval/16*sixteenths
 }
 
 // begin marks a snapshot as in progress, and pins the tree for it.

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 
 	"github.com/vivarium-go/vivarium/internal/storage/sweep"
+	"github.com/vivarium-go/vivarium/internal/storage/writeback"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -44,10 +45,10 @@ func (s *Store) hasLogDir() bool {
 	return s.cfg.LogDir != "" && filepath.Clean(s.cfg.LogDir) != filepath.Clean(s.cfg.Dir)
 }
 
-// writeFile replaces a file, durably, with what write produces.
+// writeFile replaces a file, durably, with what write produces. It syncs as it goes (R32).
 func (s *Store) writeFile(name string, write func(io.Writer) error) error {
 	err := vfs.ReplaceFile(s.cfg.FS, name, func(f vfs.File) error {
-		w := bufio.NewWriterSize(io.NewOffsetWriter(f, 0), 256<<10)
+		w := bufio.NewWriterSize(writeback.NewStream(f), 256<<10)
 		if err := write(w); err != nil {
 			return err
 		}

@@ -11,6 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/storage/writeback"
+	"github.com/vivarium-go/vivarium/internal/testtools/unsynced"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
@@ -88,6 +90,28 @@ func TestRecovers(t *testing.T) {
 
 	_, err = open(fs, 8)
 	require.ErrorContains(t, err, "belongs to server 7, not 8")
+}
+
+func TestSnapshotsSyncAsTheyGo(t *testing.T) {
+	disk := unsynced.NewDisk()
+	o, err := open(disk.FS, 1)
+	require.NoError(t, err)
+	defer o.Close()
+	write := func(w io.Writer) error {
+		_, err := w.Write(make([]byte, 3*writeback.StepBytes))
+		return err
+	}
+
+	t.Run("taken", func(t *testing.T) {
+		disk.Reset()
+		require.NoError(t, o.SaveSnapshot(zab.MakeZxid(1, 1), write))
+		disk.RequireAtMost(t, writeback.StepBytes)
+	})
+	t.Run("received", func(t *testing.T) {
+		disk.Reset()
+		require.NoError(t, o.InstallSnapshot(0, zab.MakeZxid(1, 2), write))
+		disk.RequireAtMost(t, writeback.StepBytes)
+	})
 }
 
 // An unreadable snapshot falls back to an older one if the log continues from there. Otherwise the store refuses to
