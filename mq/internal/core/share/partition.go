@@ -137,8 +137,8 @@ type Partition struct {
 	provisional  Provisional
 	currentRules int64 // the Settings.readingRules that apply to provisional records
 
-	// anyReserved says that an entry was reserved at the last Tick or since. It leaves out durable locks, which may last
-	// for days.
+	// anyReserved says that an entry was reserved at the last Tick or since. It leaves out durable locks, which may
+	// last for days.
 	anyReserved bool
 
 	wakeAt     int64 // no lock or backoff ends earlier
