@@ -39,7 +39,7 @@ var foreignNames = []string{
 	"sync.Locker", "Dialer.DialFunc", "ErrDataLoss", "Net.Proxy.Dialer", "Net.Proxy.Enable",
 	"Transport.CloseIdleConnections", "Transport.Dial",
 	// Kubernetes, X.509 and zoo.cfg
-	"Recreate", "emptyDir", "serverAuth", "admin.serverAddress", "admin.serverPort",
+	"Recreate", "emptyDir", "minReadySeconds", "podManagementPolicy", "serviceName", "serverAuth", "admin.serverAddress", "admin.serverPort",
 	// system calls
 	"fallocate", "syncfs", "writev",
 	// the manual's samples
