@@ -153,7 +153,9 @@ func openEnsemble(ctx context.Context, dir string, cfg ClientConfig) (*Connector
 	return newConnector(cfg, e.Server(1), e), nil
 }
 
-func serverDir(dir string, id int) string { return filepath.Join(dir, fmt.Sprint("zk-", id)) }
+func serverDir(dir string, id int) string {
+	return filepath.Join(dir, clusterdir.Server.Name(int64(id)))
+}
 
 // storedServers counts the directories zk-ID in dir. It refuses other data, beside which a server would start empty.
 func storedServers(dir string) (servers, highestID int, _ error) {

@@ -152,7 +152,7 @@ func (a Address) checkDir(id int) error {
 		return nil
 	}
 
-	serverDir := filepath.Join(a.Dir, fmt.Sprint("zk-", owner))
+	serverDir := filepath.Join(a.Dir, clusterdir.Server.Name(int64(owner)))
 	if brokers == 0 && servers == 1 && hasOnlyWaited(serverDir) {
 		return fmt.Errorf("%s is left from a start as node %d (id=%[2]d) that only waited for the others: "+
 			"to make this machine node %d, move it away", serverDir, owner, id)

@@ -15,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/internal/base/owner"
 	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/mq/internal/backup/restore"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
@@ -120,13 +121,13 @@ func Restore(ctx context.Context, r io.Reader, cfg RestoreConfig) (Info, error) 
 	plan := restore.Plan{Brokers: cfg.Nodes, Name: cfg.Name, KeepExpired: cfg.KeepExpired, Dirs: map[int32]restore.Dir{}}
 	for id := int32(1); int(id) <= cfg.Nodes; id++ {
 		if cfg.Node == 0 || cfg.Node == id {
-			plan.Dirs[id] = restore.Dir{FS: cfg.FS, Path: filepath.Join(cfg.DataDir, fmt.Sprint("mq-", id))}
+			plan.Dirs[id] = restore.Dir{FS: cfg.FS, Path: filepath.Join(cfg.DataDir, clusterdir.Broker.Name(int64(id)))}
 		}
 	}
 
 	plan.Ensemble = func(znodes []byte) error {
 		for id := range plan.Dirs {
-			if err := restoreServer(id, cfg.FS, filepath.Join(cfg.DataDir, fmt.Sprint("zk-", id)), znodes); err != nil {
+			if err := restoreServer(id, cfg.FS, filepath.Join(cfg.DataDir, clusterdir.Server.Name(int64(id))), znodes); err != nil {
 				return err
 			}
 		}

@@ -14,7 +14,9 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -208,7 +210,8 @@ func (f *nodeFlags) serveNode(ctx context.Context, cfg mq.NodeConfig, gateways g
 func recoverNode(cfg *mq.NodeConfig, stdout io.Writer) error {
 	const serverIDMax = 254
 	id := (int64(cfg.ID)+serverIDMax-1)%serverIDMax + 1 // the server's id is the node's, wrapped into 1 to 254
-	dir := filepath.Join(dataRoot(cfg.DataDir, "zk"), fmt.Sprint("zk-", cfg.ID))
+	serverRoot, _ := clusterdir.Roots(vfs.OS, cfg.DataDir)
+	dir := filepath.Join(serverRoot, clusterdir.Server.Name(int64(cfg.ID)))
 	if _, err := zk.Recover(zk.Config{ID: id, Servers: []zk.ServerSpec{{ID: id, Peer: "localhost:0"}}, DataDir: dir}); err != nil {
 		return err
 	}

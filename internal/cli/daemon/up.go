@@ -9,8 +9,6 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -89,7 +87,7 @@ func (f *upFlags) adoptStoredSize(set *flag.FlagSet) {
 	names := clusterdir.Names(vfs.OS, f.data)
 	stored := clusterdir.SizeOf(names)
 	// Only a directory that holds a whole cluster has the file "members". That of one node among several has none.
-	holdsCluster := slices.Contains(names, "members")
+	holdsCluster := slices.Contains(names, clusterdir.MembersFile)
 	if !holdsCluster || stored.Servers != 1 || stored.Brokers == 0 {
 		return
 	}
@@ -205,9 +203,12 @@ func startEnsembleAndCluster(ctx context.Context, f *upFlags, s upSettings, log 
 	startCtx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 
+	serverRoot, brokerRoot := clusterdir.SplitRoots(vfs.OS, f.data)
+	clusterdir.WarnOfTwoClusters(vfs.OS, f.data, brokerRoot, log)
+
 	memory := zk.NewMemoryNetwork()
 	ensemble, err := zk.StartEnsemble(startCtx, zk.EnsembleConfig{
-		Servers: f.servers, Network: memory, DataDir: dataRoot(f.data, "zk"), Logger: log, Server: s.server,
+		Servers: f.servers, Network: memory, DataDir: serverRoot, Logger: log, Server: s.server,
 		Clients: func(id int64) []zk.Endpoint {
 			host := "zk-" + strconv.FormatInt(id, 10)
 			return []zk.Endpoint{
@@ -223,7 +224,7 @@ func startEnsembleAndCluster(ctx context.Context, f *upFlags, s upSettings, log 
 	s.broker.Zookeeper = zk.ClientConfig{} // the brokers get their ZooKeeper login from the ClusterConfig below
 	cluster, err := mq.StartCluster(startCtx, mq.ClusterConfig{
 		Brokers: f.brokers, Ensemble: ensemble, Zookeeper: zk.ClientConfig{SASL: s.login}, Network: f.console.network(),
-		DataDir: dataRoot(f.data, "mq"), Logger: log,
+		DataDir: brokerRoot, Logger: log,
 		Broker: s.broker,
 		Listen: func(id int32) []mq.Listener {
 			all := slices.Clone(s.broker.Listeners) // listeners after the first get free ports
@@ -235,15 +236,6 @@ func startEnsembleAndCluster(ctx context.Context, f *upFlags, s upSettings, log 
 		return nil, nil, errors.Join(err, ensemble.Close())
 	}
 	return ensemble, cluster, nil
-}
-
-// dataRoot returns the parent of the members' directories zk-ID or mq-ID; kind is "zk" or "mq". The parent is dir, or
-// dir/kind in the layout of an earlier release of "vivarium up".
-func dataRoot(dir, kind string) string {
-	if _, err := os.Stat(filepath.Join(dir, "mq", "mq-1")); dir != "" && err == nil {
-		return filepath.Join(dir, kind)
-	}
-	return dir
 }
 
 // zookeeperAddrs are the TCP addresses of the servers.

@@ -14,6 +14,7 @@ import (
 	"text/tabwriter"
 
 	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -130,11 +131,11 @@ func (r *dataRepair) serverDirs() (dirs []string) {
 			dirs = append(dirs, dir)
 			continue
 		}
-		// An earlier release of "vivarium up" put brokers and servers into the separate subdirectories mq and zk.
+		// The second root is that of the split layout (package clusterdir).
 		for _, root := range []string{filepath.Join(dir, ".."), filepath.Join(dir, "..", "..", "zk")} {
 			entries, _ := os.ReadDir(root) // it need not exist
 			for _, e := range entries {
-				if beside := filepath.Join(root, e.Name()); strings.HasPrefix(e.Name(), "zk-") && looksLikeServerDir(beside) {
+				if beside := filepath.Join(root, e.Name()); clusterdir.Server.Matches(e.Name()) && looksLikeServerDir(beside) {
 					dirs = append(dirs, beside)
 				}
 			}

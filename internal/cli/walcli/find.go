@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/base/litter"
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 )
 
 // This file finds the data directories of brokers and ZooKeeper servers below the paths that the user names.
@@ -75,7 +76,7 @@ func (r *dataRepair) enclosingDirs() (roots []string) {
 	for _, dir := range r.dataDirs {
 		root := filepath.Dir(dir)
 		real, _ := filepath.EvalSymlinks(root) // after an error here, RepairDataDir fails too
-		if memberName.MatchString(filepath.Base(dir)) && !r.visited[real] && !slices.Contains(roots, root) {
+		if clusterdir.IsMember(filepath.Base(dir)) && !r.visited[real] && !slices.Contains(roots, root) {
 			roots = append(roots, root)
 		}
 	}

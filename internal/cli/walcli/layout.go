@@ -4,11 +4,12 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/base/litter"
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
 // This file recognizes directories by the names of their files, some of which may be lost:
@@ -18,12 +19,6 @@ import (
 //	a ZooKeeper server     myid, epochs, base.*, snapshot.*, and log/ unless the server has a dataLogDir
 //	a cluster or a node    mq-ID/ and zk-ID/; a cluster also has the file members
 
-// membersFile lists the directories that a cluster's directory should have.
-const membersFile = "members"
-
-// memberName matches the name of a broker's or a server's directory inside the directory of a cluster or a node.
-var memberName = regexp.MustCompile(`^(mq|zk)-\d+$`)
-
 // belongsToBroker reports whether a directory is a broker's. It may be empty or gone, if its cluster lists it as a
 // member.
 func belongsToBroker(dir string) bool {
@@ -32,9 +27,8 @@ func belongsToBroker(dir string) bool {
 
 // listedBrokers returns the directories of the brokers that a cluster's directory should have.
 func listedBrokers(root string) (dirs []string) {
-	data, _ := os.ReadFile(filepath.Join(root, membersFile)) // only a cluster has the file
-	for name := range strings.FieldsSeq(string(data)) {
-		if memberName.MatchString(name) && strings.HasPrefix(name, "mq-") {
+	for _, name := range clusterdir.Listed(vfs.OS, root) {
+		if clusterdir.Broker.Matches(name) {
 			dirs = append(dirs, filepath.Join(root, name))
 		}
 	}

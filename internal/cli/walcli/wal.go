@@ -14,6 +14,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/zk"
@@ -207,7 +208,7 @@ func (c *dataCheck) visitEntries(dir string, entries []fs.DirEntry, inBrokerDir,
 		}
 		path := filepath.Join(dir, e.Name())
 		reported := isWAL || c.checked[path]
-		mayHoldData := e.Name() != "lock" && e.Name() != membersFile
+		mayHoldData := e.Name() != "lock" && e.Name() != clusterdir.MembersFile
 		switch info, err := os.Stat(path); {
 		case err != nil:
 			c.recordResult(path, "", err)

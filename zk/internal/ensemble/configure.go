@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/datadir"
 	"github.com/vivarium-go/vivarium/zk/internal/membership"
@@ -79,7 +80,7 @@ func (e *Ensemble) setTimeouts(cfg *servercfg.Config) {
 
 // newMember returns a member with its disk and directories chosen.
 func newMember(cfg *Config, id int64) *member {
-	name := "zk-" + strconv.FormatInt(id, 10)
+	name := clusterdir.Server.Name(id)
 	m := &member{cfg: cfg.Server, fs: cfg.FS, killed: new(atomic.Bool)}
 	m.cfg.DataDir = filepath.Join(cfg.DataDir, name)
 	if cfg.DataDir == "" {
@@ -207,7 +208,7 @@ func checkNoOtherServers(cfg *Config) error {
 		return nil
 	}
 	for id := cfg.Servers + 1; id <= membership.ServerIDMax; id++ {
-		name := "zk-" + strconv.Itoa(id)
+		name := clusterdir.Server.Name(int64(id))
 		if listErr == nil && !slices.Contains(names, name) {
 			continue
 		}

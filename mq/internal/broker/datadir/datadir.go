@@ -8,36 +8,20 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
-	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// A data directory has a subdirectory mq-ID for each broker, and zk-ID for each ZooKeeper server. It holds either a
-// whole cluster, or one node: the broker and the server of one machine among several. A whole cluster also lists its
-// subdirectories in a file, its member list.
+// A data directory holds either a whole cluster, or one node: the broker and the server of one machine among several.
+// Only a whole cluster has a member list. Package clusterdir has the layout.
 
 // BrokerName is the name of a broker's directory. It is also the broker's host name on a network in memory.
-func BrokerName(id int32) string { return fmt.Sprintf("mq-%d", id) }
+func BrokerName(id int32) string { return clusterdir.Broker.Name(int64(id)) }
 
 // ServerName is the name of a ZooKeeper server's directory.
-func ServerName(id int32) string { return fmt.Sprint("zk-", id) }
+func ServerName(id int32) string { return clusterdir.Server.Name(int64(id)) }
 
 // BrokerDir returns the directory of a node's broker below dir.
 func BrokerDir(dir string, id int32) string { return filepath.Join(dir, BrokerName(id)) }
-
-// Roots returns the directories that hold zk-ID and mq-ID. That is dir, except where an earlier release of
-// "vivarium up" has put them into its subdirectories zk and mq. disk may be nil.
-func Roots(disk vfs.FS, dir string) (servers, brokers string) {
-	has := func(names ...string) bool {
-		_, err := cmp.Or(disk, vfs.OS).ReadDir(filepath.Join(dir, filepath.Join(names...)))
-		return err == nil // the start reports a directory that cannot be read
-	}
-	hasSplitLayout := dir != "" && has("zk") && has("mq", BrokerName(1))
-	if hasSplitLayout && !has(BrokerName(1)) {
-		return filepath.Join(dir, "zk"), filepath.Join(dir, "mq")
-	}
-	return dir, dir
-}
 
 // StoredSize returns the size of the cluster in dir, which is one broker and one server if dir holds none yet. It
 // refuses a directory with only a part of a cluster, since new members would start empty beside that part.
@@ -79,7 +63,7 @@ func RefuseOneNode(disk vfs.FS, dir string) error {
 
 // storedNames returns the names in dir, together with those in its member list.
 func storedNames(disk vfs.FS, dir string) (names []string, hasMemberList bool) {
-	listed := logdir.Members(disk, dir)
+	listed := clusterdir.Listed(disk, dir)
 	return append(clusterdir.Names(disk, dir), listed...), len(listed) > 0
 }
 
@@ -89,6 +73,6 @@ func oneNodeError(dir string) error {
 
 // hasOtherVoters reports whether the files of a server in dir say that its ensemble has further voters.
 func hasOtherVoters(disk vfs.FS, dir string, id int32) bool {
-	serverRoot, _ := Roots(disk, dir)
+	serverRoot, _ := clusterdir.Roots(disk, dir)
 	return clusterdir.Voters(disk, filepath.Join(serverRoot, ServerName(id))) > 1
 }

@@ -37,11 +37,3 @@ func TestPartOfAClusterIsRefused(t *testing.T) {
 		require.ErrorContains(t, err, want)
 	}
 }
-
-func TestEarlierLayoutCountsOnlyWithoutTheCurrent(t *testing.T) {
-	for names, want := range map[string]string{"zk mq/mq-1": "mq", "zk mq/mq-1 mq-1": ""} {
-		dir := dirWith(t, names)
-		_, brokers := Roots(nil, dir)
-		require.Equal(t, filepath.Join(dir, want), brokers)
-	}
-}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/pause"
 	"github.com/vivarium-go/vivarium/internal/base/spawn"
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
@@ -65,7 +66,7 @@ func Start(ctx context.Context, cfg Config) (*Cluster, error) {
 		cfg.Seed = rand.Uint64() //nolint:gosec // backoffs and crash simulation
 	}
 	c := &Cluster{cfg: cfg, token: crand.Text()}
-	c.serverRoot, c.brokerRoot = datadir.Roots(cfg.FS, cfg.DataDir)
+	c.serverRoot, c.brokerRoot = clusterdir.Roots(cfg.FS, cfg.DataDir)
 	c.mu.rng = rand.New(rand.NewPCG(cfg.Seed, 1)) //nolint:gosec // likewise
 	c.mu.brokers = map[int32]*clusterBroker{}
 	if err := c.start(ctx); err != nil {

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
@@ -40,7 +39,7 @@ func (c *Cluster) saveMembers() {
 	for _, id := range c.ensemble.IDs() {
 		names = append(names, datadir.ServerName(int32(id)))
 	}
-	_ = logdir.SaveMembers(vfs.OS, c.cfg.DataDir, names) // a full disk must not fail the start
+	_ = clusterdir.SaveList(vfs.OS, c.cfg.DataDir, names) // a full disk must not fail the start
 }
 
 // checkOpenDir examines the cluster's directory if it is "open", that is, if every user of the machine may write to it.
@@ -61,14 +60,17 @@ func (c *Cluster) warnOfOtherBrokers() {
 	if c.brokerRoot == "" {
 		return
 	}
+	log := loglimit.OrDefault(c.cfg.Logger)
+	clusterdir.WarnOfTwoClusters(c.cfg.FS, c.cfg.DataDir, c.brokerRoot, log)
+
 	names, _ := cmp.Or(c.cfg.FS, vfs.OS).ReadDir(c.brokerRoot) // the start reports a directory that cannot be read
 	names = slices.DeleteFunc(names, func(name string) bool {
-		id, _ := strconv.Atoi(strings.TrimPrefix(name, "mq-"))
-		ofOtherBroker := id > c.cfg.Brokers && name == datadir.BrokerName(int32(id))
+		id, _ := clusterdir.Broker.ID(name)
+		ofOtherBroker := int(id) > c.cfg.Brokers && name == datadir.BrokerName(id)
 		return !ofOtherBroker
 	})
 	if len(names) > 0 {
-		loglimit.OrDefault(c.cfg.Logger).Warn("the data is of more brokers than are started, and their replicas stay offline",
+		log.Warn("the data is of more brokers than are started, and their replicas stay offline",
 			"brokers", c.cfg.Brokers, "directories", strings.Join(names, ", "), "cure", "raise ClusterConfig.Brokers")
 	}
 }

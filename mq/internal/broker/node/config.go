@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
@@ -248,7 +249,7 @@ func (c *Config) setDirs() error {
 	}
 	c.FS = cmp.Or(c.FS, vfs.OS)
 	c.DataDir = vfs.Abs(c.FS, cmp.Or(c.DataDir, "node"))
-	servers, brokers := datadir.Roots(c.FS, c.DataDir)
+	servers, brokers := clusterdir.Roots(c.FS, c.DataDir)
 	serverDir := filepath.Join(servers, datadir.ServerName(c.ID))
 	brokerDir := datadir.BrokerDir(brokers, c.ID)
 	err := nestedcfg.CheckDir("Server.DataDir", s.DataDir, c.DataDir, serverDir)

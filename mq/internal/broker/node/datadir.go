@@ -9,9 +9,7 @@ import (
 	"io/fs"
 	"path/filepath"
 	"slices"
-	"strings"
 
-	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/internal/storage/sweep"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
@@ -21,14 +19,15 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// A node is a ZooKeeper server and a broker in one process. Its DataDir holds zk-ID and mq-ID for them. An earlier
-// release put those into the subdirectories zk and mq; datadir.Roots finds the parent of each.
+// A node is a ZooKeeper server and a broker in one process. Its DataDir holds zk-ID and mq-ID for them.
 //
 // The directory must hold no other node's data (isFresh), with one exception. An mq.Cluster of one broker leaves, say,
 // mq-1, zk-1, zk-2 and zk-3. Node 1 may take that over, and makes one server of the three (mergeServers).
 
-// dataPattern matches what nodes, clusters and brokers keep in their directories.
-var dataPattern = lazy.Regexp{Expr: `^((zk|mq)(-\d+)?|broker\.json)$`}
+// isData reports whether nodes, clusters or brokers keep data under a name in their directories.
+func isData(name string) bool {
+	return clusterdir.IsMember(name) || slices.Contains([]string{string(clusterdir.Broker), string(clusterdir.Server), "broker.json"}, name)
+}
 
 // isFresh reports whether the node's broker has never run on its directory. Another node's data there is an error: this
 // node would start empty beside it.
@@ -37,7 +36,7 @@ func (c *Config) isFresh() (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	serversRoot, brokersRoot := datadir.Roots(c.FS, c.DataDir)
+	serversRoot, brokersRoot := clusterdir.Roots(c.FS, c.DataDir)
 	own := []string{serversRoot, brokersRoot, c.Server.DataDir, c.Broker.DataDir}
 	for _, dir := range slices.Compact([]string{c.DataDir, brokersRoot, serversRoot}) {
 		names, err := c.FS.ReadDir(dir)
@@ -46,8 +45,8 @@ func (c *Config) isFresh() (bool, error) {
 		}
 		for _, name := range names {
 			path := filepath.Join(dir, name)
-			isForeign := dataPattern.Get().MatchString(name) && !slices.Contains(own, path)
-			willBeMerged := c.ID == 1 && used && dir == serversRoot && strings.HasPrefix(name, "zk-") // node 1 takes over a former Cluster's servers
+			isForeign := isData(name) && !slices.Contains(own, path)
+			willBeMerged := c.ID == 1 && used && dir == serversRoot && clusterdir.Server.Matches(name) // node 1 takes over a former Cluster's servers
 			switch {
 			case configkeys.IsApacheData(name):
 				return false, fmt.Errorf("%s is the data of an Apache Kafka (KRaft or ZooKeeper mode), which a node cannot read: name an empty directory, and move the topics with vivarium copy", path)
@@ -69,9 +68,7 @@ func (c *Config) mergeServers(ctx context.Context) error {
 	root := filepath.Dir(c.Server.DataDir)
 	names, _ := c.FS.ReadDir(root) // isFresh has reported any error
 	hasMergedState := slices.Contains(names, clusterdir.MergedDir)
-	servers := slices.DeleteFunc(names, func(name string) bool {
-		return !strings.HasPrefix(name, "zk-") || !dataPattern.Get().MatchString(name)
-	})
+	servers := slices.DeleteFunc(names, func(name string) bool { return !clusterdir.Server.Matches(name) })
 	if !hasMergedState {
 		if len(servers) < 2 {
 			return nil
@@ -136,5 +133,5 @@ func (n *Node) saveMembers(servers int) {
 	if servers == 1 && c.Broker.Owner.Root != "" { // Root is set if the node is inOneDir, on a real disk
 		names = []string{datadir.BrokerName(c.ID), datadir.ServerName(c.ID)}
 	}
-	_ = logdir.SaveMembers(c.FS, c.DataDir, names) // a full disk must not fail the start
+	_ = clusterdir.SaveList(c.FS, c.DataDir, names) // a full disk must not fail the start
 }

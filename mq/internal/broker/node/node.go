@@ -179,7 +179,7 @@ func (n *Node) startServer(ctx context.Context) (err error) {
 	mayBootstrap := alone || c.Server.Bootstrap
 	c.Server.Bootstrap = lostServerFiles || (n.fresh && mayBootstrap)
 	n.Server, err = zk.StartServer(ctx, c.Server)
-	if errors.Is(err, zk.ErrNoState) && len(logdir.Members(c.FS, c.DataDir)) > 0 {
+	if errors.Is(err, zk.ErrNoState) && len(clusterdir.Listed(c.FS, c.DataDir)) > 0 {
 		return fmt.Errorf("%w: restore that directory, or run vivarium repair %s", err, c.DataDir)
 	}
 	return err

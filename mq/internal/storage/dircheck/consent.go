@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
@@ -62,7 +64,7 @@ func (r *repair) planConsent(stored map[logdir.Key]partition.SalvageConfig) erro
 		return nil
 	}
 
-	broker, _ := memberID(brokerPrefix, absolute(r.root)) // the id in the directory's name
+	broker, _ := clusterdir.Broker.ID(filepath.Base(absolute(r.root))) // the id in the directory's name
 	dirRegistered := slices.ContainsFunc(z.directories[broker], func(d zklayout.Directory) bool { return d.ID == owner.Directory })
 	if owner.Cluster != "" && owner.Cluster != z.clusterID {
 		if len(z.directories) > 0 && !dirRegistered { // the ensemble knows brokers, but not this directory

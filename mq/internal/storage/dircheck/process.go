@@ -6,10 +6,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
-	"strings"
 
-	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -28,9 +26,6 @@ const (
 	RecoverTopics             // lets the next start bring back the topics that the ensemble has forgotten
 )
 
-// The directory of a broker or a server is named by one of these prefixes and its id.
-const brokerPrefix, serverPrefix = "mq-", "zk-"
-
 // process lists the brokers and ZooKeeper servers that share the directory of a cluster or a node.
 type process struct {
 	brokers, servers []string // paths; those of brokers may be gone
@@ -39,33 +34,26 @@ type process struct {
 	hasMembersFile bool
 }
 
-// memberID returns the id in the name of a broker's or a server's directory.
-func memberID(prefix, dir string) (int32, bool) {
-	digits, ok := strings.CutPrefix(filepath.Base(dir), prefix)
-	id, err := strconv.ParseUint(digits, 10, 31)
-	return int32(id), ok && err == nil
-}
-
-// findProcess lists the members in a directory, and in its subdirectories mq and zk, which an earlier release has used.
+// findProcess lists the members in a directory.
 func findProcess(root string) (p process) {
-	for _, dir := range []string{root, filepath.Join(root, "mq"), filepath.Join(root, "zk")} {
+	for _, dir := range clusterdir.Parents(root) {
 		entries, _ := os.ReadDir(dir) // it need not exist
 		for _, e := range entries {
 			path := filepath.Join(dir, e.Name())
-			if _, ok := memberID(brokerPrefix, path); ok {
+			if clusterdir.Broker.Matches(e.Name()) {
 				p.brokers = append(p.brokers, path)
-			} else if _, ok := memberID(serverPrefix, path); ok {
+			} else if clusterdir.Server.Matches(e.Name()) {
 				p.servers = append(p.servers, path)
 			}
 		}
 	}
 
 	// A cluster also lists its members in a file, which reveals a broker whose directory is gone.
-	for _, name := range logdir.Members(vfs.OS, root) {
-		path := filepath.Join(root, filepath.Base(name))
-		if _, ok := memberID(serverPrefix, path); ok {
+	for _, name := range clusterdir.Listed(vfs.OS, root) {
+		path := filepath.Join(root, name)
+		if clusterdir.Server.Matches(name) {
 			p.hasMembersFile = true
-		} else if _, ok := memberID(brokerPrefix, path); ok && !slices.Contains(p.brokers, path) {
+		} else if clusterdir.Broker.Matches(name) && !slices.Contains(p.brokers, path) {
 			p.brokers = append(p.brokers, path)
 		}
 	}
@@ -81,11 +69,11 @@ func absolute(path string) string {
 // processAround returns the process that a broker's directory belongs to. It is zero for a broker on its own.
 func processAround(dir string) process {
 	dir = absolute(dir)
-	if _, ok := memberID(brokerPrefix, dir); !ok {
+	if !clusterdir.Broker.Matches(filepath.Base(dir)) {
 		return process{}
 	}
 	root := filepath.Dir(dir)
-	if filepath.Base(root) == "mq" && exists(filepath.Join(root, "..", "zk")) { // the layout of an earlier release
+	if filepath.Base(root) == "mq" && exists(filepath.Join(root, "..", "zk")) { // the split layout
 		root = filepath.Dir(root)
 	}
 	return findProcess(root)
