@@ -1,4 +1,6 @@
-// Package accepting notices when a listener no longer accepts connections although its server has not closed it. That
+// Package accepting has the loop in which a server accepts connections ([Loop]).
+//
+// It also notices when a listener no longer accepts connections although its server has not closed it ([Watch]). That
 // happens when a tunnel or an overlay network goes down. The server's open connections may still work, so nothing else
 // would show that nobody can connect.
 package accepting
@@ -14,7 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
-// failureGapMax is the longest time between two failures of one series. Servers call Accept again within a second.
+// failureGapMax is the longest time between two failures of one series. Loop calls Accept again within a second.
 const failureGapMax = 2 * time.Second
 
 const cure = "if its Network has ended it, restore that and start the server again; if descriptors are short, raise ulimit -n"

@@ -3,14 +3,13 @@ package api
 import (
 	"bufio"
 	"crypto/tls"
-	"errors"
 	"log/slog"
 	"math"
 	"net"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/accepting"
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/api/intercept"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
@@ -58,28 +57,20 @@ func (s *Server) Serve(l net.Listener, config Listener) {
 	}
 }
 
-// accept accepts connections until the listener is closed. It backs off after errors, such as a lack of descriptors.
+// accept accepts connections until the listener is closed.
 func (s *Server) accept(l net.Listener, config *Listener) {
-	backoff := retry.Backoff{First: 5 * time.Millisecond, Max: time.Second}
 	s.mu.Lock()
 	gate := s.gateLocked(config)
 	s.mu.Unlock()
 	defer gate.Close()
-	for failures := 0; s.ctx.Err() == nil; {
-		switch nc, err := l.Accept(); {
-		case err == nil:
-			failures = 0
-			s.meterAccept(config)
-			s.admit(nc, config)
-		case errors.Is(err, net.ErrClosed) || s.ctx.Err() != nil:
-			return
-		default:
-			failures++
-			s.connLog.log(slog.LevelWarn, "accepting a connection failed", "listener", config.Name, "err", err, "retry", backoff.Delay(failures),
-				"cure", "if the process is out of file descriptors, raise ulimit -n")
-			_ = retry.Sleep(s.ctx, backoff.Delay(failures))
-		}
+
+	serve := func(nc net.Conn) {
+		s.meterAccept(config)
+		s.admit(nc, config)
 	}
+	_ = accepting.Loop(s.ctx, l, serve, func(err error) { // an accepting.Listener reports its own end
+		s.connLog.log(slog.LevelWarn, "accepting a connection failed", "listener", config.Name, "err", err, "cure", accepting.DescriptorsCure)
+	})
 }
 
 // gateLocked returns a listener's gate, which hands each connection a slot in the process's budget of file descriptors.

@@ -3,7 +3,6 @@ package gateway
 import (
 	"context"
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -15,7 +14,6 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/accepting"
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -86,9 +84,8 @@ func (s *Server) Serve(l net.Listener) error {
 func (s *Server) serve(l net.Listener) error {
 	defer l.Close()
 	defer context.AfterFunc(s.open, func() { _ = l.Close() })()
-	err := accept(s.open, l, s.startLogin, func(err error) {
-		s.log.Warn("the "+s.protocol+" gateway cannot accept a connection", "err", err,
-			"cure", "if the process is out of file descriptors, raise ulimit -n")
+	err := accepting.Loop(s.open, l, s.startLogin, func(err error) {
+		s.log.Warn("the "+s.protocol+" gateway cannot accept a connection", "err", err, "cure", accepting.DescriptorsCure)
 	})
 	if s.open.Err() != nil {
 		return mq.ErrClosed
@@ -144,25 +141,6 @@ func (s *Server) Stop() {
 
 // Wait returns when all listeners and connections have ended. Stop must come first.
 func (s *Server) Wait() { s.serving.Wait() }
-
-// accept passes the listener's connections to serve, until the listener is closed or ctx ends. It outlasts other
-// errors, such as a lack of descriptors.
-func accept(ctx context.Context, l net.Listener, serve func(net.Conn), report func(error)) error {
-	for failures := 0; ; {
-		c, err := l.Accept()
-		if err == nil {
-			failures = 0
-			serve(c)
-			continue
-		}
-		if errors.Is(err, net.ErrClosed) || ctx.Err() != nil {
-			return err
-		}
-		failures++
-		report(err)
-		_ = retry.Sleep(ctx, retry.Backoff{First: 5 * time.Millisecond, Max: time.Second}.Delay(failures))
-	}
-}
 
 // Names returns the address of a listener, which may be nil, and the gateway's label in the znodes of its clients. The
 // label is the host's name and that address.

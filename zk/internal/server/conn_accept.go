@@ -12,11 +12,11 @@ import (
 	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/accepting"
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/limits"
-	"github.com/vivarium-go/vivarium/zk/internal/listen"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
@@ -33,12 +33,12 @@ func (f *frontend) acceptClients(l net.Listener, at servercfg.Endpoint) {
 	at.TLS = tlsrenew.Serving(at.TLS)
 	var gate descriptors.Gate
 	defer gate.Close()
-	for nc := range listen.Accepted(f.ctx, f.log, l, "accepting a client") {
+	serve := func(nc net.Conn) {
 		overLimit := f.connections.Enter(nc, false) // false: not one of the places reserved for brokers
 		if errors.Is(overLimit, net.ErrClosed) {
 			f.stats.ConnectionsRejected.Add(1)
 			_ = nc.Close()
-			continue
+			return
 		}
 		enter := gate.Enter // takes the slot that accounts for the socket's file descriptor
 		if overLimit != nil {
@@ -47,6 +47,9 @@ func (f *frontend) acceptClients(l net.Listener, at servercfg.Endpoint) {
 		slot := enter(nc)
 		f.goroutines.Go(func() { f.serveClient(nc, at, slot, overLimit) })
 	}
+	_ = accepting.Loop(f.ctx, l, serve, func(err error) { // an accepting.Listener reports its own end
+		f.log.Warn("accepting a client", "err", err, "cure", accepting.DescriptorsCure)
+	})
 }
 
 // serveClient is the reader's goroutine of one client. overLimit is the limit that the connection exceeds, or nil.

@@ -67,7 +67,7 @@ func (l emptyHandedListener) Accept() (net.Conn, error) {
 // and serves when it can (S8).
 func TestAcceptBacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const tries = 20
+		const tries = 5
 		var left atomic.Int32
 		left.Store(tries)
 		m := memnet.New()
@@ -75,7 +75,7 @@ func TestAcceptBacksOff(t *testing.T) {
 		s := alone(t, servercfg.Config{Clients: []servercfg.Endpoint{{Network: emptyHanded{m, &left}, Address: "c:2181"}}}, vfs.NewMem(), nothing)
 		c := speak(t, m, "c")
 		require.NotZero(t, c.hello(0, make([]byte, 16)).SessionID)
-		require.Equal(t, tries*100*time.Millisecond, time.Since(start))
+		require.Equal(t, (5+10+20+40+80)*time.Millisecond, time.Since(start))
 		require.NoError(t, c.Close())
 		left.Store(1 << 20)
 		require.NotNil(t, speak(t, m, "c").hello(0, make([]byte, 16)), "the one that is being accepted")
