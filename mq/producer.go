@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
@@ -149,8 +150,8 @@ type Producer struct {
 		timer *time.Timer
 		set   atomic.Bool
 	}
-	flushing       atomic.Int32              // calls of Flush in progress: nothing lingers meanwhile
-	heldUpLoggedAt atomic.Pointer[time.Time] // the time of the last warning about records that wait long
+	flushing       atomic.Int32      // calls of Flush in progress: nothing lingers meanwhile
+	heldUpWarnings loglimit.Throttle // about records that wait long
 }
 
 // NewProducer returns a producer, which connects on first use. It fails if cfg is invalid, or with ErrClosed.

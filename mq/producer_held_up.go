@@ -59,14 +59,9 @@ func (pp *producerPartition) heldUp(now time.Time) (waited time.Duration, cause 
 // warnIfHeldUp logs a partition that is held up, unless the producer has logged one within a minute.
 func (p *Producer) warnIfHeldUp(pp *producerPartition, now time.Time) {
 	waited, cause := pp.heldUp(now)
-	if cause == nil {
+	if cause == nil || !p.heldUpWarnings.Due() {
 		return
 	}
-	if last := p.heldUpLoggedAt.Load(); last != nil && now.Sub(*last) < time.Minute {
-		return
-	}
-
-	p.heldUpLoggedAt.Store(new(now))
 	p.c.cfg.Logger.Warn("mq producer: records are held up", "partition", pp.name(), "for", waited.Round(time.Second),
 		"err", cause, "cure", p.c.cfg.cure(cause))
 }

@@ -14,16 +14,12 @@ import (
 //
 //	the message                                                level
 //	was rejected, or has failed its last delivery (given up)   Warn
-//	has failed failuresToWarn times                            Warn, once per failureWarningPeriod; else Info
+//	has failed failuresToWarn times                            Warn, once a minute; else Info
 //	has failed more than once, and now waits long for a retry  likewise
 //	has failed otherwise                                       Info
 
-const (
-	// failuresToWarn is the number of failures from which a message gets the warning, however short its waits are.
-	failuresToWarn = 10
-	// failureWarningPeriod spaces a receiver's warnings, since thousands of messages fail in an outage.
-	failureWarningPeriod = time.Minute
-)
+// failuresToWarn is the number of failures from which a message gets the warning, however short its waits are.
+const failuresToWarn = 10
 
 // logFailureLocked logs a delivery that has failed, unless its message was cancelled. Whether the message is given up
 // depends on the broker's delivery limit. So for what may be the last delivery, it is called only after the broker's
@@ -42,7 +38,7 @@ func (l *lease) logFailureLocked(o *receive.Outcome) {
 	wait := time.Duration(min(o.Wait, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond
 	waitsLong := wait >= retry.LastingAfter
 	keepsFailing := l.deliveries >= failuresToWarn || (l.deliveries > 1 && waitsLong)
-	warns := keepsFailing && time.Since(r.failureWarnedAt) >= failureWarningPeriod
+	warns := keepsFailing && r.failureWarnings.Due() // thousands of messages fail in an outage
 	// A gateway's receiver only forwards messages to its clients, so it has no handler's error to log.
 	informs := log.Enabled(context.Background(), slog.LevelInfo) && !r.q.cfg.onlyForwards()
 	if !warns && !informs {
@@ -54,7 +50,6 @@ func (l *lease) logFailureLocked(o *receive.Outcome) {
 		log.Info("a message has failed, and is tried again", attrs...)
 		return
 	}
-	r.failureWarnedAt = time.Now()
 	log.Warn("a message keeps failing", append(attrs, "cure", "remove the cause, or cancel the message; Queue.Retrying lists all that fail")...)
 }
 

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
@@ -207,8 +208,8 @@ type receiver struct {
 	err             error
 	unsettledErrs   []error     // for the loop of Messages: locks that expired without a Settle
 	clock           brokerClock // the brokers' time
-	failureWarnedAt time.Time   // when a handler's failure was last logged as a warning
-	watchHandlersAt int64       // when to look for hung handlers next
+	failureWarnings loglimit.Throttle
+	watchHandlersAt int64 // when to look for hung handlers next
 }
 
 // startReceiver starts a receiver for the given number of handler goroutines. It returns nil, nil if ctx has ended.

@@ -5,7 +5,7 @@
 // thousand times). At the minute's end it writes the last line that it left out of each message, with the attribute
 // omitted=N. Two lines are the same if they differ only in numbers that change with each attempt, such as ports and
 // offsets. A line that names a command for the operator is left out only if it repeats. Debug lines, and those that are
-// logged with [Exempt], always pass.
+// logged with [Exempt], always pass. A caller that wants only one line a minute asks a [Throttle] first.
 package loglimit
 
 import (

@@ -104,3 +104,20 @@ func TestDefaultFollowsSetDefault(t *testing.T) {
 	log.Warn("no recursion")
 	require.Equal(t, 1, first.Count("no recursion"))
 }
+
+func TestThrottlePassesEachKeyOnceAMinute(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var throttle Throttle
+		for i := range keysMax {
+			require.True(t, throttle.DueFor(strconv.Itoa(i)))
+		}
+		time.Sleep(time.Minute - 1)
+		require.False(t, throttle.DueFor("0"))
+		require.False(t, throttle.Due(), "one key too many")
+
+		time.Sleep(1)
+		require.True(t, throttle.DueFor("0"))
+		require.True(t, throttle.Due())
+		require.False(t, throttle.Due())
+	})
+}

@@ -6,13 +6,10 @@ import (
 	"maps"
 	"slices"
 	"sync"
-	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/promtext"
 )
-
-// limitLogPeriod is the least time between two warnings about one limit.
-const limitLogPeriod = time.Minute
 
 // UnreadLimit names the time for which each gateway lets a client leave its output unread.
 const UnreadLimit = "seconds for a client to read"
@@ -21,11 +18,11 @@ const UnreadLimit = "seconds for a client to read"
 type LimitLog struct {
 	protocol string
 	log      *slog.Logger
+	warnings loglimit.Throttle // by the limit's name
 
 	mu struct {
 		sync.Mutex
-		times  map[string]int64     // by the limit's name
-		warned map[string]time.Time // likewise
+		times map[string]int64 // by the limit's name
 	}
 }
 
@@ -33,7 +30,6 @@ type LimitLog struct {
 func NewLimitLog(protocol string, log *slog.Logger) *LimitLog {
 	l := &LimitLog{protocol: protocol, log: log}
 	l.mu.times = map[string]int64{}
-	l.mu.warned = map[string]time.Time{}
 	return l
 }
 
@@ -44,13 +40,9 @@ func (l *LimitLog) Reached(limit string, value int, user string, details ...any)
 	l.mu.Lock()
 	l.mu.times[limit]++
 	times := l.mu.times[limit]
-	due := time.Since(l.mu.warned[limit]) >= limitLogPeriod
-	if due {
-		l.mu.warned[limit] = time.Now()
-	}
 	l.mu.Unlock()
 
-	if due {
+	if l.warnings.DueFor(limit) {
 		attrs := []any{"limit", limit, "value", value, "user", fmt.Sprintf("%.256s", user), "times", times}
 		if !slices.Contains(details, any("cure")) {
 			details = append(details, "cure", cureOfLimit(limit))

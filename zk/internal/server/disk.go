@@ -18,9 +18,6 @@ import (
 // expire one timeout later. With the 6 s sessions of mq's nodes, the two together stay below 10 s.
 const stallLimit = 2 * time.Second
 
-// stallLogInterval is the least time between two log lines about a stalled disk whose server keeps its role.
-const stallLogInterval = time.Minute
-
 // writeBlocking performs one of the rare writes that the loop has to wait for. If the write takes long, the watchdog
 // disconnects clients and peers on the loop's behalf.
 func (s *loop) writeBlocking(write func() error) error {
@@ -57,8 +54,7 @@ func (s *loop) checkDisk() {
 // warnOfStall logs a new stall, unless the disk is also full or failing.
 func (s *loop) warnOfStall() {
 	state, _ := s.disk.condition.State()
-	if now := time.Since(s.started); state == diskhealth.Stalled && now >= s.nextStallLogAt {
-		s.nextStallLogAt = now + stallLogInterval
+	if state == diskhealth.Stalled && s.stallWarnings.Due() {
 		s.log.Warn("the server's disk has stalled: writes wait for it", "for", stallLimit, "directory", s.cfg.DataDir,
 			"cure", diskCure)
 	}

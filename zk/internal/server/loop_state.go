@@ -6,6 +6,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/zk/internal/digest"
 	"github.com/vivarium-go/vivarium/zk/internal/membership"
 	"github.com/vivarium-go/vivarium/zk/internal/reaper"
@@ -75,8 +76,8 @@ type loop struct {
 	shortSleepsUntil time.Duration // the loop has woken late, and takes no long idleSleep until then
 	lookingSince     time.Duration // when the current election began
 	noLeaderLoggedAt time.Duration
-	quotaWarnedAt    time.Duration
-	nextStallLogAt   time.Duration // a stalled disk is not logged again before then
+	quotaWarnings    loglimit.Throttle
+	stallWarnings    loglimit.Throttle
 
 	// These buffers are reused to save allocations.
 	proposalTxn     tree.Txn

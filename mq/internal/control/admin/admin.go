@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
@@ -41,12 +42,11 @@ type Admin struct {
 	wg            sync.WaitGroup // goroutines of AutoCreate and Announce
 	announcements *peer.Sender[*peer.Call]
 	producerIDs   producerIDs
+	tooFewBrokers loglimit.Throttle // by internal topic
 
 	mu sync.Mutex
 	// creating are the topics that this broker is creating automatically.
 	creating map[string]bool
-	// warnedAt holds, by internal topic, when reportTooFewBrokers last logged it.
-	warnedAt map[string]time.Time
 	// notifications are the names of change notifications that were listed and have not expired, by their parent.
 	notifications map[string][]string
 	// overdue has, by broker, the last request of Announce that timed out. Its channel is closed when it ends.
@@ -55,7 +55,7 @@ type Admin struct {
 
 // New returns an admin that works until ctx ends.
 func New(ctx context.Context, cfg *brokercfg.Config, view *zksession.View, dialer *peer.Dialer) *Admin {
-	a := &Admin{ctx: ctx, cfg: cfg, view: view, dialer: dialer, creating: map[string]bool{}, warnedAt: map[string]time.Time{}}
+	a := &Admin{ctx: ctx, cfg: cfg, view: view, dialer: dialer, creating: map[string]bool{}}
 	a.GroupRefused = func(string) {}
 	a.notifications = map[string][]string{}
 	a.overdue = map[int32]chan struct{}{}

@@ -7,9 +7,9 @@ import (
 	"fmt"
 	"net"
 	"strconv"
-	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/redial"
 	"github.com/vivarium-go/vivarium/internal/base/syserr"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
@@ -30,7 +30,7 @@ type Dialer struct {
 	cfg      *brokercfg.Config
 	tls      *tls.Config  // nil if the listener has no TLS
 	login    *sasl.Client // nil if it has no SASL
-	loggedAt atomic.Int64 // the minute in which a refusal was last logged
+	refusals loglimit.Throttle
 }
 
 // NewDialer returns a dialer with the broker's network and credentials.
@@ -88,7 +88,7 @@ func (d *Dialer) Dial(ctx context.Context, addr, clientID string, pass int32, by
 func (d *Dialer) failHandshake(plain net.Conn, addr string, err error) error {
 	if _, refused := errors.AsType[*sasl.RefusedError](err); refused || tlsconn.Refused(err) {
 		// Callers retry, which will not help: the operator has to know.
-		if minute := d.cfg.Clock.Steady() / time.Minute.Milliseconds(); d.loggedAt.Swap(minute) != minute {
+		if d.refusals.Due() {
 			d.cfg.Logger.Error("this broker and another do not accept each other", "address", addr, "err", err,
 				"cure", "give all brokers the same login between brokers, and certificates that the others trust")
 		}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -70,8 +71,9 @@ type watch struct {
 	idNeedsAt int64
 
 	// Only noteEndOfScan (holdups.go) uses these: an open transaction's first offset, and when it was met and logged.
-	heldAt                  int64
-	heldSince, heldLoggedAt time.Time
+	heldAt       int64
+	heldSince    time.Time
+	heldWarnings loglimit.Throttle
 }
 
 // workAt returns when the sweeper has to check the watch, or share.Never.
