@@ -31,13 +31,13 @@
 //
 // # Slow clocks
 //
-// A clock that is a day slow stamps a record. Once the clock is set right, the new record seems a day old. So callers
-// pass a stored date through Reading.Correct, which moves such a date forward, before they compute an age.
+// Callers pass a stored date through Reading.Correct before they compute an age. Package slowclock says why, and when a
+// clock is suspect.
 //
 // # Files
 //
 //	clock.go      readings
 //	votes.go      the vote, as a pure state machine
-//	suspicion.go  whether the clock may be slow; see package slowclock
+//	suspicion.go  whether the clock is suspect
 //	machine.go    the wall clock itself, which tests can set
 package clock

@@ -6,16 +6,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/slowclock"
 )
 
-// Suppose that a clock is a day slow, and stamps a record. Once the clock is corrected, the record seems a day old, and
-// retention deletes it a day early. A slowclock.Tracker prevents that. It remembers the periods in which the clock was
-// "suspect" of being slow, and Reading.Correct adds the missing day to the dates from such a period.
-//
-// The processes of a cluster report their clocks to each other, and take the median as the right date. That is the
-// "vote", and a verdict is its latest result. This file passes each verdict to the Tracker, which suspects the clock in
-// two cases:
-//
-//   - The clock shows an earlier date than it has reached before, perhaps in an earlier process.
-//   - The vote is tied: half of the clocks show one date and half another, so nobody knows which is right.
+// This file passes each verdict, the latest result of the vote, to a slowclock.Tracker, which decides whether the clock
+// is suspect.
 //
 // All times are in milliseconds. steady is the monotonic time. A clock's level is its date minus steady, so the level
 // changes only when the clock jumps, which is called a step.

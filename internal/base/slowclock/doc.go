@@ -17,8 +17,8 @@
 // a process stops while its clock is suspect, its downtime counts as a correction too, because the next run cannot tell
 // the two apart. A wrong suspicion thus makes data expire late, and not early.
 //
-// The package reads no clock and does no I/O: package clock passes its readings to a [Tracker]. Times are in
-// milliseconds.
+// The package reads no clock and does no I/O: package clock passes its readings to a [Tracker]. A date is a wall
+// clock's reading, and now is always the local clock's. Dates and times are in milliseconds.
 //
 //	tracker.go  decides when a clock is suspect, and yields the Record that the caller saves for the next run
 //	history.go  corrects stored dates

@@ -2,13 +2,6 @@ package slowclock
 
 import "slices"
 
-// A clock that is a day slow stamps a record on Tuesday with Monday's date. Once the clock is corrected, the record
-// seems a day old, and would expire a day early. So a History keeps a Period which says that dates of that Monday may
-// be a day behind. Code that computes an age first passes the stored date to Correct, and gets Tuesday.
-//
-// A Tracker watches the local clock and produces the History. It calls a clock "suspect" while that clock may be slow,
-// for example after it was set back. A date is a wall clock's reading in milliseconds; now is always the local clock's.
-
 // Period says that the dates in [From, To) may come from a slow clock, this server's or a peer's, and then lie Lag
 // behind the local clock as it is set now. The same dates from a correct clock are shifted too, and expire late.
 type Period struct {

@@ -5,8 +5,7 @@ import (
 	"slices"
 )
 
-// This file finds out which dates a slow clock has put on data. A clock is "suspect" of being slow while it shows an
-// earlier date than it has reached before. For example:
+// This file finds out which dates a slow clock has put on data. For example:
 //
 //	event                           clock  the Tracker's record
 //	retention runs                  12:00  Reached is 12:00
@@ -20,9 +19,8 @@ import (
 // If nobody sets the clock right, it passes 12:00 by itself, and the suspicion "lapses". Perhaps the clock was fast
 // before, and is right now. The period's Lag is 0, so no date is shifted unless the clock still jumps forward later.
 //
-// The second cause of suspicion is a tie. Package clock compares the clocks of all processes in a "vote". If broker A
-// shows 12:00 and B 09:00, neither knows who is right, and both open a period from about 09:00. A Lag is measured
-// against the local clock. So A, which may take over B's data, has a Lag of 3 h (its Lead over B), and B has one of 0.
+// In a tie, if broker A shows 12:00 and B 09:00, both open a period from about 09:00. A Lag is measured against the
+// local clock. So A, which may take over B's data, has a Lag of 3 h (its Lead over B), and B has one of 0.
 
 const (
 	// tolerance is how far a clock may lie behind a date that it has reached without becoming suspect.
