@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/release"
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
 	"github.com/vivarium-go/vivarium/mq"
 )
@@ -71,16 +72,23 @@ func requireNoFindOrCancel(ctx context.Context, t *testing.T, q *mq.Queue) {
 	require.ErrorIs(t, err, errors.ErrUnsupported)
 }
 
-// TestUpgradeOfQueuesWithJobsInEveryState replaces the brokers of 9cc9fad one by one, and one of them back.
+// TestUpgradeOfQueuesWithJobsInEveryState replaces the brokers of a release one by one, and one of them back.
 func TestUpgradeOfQueuesWithJobsInEveryState(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds a release")
 	}
-	old, now := buildPrograms(t, harness.CheckOut(t, "9cc9fad")), buildPrograms(t, harness.Root)
+	t.Run("9cc9fad", func(t *testing.T) { upgradeJobs(t, "9cc9fad", 7) })
+	t.Run("7e23e7a", func(t *testing.T) { upgradeJobs(t, "7e23e7a", 8) })
+}
+
+func upgradeJobs(t *testing.T, commit string, number release.Number) {
+	checkout := harness.CheckOut(t, commit)
+	old, now := buildPrograms(t, checkout), buildPrograms(t, harness.Root)
+	oldWorker, newWorker := buildWorker(t, checkout), buildWorker(t, harness.Root)
 	c := startBrokers(t, old)
 	var receivers sync.WaitGroup
 	defer receivers.Wait()
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 
 	client := c.Connect(t)
@@ -103,6 +111,13 @@ func TestUpgradeOfQueuesWithJobsInEveryState(t *testing.T) {
 			}
 		})
 	}
+
+	for _, s := range newSuspects(t, c, "before", oldWorker) {
+		s.finish(newWorker)
+	}
+	forOldWorker, forNewWorker := newSuspects(t, c, "old", oldWorker), newSuspects(t, c, "new", oldWorker)
+	runsAlone := newSuspect(t, c, "alone", oldWorker, 2)
+	itsWorker := runsAlone.begin(oldWorker)
 
 	busy, idle := declare("busy"), declare("idle")
 	for _, state := range []string{"retrying", "postponed", "done", "dead", "running"} {
@@ -129,7 +144,7 @@ func TestUpgradeOfQueuesWithJobsInEveryState(t *testing.T) {
 		to     build
 	}{{0, now}, {1, now}, {0, old}, {2, now}, {0, now}, {1, now}}
 	for i, step := range steps {
-		if i < len(steps)-1 { // a broker of the release still runs
+		if number < release.LongJobs && i < len(steps)-1 { // a broker of the release still runs
 			requireNoFindOrCancel(ctx, t, busy)
 		}
 		c.members[step.member].Stop(t)
@@ -137,6 +152,19 @@ func TestUpgradeOfQueuesWithJobsInEveryState(t *testing.T) {
 		duplicate := &mq.Message{ID: "done", Key: []byte("done"), Subject: "done"}
 		require.NoError(t, busy.Send(ctx, duplicate, &mq.Message{Subject: "new"}))
 		awaitCounts(busy, everyState)
+	}
+
+	runsAlone.kill(itsWorker)
+	runsAlone.finish(newWorker)
+	mostCrashes := len(forNewWorker) - 1
+	if number >= release.LongJobs { // the release before stores no counts
+		forNewWorker[mostCrashes].requireWaiting(ctx, newWorker)
+	}
+	lastTry := forOldWorker[mostCrashes]
+	lastTry.kill(lastTry.begin(oldWorker)) // a fifth crash
+	for i := range forNewWorker {
+		forOldWorker[i].finish(oldWorker)
+		forNewWorker[i].finish(newWorker)
 	}
 
 	cancelled, err := busy.Cancel(ctx, "delayed")
