@@ -9,6 +9,5 @@
 // Count follows the path of a message: delayed messages first, then the partitions, then the dead letters. A message
 // that moves on meanwhile may be counted twice, but is not missed.
 //
-// Requests and responses are JSON in a tagged field of DescribeShareGroupOffsets. Brokers serve them once all have the
-// feature Management.
+// Requests and responses are JSON in a tagged field of DescribeShareGroupOffsets.
 package queueadmin

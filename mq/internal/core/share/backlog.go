@@ -113,7 +113,7 @@ func (p *Partition) addToBacklog(r *Record, key uint64) bool {
 	if outsideChain := key == 0 && r.Key != nil; outsideChain {
 		s.orderedFrom = r.Offset + 1
 	}
-	// Settings.Backlogs is off while some broker's release does not know backlogs.
+	// Settings.Backlogs is off only in tests.
 	if key == 0 || !p.settings.Backlogs || p.tracked() < p.settings.backlogThreshold() {
 		return false
 	}

@@ -38,8 +38,8 @@ const (
 	KeyQueueLock       = "queue.lock.duration.ms"
 )
 
-// KeyQueueLocks likewise overrides share.partition.max.record.locks, up to QueueLocksMax. Brokers describe and accept
-// it only when all have the feature LargeQueues, so clients use the key to detect that feature.
+// KeyQueueLocks likewise overrides share.partition.max.record.locks, up to QueueLocksMax. Brokers know it since
+// 9cc9fad, as they do PrioritiesMax levels, so clients use the key to detect both.
 const KeyQueueLocks = "queue.locks.max"
 
 // QueueLocksMax bounds KeyQueueLocks.
@@ -97,7 +97,7 @@ type Settings struct {
 	Registry *Registry
 	Grace    int64
 
-	// These features change what is saved, so each is on only once every broker's release has it.
+	// These features change what is saved, so each needs every broker's release. Backlogs is always on.
 	Backlogs bool // the records that wait behind a busy key need not be listed (Run.HasBacklog)
 	LongJobs bool // larger states, with Run.Claimant, Cancelled, LastError and Renewal
 
