@@ -33,6 +33,9 @@ const (
 	// Thinning: a follower removes the finished queue messages that its leader has removed, and does not mistake the
 	// gaps for lost records.
 	Thinning Number = 8
+
+	// Lineages: a ZooKeeper server tells its peers which leaders have written its history.
+	Lineages Number = 9
 )
 
 // ErrTooOld ends the error of a server that meets a live peer from before Oldest. The peer's name goes before it.

@@ -1,11 +1,13 @@
 package faults
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/base/release"
+	"github.com/vivarium-go/vivarium/internal/interop/harness"
 )
 
 // brokerRefusesToJoin tries to replace one broker of too old a release. The new one ends and says why, and the old one
@@ -29,4 +31,25 @@ func brokerRefusesToJoin(t *testing.T, old, now build) {
 	c.start(now, c.members...)
 	c.goesOn(load)
 	c.check(load)
+}
+
+// serverRefusesToJoin tries to replace one ZooKeeper server of too old a release. The new one waits and says why, the
+// others go on, and the old one returns.
+func serverRefusesToJoin(t *testing.T, old, now build) {
+	e := startMembers(t, 3, old)
+	load := e.load()
+	load.goesOn()
+
+	m := e.next(now, "follower")
+	m.Stop(t)
+	m.start(t, now)
+	harness.Eventually(t, "the server names both ways", func() bool {
+		return strings.Contains(m.Said(), release.ErrTooOld.Error()+": "+release.Cure)
+	})
+	load.goesOn()
+	require.Empty(t, m.mode())
+
+	m.Kill()
+	e.start(m, old)
+	load.check()
 }

@@ -26,7 +26,7 @@ type Event struct {
 	Peer    zab.ServerID // 0 with EventReached and EventInvited
 	Message *zab.Message // a message of the Zab protocol
 	Work    *Work        // a message outside Zab, such as a request that is forwarded to the leader
-	Info    *Info        // describes the peer's history; nil if the peer speaks the old protocol version 2
+	Info    *Info        // describes the peer's history
 }
 
 func (t *Transport) deliver(e Event) { t.host.Deliver([]Event{e}) }
@@ -35,7 +35,7 @@ func (t *Transport) reportDown(id zab.ServerID) { t.deliver(Event{Kind: EventUnr
 
 func (t *Transport) reportProgress(id zab.ServerID) { t.deliver(Event{Kind: EventProgress, Peer: id}) }
 
-// deliverInfo passes an Info to the loop. info is nil for a peer of version 2.
+// deliverInfo passes an Info to the loop.
 func (t *Transport) deliverInfo(from zab.ServerID, info *Info) {
 	t.deliver(Event{Kind: EventInfo, Peer: from, Info: info})
 }

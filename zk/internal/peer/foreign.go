@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/vivarium-go/vivarium/internal/base/release"
 	"github.com/vivarium-go/vivarium/zk/internal/identity"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
@@ -62,7 +63,7 @@ func (t *Transport) checkInfo(from zab.ServerID, theirs *Info) error {
 
 // hasForked reports whether two histories that began as one must stay apart.
 func (t *Transport) hasForked(from zab.ServerID, mine, theirs *Info) bool {
-	if theirs.Features&FeatureLineage == 0 || !mine.Has(InfoCommitted) || !theirs.Has(InfoCommitted) {
+	if theirs.Release < release.Lineages || !mine.Has(InfoCommitted) || !theirs.Has(InfoCommitted) {
 		return false
 	}
 	// Before an ensemble grows, its sole voter records the new voters. So one that has not was rolled back, or the
@@ -96,7 +97,7 @@ func (t *Transport) refuseForeign(from zab.ServerID, theirs *Info, detail string
 	foreign.HoldsAll = theirs.HoldsAll(int64(from))
 	t.foreigners.Store(from, &foreign)
 
-	if t.refusals.due(fmt.Sprintf("server %d", from)) {
+	if t.refusals.DueFor(fmt.Sprintf("server %d", from)) {
 		t.host.Log.Error("two servers hold the data of two ensembles, and neither takes the other's"+detail, "peer", from, "address", address,
 			"its directory", theirs.Directory, "this directory", ownDirectory, "cure", ForeignRemedy+"; see "+servercfg.NoLeaderPage)
 	}

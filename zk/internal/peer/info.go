@@ -6,6 +6,7 @@ import (
 	"io"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/release"
 	"github.com/vivarium-go/vivarium/zk/internal/identity"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
@@ -14,7 +15,9 @@ import (
 // after a change:
 //
 //	length(2) flags(1) incarnation(8) serial(4) ensemble(16) votersHash(8) accepted(4) current(4) last(8)
-//	voters(1) id(1)… directoryLength(2) directory [moves(1) move… [features(1) [committed(8) marks(1) mark…]]]
+//	voters(1) id(1)… directoryLength(2) directory [moves(1) move… [1 [release(2) committed(8) marks(1) mark…]]]
+//
+// The byte 1 is sent since 9cc9fad, which looks for it. That release and the next send nothing after it.
 //
 // Later versions may add flags, or append fields, which length includes.
 type Info struct {
@@ -31,10 +34,10 @@ type Info struct {
 	// InfoVoters. One case is special: a single id that is not the sender's names the server from which the sender has
 	// copied its history, and which knows the real voters.
 	Voters    []zab.ServerID
-	Directory string          // for error messages
-	Moves     []identity.Move // the changes of the ensemble's id, one for each move to new addresses
-	Features  byte
-	Lineage   identity.Lineage // valid only with FeatureLineage
+	Directory string           // for error messages
+	Moves     []identity.Move  // the changes of the ensemble's id, one for each move to new addresses
+	Release   release.Number   // 0 before 9cc9fad; that release and the next are both read as unnumberedRelease
+	Lineage   identity.Lineage // valid since release.Lineages
 }
 
 // The bits of Info.Flags.
@@ -44,17 +47,14 @@ const (
 	InfoVoters                 // Voters is known
 	InfoConfigured             // the history names the voters, see Config.ReconfigEnabled
 	InfoPartial                // the server has copied only a part of another server's history
-	InfoRepairing              // it has set damaged files aside; for older releases it also says InfoPartial
+	InfoRepairing              // it has set damaged files aside, and also says InfoPartial
 	InfoMoving                 // it may join a move of its ensemble (Config.Relocate)
 
 	InfoJoinSecret = 1 << 7 // the server has a Config.PeerJoinSecret
 )
 
-// The bits of Info.Features.
-const (
-	FeatureClocks  = 1 << iota // the server reads reports of clocks among the heartbeats
-	FeatureLineage             // the Info has a Lineage
-)
+// unnumberedRelease is the first release that sends the byte 1, and no number.
+const unnumberedRelease release.Number = 7
 
 const (
 	infoHead         = 1 + 8 + 4 + 16 + 8 + 4 + 4 + 8 + 1 // the least number of bytes after the length
@@ -82,13 +82,14 @@ func (info *Info) append(dst []byte) []byte {
 	directory := info.Directory[:min(len(info.Directory), infoDirectoryMax)]
 	dst = binary.BigEndian.AppendUint16(dst, uint16(len(directory)))
 	dst = append(dst, directory...)
-	if len(info.Moves) > 0 || info.Features != 0 {
+	if len(info.Moves) > 0 || info.Release != 0 {
 		dst = identity.AppendMoves(append(dst, byte(len(info.Moves))), info.Moves)
 	}
-	if info.Features != 0 {
-		dst = append(dst, info.Features)
+	if info.Release != 0 {
+		dst = append(dst, 1)
 	}
-	if info.Features&FeatureLineage != 0 {
+	if info.Release >= release.Lineages {
+		dst = binary.BigEndian.AppendUint16(dst, uint16(info.Release))
 		dst = binary.BigEndian.AppendUint64(dst, uint64(info.Lineage.Committed))
 		dst = identity.AppendMarks(append(dst, byte(len(info.Lineage.Marks))), info.Lineage.Marks)
 	}
@@ -144,22 +145,29 @@ func decodeInfo(b []byte) (*Info, error) {
 	info.Directory = string(b[2:directoryEnd])
 	b = b[directoryEnd:]
 
-	if len(b) > 0 { // moves and features are optional
+	if len(b) > 0 {
 		end := min(len(b), 1+int(b[0])*identity.MoveBytes)
 		info.Moves = identity.DecodeMoves(b[1:end])
-		if end < len(b) {
-			info.Features = b[end]
-			b = b[end+1:]
-		}
+		b = b[end:]
 	}
-	if info.Features&FeatureLineage == 0 {
+	if len(b) == 0 {
+		return info, nil
+	}
+	info.Release = unnumberedRelease
+	b = b[1:]
+	if len(b) == 0 {
 		return info, nil
 	}
 
-	const lineageHead = 8 + 1
-	if len(b) < lineageHead {
+	const releaseBytes, lineageHead = 2, 8 + 1
+	if len(b) < releaseBytes+lineageHead {
 		return nil, short
 	}
+	info.Release = release.Number(binary.BigEndian.Uint16(b))
+	if info.Release < release.Lineages {
+		return nil, fmt.Errorf("%w: release %d sends no number", errPeerFrame, info.Release)
+	}
+	b = b[releaseBytes:]
 	marksEnd := lineageHead + int(b[lineageHead-1])*identity.MarkBytes
 	if len(b) < marksEnd {
 		return nil, short

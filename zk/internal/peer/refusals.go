@@ -4,12 +4,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"net"
 	"strconv"
 	"strings"
-	"sync"
-	"time"
 	"unicode"
 
 	"github.com/vivarium-go/vivarium/internal/security/secret"
@@ -31,8 +28,8 @@ const (
 var errRefusedByPeer = errors.New("it refuses this server")
 
 // explainEarlyRefusal tells a dialer why its hello is refused, unless it has yet to prove Config.PeerSecret.
-func (t *Transport) explainEarlyRefusal(conn net.Conn, h *hello, reason error) {
-	if h.version == versionOld || len(t.host.Config.PeerSecret) > 0 {
+func (t *Transport) explainEarlyRefusal(conn net.Conn, reason error) {
+	if len(t.host.Config.PeerSecret) > 0 {
 		return
 	}
 	if _, err := readInfo(conn); err == nil { // unread bytes would turn the hang-up into a reset, which may drop the text
@@ -88,19 +85,8 @@ func (e *refusedError) Error() string { return e.err.Error() }
 
 func (e *refusedError) Unwrap() error { return e.err }
 
-// refusals records when each rejected server or host was last logged: a rejected server retries at once, forever.
-type refusals struct {
-	mu       sync.Mutex
-	loggedAt map[string]time.Time
-}
-
-const (
-	refusalInterval = time.Minute
-	refusalsMax     = 1024
-)
-
-// shouldLog reports whether a rejection should be logged.
-func (r *refusals) shouldLog(from net.Addr, err error) bool {
+// refusedParty names the server or the host that err has rejected.
+func refusedParty(from net.Addr, err error) string {
 	who, _, splitErr := net.SplitHostPort(from.String())
 	if splitErr != nil {
 		who = from.String()
@@ -108,23 +94,5 @@ func (r *refusals) shouldLog(from net.Addr, err error) bool {
 	if e, ok := errors.AsType[*refusedError](err); ok && e.id > 0 && e.id <= membership.ServerIDMax {
 		who = "server " + strconv.Itoa(int(e.id))
 	}
-	return r.due(who)
-}
-
-// due reports whether enough time has passed to log the same server or host again.
-func (r *refusals) due(who string) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	now := time.Now()
-	if at, known := r.loggedAt[who]; known && now.Sub(at) < refusalInterval {
-		return false
-	}
-	if len(r.loggedAt) >= refusalsMax {
-		maps.DeleteFunc(r.loggedAt, func(_ string, at time.Time) bool { return now.Sub(at) >= refusalInterval })
-	}
-	if len(r.loggedAt) >= refusalsMax {
-		return false
-	}
-	r.loggedAt[who] = now
-	return true
+	return who
 }

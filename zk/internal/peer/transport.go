@@ -7,10 +7,10 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/zk/internal/admission"
 	"github.com/vivarium-go/vivarium/zk/internal/membership"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
@@ -50,7 +50,7 @@ type Transport struct {
 	admission        *admission.Gate      // nil without Config.PeerJoinSecret
 	claimedAddresses sync.Map             // by zab.ServerID: the address that the peer gave in its last hello
 	foreigners       sync.Map             // by zab.ServerID: a *Foreigner
-	refusals         refusals
+	refusals         loglimit.Throttle    // by server or host: a rejected server retries at once, forever
 }
 
 // NewTransport returns a Transport without connections. The caller must call Announce before Connect or Accept. The
@@ -59,7 +59,6 @@ func NewTransport(ctx context.Context, host Host) *Transport {
 	t := &Transport{
 		ctx: ctx, host: host,
 		receivers: receivers{conns: make(map[zab.ServerID]net.Conn), all: make(map[net.Conn]uint64)},
-		refusals:  refusals{loggedAt: make(map[string]time.Time)},
 	}
 	t.links.Store(&map[zab.ServerID]*Link{})
 	return t

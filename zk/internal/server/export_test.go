@@ -144,27 +144,6 @@ func PeerHello(from, to zab.ServerID, address string, hasSecret bool) []byte {
 // Ticks is how often the loop's timer has woken it.
 func (s *loop) Ticks() int { return s.ticks }
 
-// FenceAsOlderLeader repeats the leader's response to the fence, as an earlier release sends it.
-func (s *loop) FenceAsOlderLeader() {
-	s.onLeaderResponse(&peer.Work{Kind: peer.WorkFenced, Zxid: s.fence.zxid})
-}
-
-// TouchBehindFence hears from every client while the fence is open, and returns how many the leader will be told of.
-func (s *loop) TouchBehindFence() (kept int) {
-	s.fence.passed = false
-	defer s.passFence()
-	for _, c := range s.front.clients {
-		c.heardSinceTouch.Store(true)
-	}
-	s.leases.touchSessions()
-	for _, c := range s.front.clients {
-		if c.heardSinceTouch.Load() {
-			kept++
-		}
-	}
-	return kept
-}
-
 // LagBehindHistory makes the leader act as if it had not applied all entries of earlier epochs.
 func (s *loop) LagBehindHistory() { s.lead.inheritedZxid = s.applied + 1000 }
 

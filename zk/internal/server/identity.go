@@ -3,6 +3,7 @@ package server
 import (
 	"errors"
 
+	"github.com/vivarium-go/vivarium/internal/base/release"
 	"github.com/vivarium-go/vivarium/zk/internal/identity"
 	"github.com/vivarium-go/vivarium/zk/internal/membership"
 	"github.com/vivarium-go/vivarium/zk/internal/peer"
@@ -117,7 +118,7 @@ func (s *loop) announceInfo() {
 	info := &peer.Info{
 		Ensemble: s.identity.ID, VotersHash: membership.VotersHash(&membership.Membership{Servers: s.cfg.Servers}), Voters: s.voters,
 		Accepted: max(st.AcceptedEpoch, s.acceptingEpoch), Current: st.CurrentEpoch, Last: st.LastZxid, Directory: s.cfg.DataDir,
-		Moves: s.identity.Moves, Features: peer.FeatureClocks | peer.FeatureLineage, Lineage: s.lineage,
+		Moves: s.identity.Moves, Release: release.Current, Lineage: s.lineage,
 	}
 	s.updateMoveEpoch(st.CurrentEpoch) // tells the transport which moves of its peers this server may still join
 
@@ -169,12 +170,12 @@ func (s *loop) repeatInfo() {
 	s.peers.Announce(s.peers.Info())
 }
 
-// onPeerInfo records a peer's announcement, which may be nil. If the peer has committed another ensemble id while this
+// onPeerInfo records a peer's announcement. If the peer has committed another ensemble id while this
 // server's is uncommitted, reviewVote discards this server's history. That loses no client's write, because servers
 // accept no client before the id is committed.
 func (s *loop) onPeerInfo(from zab.ServerID, info *peer.Info) {
 	old := s.peerInfos[from]
-	sameProcess := info != nil && old != nil && old.Incarnation == info.Incarnation
+	sameProcess := old != nil && old.Incarnation == info.Incarnation
 	if sameProcess && old.Serial > info.Serial {
 		return // two servers have two connections, and a newer one has arrived on the other
 	}
@@ -182,7 +183,7 @@ func (s *loop) onPeerInfo(from zab.ServerID, info *peer.Info) {
 
 	own := &s.identity
 	ownUncommitted := !own.Committed && !own.Imported && own.SetAt != 0
-	otherCommitted := info != nil && info.Has(peer.InfoCommitted) && own.ID != info.Ensemble
+	otherCommitted := info.Has(peer.InfoCommitted) && own.ID != info.Ensemble
 	if ownUncommitted && otherCommitted {
 		s.mustDiscardHistory = true
 	}

@@ -16,6 +16,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/release"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
@@ -155,5 +157,42 @@ func TestPeerCannotPose(t *testing.T) {
 		require.Len(t, again, server.PeerNonceBytes+32)
 		require.NotEqual(t, challenge, again, "no challenge comes twice")
 		f.ready(1, 2, 3)
+	})
+}
+
+// Server 2 answers with the Info of a release before 9cc9fad, and server 3 dials with the hello of the first release.
+func TestServerRefusesPeersThatAreTooOld(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newHouse(t, false)
+		old, err := h.memory.Host("zk-2").Listen(t.Context(), "tcp", "zk-2:2888")
+		require.NoError(t, err)
+		defer old.Close()
+		go func() {
+			const infoBytes = 56
+			for conn, err := old.Accept(); err == nil; conn, err = old.Accept() {
+				_, _ = conn.Write(append([]byte{0, infoBytes}, make([]byte, infoBytes)...))
+				_, _ = io.Copy(io.Discard, conn)
+				_ = conn.Close()
+			}
+		}()
+		h.start(1, true, specs(1, 2, 3)...)
+		testwait.Sleep(time.Minute)
+		refusal := release.ErrTooOld.Error() + ": " + release.Cure
+		require.ErrorContains(t, h.servers[1].Health(), refusal)
+
+		require.NoError(t, old.Close())
+		testwait.Sleep(time.Minute)
+		require.NotContains(t, h.servers[1].Health().Error(), refusal, "a dead peer is only missing")
+
+		h.logs[1].Take()
+		hello := server.PeerHello(3, 1, "zk-3:2888", false)
+		hello[4] = 2
+		conn, err := h.memory.DialContext(t.Context(), "tcp", "zk-1:2888")
+		require.NoError(t, err)
+		defer conn.Close()
+		_, err = conn.Write(hello)
+		require.NoError(t, err)
+		synctest.Wait()
+		require.Contains(t, h.logs[1].Take(), refusal)
 	})
 }

@@ -159,7 +159,7 @@ func (s *loop) reviewBootstrapVote(st *zab.Status) {
 		return
 	}
 	for id, info := range s.peerInfos {
-		if info != nil && !info.Has(peer.InfoEmpty) {
+		if !info.Has(peer.InfoEmpty) {
 			s.bootstrapVote = false
 			s.log.Info("this server was told that the ensemble is new (-new, Config.Bootstrap), and another one has data: it goes by those", "peer", id)
 			s.startProtocol(zab.Recovered{}) // as a server without data or a vote
