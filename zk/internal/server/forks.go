@@ -20,7 +20,7 @@ import (
 //  3. A node that cannot begin to serve beside the refused servers ends its start (refuseStartIfForked).
 
 // forkNotice is how long a server keeps listening after it has found that it must not start. That is long enough for
-// all its peers to dial it and learn of the fork, and shorter than startWait, so that none of them is elected first.
+// all its peers to dial it and learn of the fork. An election that comes first ends the start at once.
 const forkNotice = startWait / 2
 
 // forkState is the loop's state for forks.
@@ -72,8 +72,25 @@ func (s *loop) refuseStartIfForked(now time.Duration) {
 	case s.forkFoundAt == 0:
 		s.forkFoundAt = now
 	case now-s.forkFoundAt >= forkNotice:
-		s.fail(fmt.Errorf("%s. Nothing was changed: %s; see %s", strings.Join(reasons, "; "), peer.ForeignRemedy, servercfg.NoLeaderPage))
+		s.failForForks(reasons)
 	}
+}
+
+// refuseFirstRoleIfForked is refuseStartIfForked without its wait, for a server that is about to serve. Two old volumes
+// would otherwise elect a leader during that wait, if the host with the other history has started a little later.
+func (s *loop) refuseFirstRoleIfForked() (refused bool) {
+	if !s.cfg.InNode || s.hasHadRole {
+		return false
+	}
+	reasons := s.forksThatForbidStart()
+	if len(reasons) > 0 {
+		s.failForForks(reasons)
+	}
+	return len(reasons) > 0
+}
+
+func (s *loop) failForForks(reasons []string) {
+	s.fail(fmt.Errorf("%s. Nothing was changed: %s; see %s", strings.Join(reasons, "; "), peer.ForeignRemedy, servercfg.NoLeaderPage))
 }
 
 // forksThatForbidStart describes the voters with another history, if the others are no majority. It also does if one

@@ -93,6 +93,27 @@ func TestSecondGrowthBesideOldDirectories(t *testing.T) {
 	}
 }
 
+// The old directories learn of the fork shortly before they would elect a leader.
+func TestOldDirectoriesDoNotOutrunALateFirstHost(t *testing.T) {
+	withHouses(t, func(t *testing.T, h *house, inNode bool) {
+		h.workAlone("/old")
+		snapshot := h.disks[1].Clone()
+		h.workTogether("/undone", 1, 2, 3)
+		h.disks[1] = snapshot
+		h.workAlone("/new")
+
+		h.restart(2, 3)
+		testwait.Sleep(2 * time.Second)
+		h.restart(1)
+		testwait.Sleep(10 * time.Second)
+		h.requireRefused(1, inNode)
+		if inNode {
+			h.requireRefused(2, inNode)
+			h.requireRefused(3, inNode)
+		}
+	})
+}
+
 func TestServerFromBeforeTheGrowthCatchesUp(t *testing.T) {
 	for _, earlierStarts := range [][]string{nil, {"/earlier"}} { // the first epoch has no mark
 		withHouses(t, func(t *testing.T, h *house, _ bool) {

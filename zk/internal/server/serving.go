@@ -21,6 +21,9 @@ import (
 
 // onRole handles a change of this server's role.
 func (s *loop) onRole(r *zab.Role) {
+	if r.Established && s.refuseFirstRoleIfForked() {
+		return
+	}
 	was := s.role
 	s.role = *r
 	s.hasHadRole = s.hasHadRole || r.Established

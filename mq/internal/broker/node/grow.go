@@ -223,14 +223,16 @@ func countLackingInternal(c *brokercfg.Config, img *metadata.Image, nodes []int3
 	return lacking
 }
 
-// countLackingAt counts the partitions that are due more replicas, and have none in sync on the node id.
+// countLackingAt counts the partitions that are due more replicas, and have none in sync on the node id. It leaves out
+// those whose new replicas go to other nodes.
 func countLackingAt(id int32, c *brokercfg.Config, img *metadata.Image, formerSize int, nodes []int32) (lacking int) {
 	for name, factor := range wantedFactors(c, img, formerSize, nodes) {
 		t := img.Topics.Get(name)
 		for i := range int32(len(t.Partitions)) {
 			p := &t.Partitions[i]
 			isHere := slices.Contains(p.State.ISR, id) || (!p.HasState() && slices.Contains(p.Replicas, id))
-			lacking += oneIf(isDueReplicas(t, i, factor, formerSize) && !isHere)
+			goesElsewhere := len(t.Adding[i]) > 0 && !slices.Contains(p.Replicas, id)
+			lacking += oneIf(isDueReplicas(t, i, factor, formerSize) && !isHere && !goesElsewhere)
 		}
 	}
 	return lacking
