@@ -180,7 +180,7 @@ func (b *backend) importDefinitions() error {
 	c := b.newConnection(b.own, "", "")
 	defer c.cancel(nil)
 
-	im := &importer{session: b.session, cfg: b.cfg, catalog: b.catalog, auth: b.auth, rights: b.rights, peers: b.peers, updateHost: b.updateHost}
+	im := &importer{session: b.session, cfg: b.cfg, catalog: b.catalog, auth: b.auth, rights: b.rights, updateHost: b.updateHost}
 	if err := im.run(b.cfg.defined, c); err != nil {
 		return err
 	}

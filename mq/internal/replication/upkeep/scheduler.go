@@ -99,7 +99,7 @@ func New(ctx context.Context, cfg Config) *Scheduler {
 	log := cfg.Broker.Logger
 	s := &Scheduler{
 		ctx: ctx, cfg: cfg, log: log, wakeRetention: make(chan struct{}, 1),
-		compactor: compactor{ctx: ctx, log: log, pace: cfg.Pace, clock: cfg.Broker.Clock, image: cfg.Image},
+		compactor: compactor{ctx: ctx, log: log, pace: cfg.Pace, clock: cfg.Broker.Clock},
 		eraser:    eraser{ctx: ctx, log: log, pace: cfg.Pace, dirs: cfg.Dirs},
 	}
 	s.eraser.journalWait.Store(int64(journalPauseMax))

@@ -194,16 +194,6 @@ func (t producerTable) end() int64 {
 	return end
 }
 
-// usedTxns reports whether some producer has an open transaction or a marker.
-func (t producerTable) usedTxns() bool {
-	for _, p := range t {
-		if p.txnStart >= 0 || p.markerOffset >= 0 {
-			return true
-		}
-	}
-	return false
-}
-
 // forgetBelow drops the producers that have no open transaction, and no batch from an offset on.
 func (t producerTable) forgetBelow(offset int64) {
 	maps.DeleteFunc(t, func(_ int64, p *producer) bool { return p.txnStart < 0 && p.end() <= offset })

@@ -120,14 +120,6 @@ func (tx *Transactions) LastStable(hw int64) int64 {
 	return max(tx.live.state.txns.lastStable(hw), min(hw, tx.live.logStart.Load()))
 }
 
-// Used reports whether the log has an aborted transaction, or a producer
-// that has used transactions and is still remembered.
-func (tx *Transactions) Used() bool {
-	tx.live.mu.Lock()
-	defer tx.live.mu.Unlock()
-	return tx.live.state.producers.usedTxns() || len(tx.live.state.txns.aborted) > 0
-}
-
 // Aborted appends the aborted transactions with records in [from, to), in the order in which they were aborted.
 func (tx *Transactions) Aborted(dst []batch.AbortedTxn, from, to int64) []batch.AbortedTxn {
 	return tx.live.aborted(dst, from, to)
