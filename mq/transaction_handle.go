@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 )
 
@@ -192,7 +193,7 @@ func (tx *Transaction) failSend(err error) {
 		tx.mu.held.err = cmp.Or(tx.mu.held.err, err)
 	}
 	tx.mu.Unlock()
-	if !holding {
+	if !holding || errors.Is(err, ErrTopicAuthorizationFailed) { // a missing right is no fault of one record
 		tx.fail(err)
 	}
 }

@@ -24,7 +24,8 @@ type ProcessConfig struct {
 	mq.HandleConfig
 	// Partitioner is the one that the input's producers use. Process rejects a record in another partition than this
 	// one chooses, since its key could have two writers. mq.ManualPartitioner turns the check off. Nil:
-	// mq.DefaultPartitioner.
+	// mq.DefaultPartitioner. It also places what tx.Send sends to the input. Queue.SendIn always uses the default, so
+	// timers need that.
 	Partitioner mq.Partitioner
 }
 

@@ -485,3 +485,16 @@ func TestProcessOutlastsFaultsButNotRefusals(t *testing.T) {
 		require.NoError(s, tb.Put(s.ctx, "k", 0), "Process has ended")
 	})
 }
+
+func TestProcessEndsAtAnOutputThatItMayNotUse(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		s.cluster.CreateTopic("in", 1)
+		s.cluster.CreateTopic("out", 1)
+		s.input("k")
+		s.cluster.Inject(kmsg.Metadata, mqtest.Fault{Topic: "out", Err: mq.ErrTopicAuthorizationFailed, Times: mqtest.Always})
+		wait := process(s, s.open(), withLetters, func(tx *mq.Transaction, r *mq.Record, _ *int) error {
+			return tx.Send(&mq.Record{Topic: "out", Key: r.Key})
+		})
+		require.ErrorIs(s, wait(), mq.ErrTopicAuthorizationFailed)
+	})
+}

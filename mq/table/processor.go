@@ -228,7 +228,7 @@ func (p *processor) refuseOtherInput(ctx context.Context) error {
 func (p *processor) join() error {
 	client := p.store.client
 	producer, err := client.NewProducer(mq.ProducerConfig{
-		TransactionalID: p.transactionalID, TransactionTimeout: transactionTimeout, Partitioner: p.store.partitionOutput,
+		TransactionalID: p.transactionalID, TransactionTimeout: transactionTimeout, Partitioner: p.partitionOutput,
 	})
 	if err != nil {
 		p.final = err
@@ -259,9 +259,12 @@ func (p *processor) leave() {
 }
 
 // partitionOutput keeps the partition that recordsToWrite has chosen, and partitions the program's records by key.
-func (s *store) partitionOutput(r *mq.Record, n, sticky int32) int32 {
-	if r.Topic == s.topic {
+func (p *processor) partitionOutput(r *mq.Record, n, sticky int32) int32 {
+	switch r.Topic {
+	case p.store.topic:
 		return r.Partition
+	case p.cfg.Input:
+		return p.cfg.Partitioner(r, n, sticky)
 	}
 	return mq.DefaultPartitioner(r, n, sticky)
 }
