@@ -68,18 +68,18 @@ func TestGatewayWithAWildcardWorksAndWarns(t *testing.T) {
 	})
 }
 
-func TestPrivateTopicsWaitForGatewaysOfEarlierReleases(t *testing.T) {
+func TestPrivateTopicsWaitUntilEachGatewayHasNotedItsLogin(t *testing.T) {
 	withWildcards(t, func(s *stage) {
-		earlier, err := s.cluster.Ensemble().Connect(s.ctx)
+		unnoted, err := s.cluster.Ensemble().Connect(s.ctx)
 		require.NoError(s, err)
-		require.NoError(s, earlier.EnsurePath(s.ctx, "/amqp/gateways"))
-		_, err = earlier.Create(s.ctx, "/amqp/gateways/earlier", []byte(`{"version":1}`), zk.Ephemeral)
+		require.NoError(s, unnoted.EnsurePath(s.ctx, "/amqp/gateways"))
+		_, err = unnoted.Create(s.ctx, "/amqp/gateways/unnoted", []byte(`{"format":1,"reads":2}`), zk.Ephemeral)
 		require.NoError(s, err)
 
 		_, log := s.startAs("root")
-		require.Contains(s, log.String(), "earlier release")
+		require.Contains(s, log.String(), "has noted its login")
 		require.True(s, s.reaches("earlier", "amqp--relay"))
-		require.NoError(s, earlier.Close())
+		require.NoError(s, unnoted.Close())
 		s.eventually("the topics are closed", func() bool { return !s.reaches("earlier", "amqp--relay") })
 	})
 }
