@@ -91,8 +91,7 @@
 // A producer with a TransactionalID writes in transactions. [Producer.Process] is the loop of a program that
 // consumes, processes and produces: what it writes, and how far it has read, are committed together.
 //
-//	consumer, err := client.NewConsumer(mq.ConsumerConfig{Group: "billing", Topics: []string{"orders"}, Isolation:
-// mq.ReadCommitted})
+//	consumer, err := client.NewConsumer(mq.ConsumerConfig{Group: "billing", Topics: []string{"orders"}, Isolation: mq.ReadCommitted})
 //	if err != nil {
 //		panic(err)
 //	}

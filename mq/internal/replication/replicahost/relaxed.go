@@ -47,7 +47,7 @@ func (rt *relaxedTopics) listOnDisk(img *metadata.Image, topics []string) {
 
 	if err := rt.dirs.NoteRelaxed(relaxed); err != nil {
 		rt.log.Error("the data directory cannot record which topics relax flushing, so their records are still synced before they are acknowledged",
-			 "topics", len(relaxed), "err", err)
+			"topics", len(relaxed), "err", err)
 	}
 }
 
