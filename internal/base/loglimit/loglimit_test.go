@@ -115,7 +115,7 @@ func TestThrottlePassesEachKeyOnceAMinute(t *testing.T) {
 		require.False(t, throttle.DueFor("0"))
 		require.False(t, throttle.Due(), "one key too many")
 
-		time.Sleep(1)
+		time.Sleep(time.Nanosecond)
 		require.True(t, throttle.DueFor("0"))
 		require.True(t, throttle.Due())
 		require.False(t, throttle.Due())
