@@ -43,8 +43,12 @@ func newHeldRecord(out outgoing) heldRecord {
 func (h heldRecord) writeTo(tx *Transaction) error {
 	r := h.record
 	key, value := r.Key, r.Value
-	r.Key, r.Value = h.key, h.value
-	defer func() { r.Key, r.Value = key, value }()
+	r.Key = h.key
+	r.Value = h.value
+	defer func() {
+		r.Key = key
+		r.Value = value
+	}()
 	return tx.write(h.outgoing)
 }
 

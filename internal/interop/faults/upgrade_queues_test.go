@@ -14,8 +14,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// TestUpgradeOfQueues replaces the brokers of the first release with queues all at once, while delayed messages fall due and are
-// rejected, and a relay answers questions.
+// TestUpgradeOfQueues replaces the brokers of the first release with queues all at once, while delayed messages fall
+// due and are rejected, and a relay answers questions.
 func TestUpgradeOfQueues(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds a release")
