@@ -31,7 +31,7 @@ type Config struct {
 	// 64 KiB and doubles up to this; logs with large syncs do without, and so
 	// does an append of more than half a step. After Roll has sealed a shorter
 	// segment, the step begins at that segment's size.
-	// 0: 4 MiB on a disk, none on vfs.Mem; negative: none.
+	// 0: 256 KiB on a disk, none on vfs.Mem; negative: none.
 	PreallocateBytes int64
 	// Flusher serves SyncAsync and bounds open files. Thousands of logs may share one; its creator closes it after the
 	// logs. If it is nil, the log creates its own.

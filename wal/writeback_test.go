@@ -134,3 +134,17 @@ func TestRepairSyncsAsItGoes(t *testing.T) {
 	disk.RequireAtMost(t, writeback.StepBytes)
 	require.Len(t, contents(t, openT(t, disk.FS, Config{})), 3)
 }
+
+// Each append is synced, so all else that a sync has to wait for is zeros (R32).
+func TestPreallocationLeavesASyncLittleToWaitFor(t *testing.T) {
+	const payloadBytes = 16 << 10
+	disk := unsynced.NewDisk()
+	l := openT(t, struct{ vfs.FS }{disk.FS}, Config{}) // hides that the disk is in memory, where no zeros are written
+	defer l.Close()
+	for range 8 << 20 / payloadBytes {
+		require.NoError(t, l.Append(Record{l.Next(), make([]byte, payloadBytes)}))
+		require.NoError(t, l.Sync())
+	}
+	require.Greater(t, l.segs[0].fileSize, l.segs[0].end, "zeros are written")
+	disk.RequireAtMost(t, writeback.StepBytes)
+}

@@ -22,8 +22,10 @@ import (
 const (
 	preallocMin       = 64 << 10  // a segment's first step, unless Roll has lowered it
 	preallocPage      = 4 << 10   // the least to which Roll lowers the first step
-	preallocDefault   = 4 << 20   // the largest step, unless Config.PreallocateBytes is set
 	preallocAppendMax = 256 << 10 // the sync of a larger append would gain nothing
+	// preallocDefault is the largest step, unless Config.PreallocateBytes is set. It is small because the next sync
+	// waits for the zeros, and the replicas of a log all reach a step at the same record (R32).
+	preallocDefault = 256 << 10
 	// The disk writes each preallocated byte twice: as a zero, then as a record. That costs more than it saves while
 	// syncs carry more than bulkSyncBytes, averaged over about syncsAveraged syncs.
 	bulkSyncBytes = 96 << 10

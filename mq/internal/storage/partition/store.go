@@ -206,19 +206,12 @@ func (ls *logStore) wal() (*wal.Log, error) {
 	return l, err
 }
 
-// preallocateBytes bounds how many zeros a log writes ahead of its records at a time. It is small because the append
-// that writes them waits for their sync, and evenly loaded partitions all do so at about the same time.
-const preallocateBytes = 256 << 10
-
 // openLog opens the wal in at.Dir, which differs from the partition's directory during a move.
 func (ls *logStore) openLog(at *Config) (*wal.Log, error) {
 	cfg := wal.Config{FS: at.FS, SegmentBytes: ls.segmentBytes(ls.settings.Load()), Flusher: at.Flusher, Logger: ls.cfg.Logger, NoLock: true}
 	cfg.Clock = ls.cfg.Clock
 	cfg.ParentDurable = true           // the directory is durable by the time that it has a meta file, or a move begins
 	cfg.DirDurable = !ls.existedAtOpen // a log's directory that this process has created is synced already
-	if !ls.inMemory {
-		cfg.PreallocateBytes = preallocateBytes
-	}
 	l, err := wal.Open(filepath.Join(at.Dir, logDir), cfg)
 	if err != nil {
 		return nil, err
