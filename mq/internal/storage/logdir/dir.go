@@ -29,6 +29,10 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// parallelSyncs is how many of a directory's logs are synced at once. A cloud volume takes milliseconds for a sync, but
+// serves many together. With few, a record would wait for the syncs of all other busy partitions.
+const parallelSyncs = 64
+
 // Names in a broker's data directory.
 const (
 	lockFile     = "lock"
@@ -203,7 +207,7 @@ func (d *Dir) prepare(cfg *Config, newID zklayout.ID) (err error) {
 		return err
 	}
 
-	d.flusher = wal.NewFlusher(0)
+	d.flusher = wal.NewFlusher(parallelSyncs)
 	if !vfs.InMemory(plain) {
 		if err := d.makeTopicsDir(); err != nil {
 			return err
