@@ -18,16 +18,18 @@ import (
 //
 // s.tick is the loop's period, not ZooKeeper's TickTime. Points in time are uptimes: durations since s.started.
 
-// sleepsInSyncLimit is the least number of sleeps that fit into SyncLimit. A sleeping leader pings once per sleep.
-const sleepsInSyncLimit = 5
+const (
+	// sleepsInSyncLimit is the least number of sleeps that fit into SyncLimit. A sleeping leader pings once per sleep.
+	sleepsInSyncLimit = 5
+	shortSleepMax     = beat.QuietPeriod / 2
+)
 
-// sleepTicks returns the length of an ordinary, short sleep in ticks: beat.IdlePeriod (100 ms) at most. If it is below
-// 2, the server never sleeps.
+// sleepTicks returns the length of an ordinary, short sleep in ticks. If it is below 2, the server never sleeps.
 func (s *Server) sleepTicks() int {
 	if s.cfg.LocalSessions { // connections then read the session clock, which stands still during a sleep
 		return 0
 	}
-	return int(min(beat.IdlePeriod, s.cfg.TickTime*time.Duration(s.cfg.SyncLimit)/sleepsInSyncLimit) / s.tick)
+	return int(min(shortSleepMax, s.cfg.TickTime*time.Duration(s.cfg.SyncLimit)/sleepsInSyncLimit) / s.tick)
 }
 
 // scheduleTick sets the timer after a tick: for the next tick or, if the server is idle, for the end of a sleep.
@@ -129,7 +131,7 @@ func (s *loop) countSleptTicks() {
 	s.idleSleep.ticksLeft -= ticksPassed
 
 	// The session clock, which last advanced at sessionClockAt. If the loop wakes late, the process may have been
-	// paused ever since, so no more than a short sleep counts.
+	// paused ever since, so no more than beat.IdlePeriod counts.
 	slept := sleptUntil - s.sessionClockAt
 	if wokeLate := uptime-s.idleSleep.until > s.cfg.TickTime; wokeLate {
 		slept = min(slept, beat.IdlePeriod)

@@ -13,6 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/ensemble"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
@@ -54,6 +55,36 @@ func TestIdleServersRest(t *testing.T) {
 		before := ticks()
 		time.Sleep(100 * beat.IdlePeriod)
 		require.InDelta(t, 100, ticks()-before, 20)
+	})
+}
+
+// With the times of an mq.Node, servers sleep for a fifth of SyncLimit, and still give a silent leader up on time.
+func TestServersWithALongSyncLimitSleepLonger(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const tickTime, syncLimit = 200 * time.Millisecond, 10
+		f := newFlock(t, func(c *servercfg.Config) {
+			c.TickTime = tickTime
+			c.SyncLimit = syncLimit
+		})
+		f.startAll(3)
+		old := f.leader()
+		follower := f.servers[old%3+1]
+		status := func() (ticks int, leader zab.ServerID) {
+			follower.OnLoop(t.Context(), func(l *server.Loop) { ticks, leader = l.Ticks(), l.Peer().Status().Leader })
+			return ticks, leader
+		}
+		defer f.connectFor(old%3+1, 6*time.Second).Close()
+
+		before, _ := status()
+		time.Sleep(40 * time.Second)
+		after, leader := status()
+		require.InDelta(t, 100, after-before, 20)
+		require.EqualValues(t, old, leader)
+
+		f.memory.Isolate(fmt.Sprintf("zk-%d", old), "zk-1", "zk-2", "zk-3")
+		time.Sleep(syncLimit*tickTime + tickTime)
+		_, leader = status()
+		require.NotEqualValues(t, old, leader)
 	})
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -54,7 +55,7 @@ func (n *Node) maintain() {
 		if err == nil {
 			n.logLackOfSpare(&spare)
 		}
-		_ = retry.Sleep(n.ctx, period)
+		_ = retry.Sleep(n.ctx, beat.Next(period/8, period)) // ends together with the other timers of the process
 	}
 }
 
