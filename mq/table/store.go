@@ -304,12 +304,7 @@ func (s *store) publish(r *reader) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	// While the reader was loading, tombstones had to hide older values in unread partitions. Now they can go.
-	r.rows.snapshot().ascend("", func(kept row) bool {
-		if kept.onlyTombstones() {
-			r.rows.delete(kept.key)
-		}
-		return true
-	})
+	r.rows.deleteTombstones()
 	for w := range s.mu.watchers {
 		w.snapshotLocked(s.mu.reader.rows) // the old rows, from which the watcher gets the difference
 	}

@@ -56,6 +56,16 @@ func (all *rows) delete(key string) {
 	}
 }
 
+// deleteTombstones deletes the rows that have only tombstones. It takes no snapshot, after which the next update of
+// every key would have to search the tree.
+func (all *rows) deleteTombstones() {
+	for key, c := range all.index {
+		if c.onlyTombstones() {
+			all.delete(key)
+		}
+	}
+}
+
 // ascend calls visit for the rows from a key on, until it returns false.
 func (all *rows) ascend(from string, visit func(row) bool) {
 	all.tree.AscendGreaterOrEqual(&cell{row: row{key: from}}, func(c *cell) bool { return visit(c.row) })
