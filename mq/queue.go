@@ -219,9 +219,10 @@ type Queue struct {
 	// verdictsLost is set if a message was handled during the client's Shutdown, and no broker confirmed its verdict.
 	verdictsLost atomic.Bool
 
-	activeSends     atomic.Int32 // calls of Send, and those of SendIn whose transactions are open
-	topicRedeclarer redeclarer   // declares a topic again in the background
-	grantedTotal    atomic.Int64 // how many messages each receiver may hand out in all; Grant sets it
+	activeSends     atomic.Int32                // calls of Send, and open transactions that have called SendIn
+	lastCounted     atomic.Pointer[Transaction] // the last transaction that was counted in activeSends
+	topicRedeclarer redeclarer                  // declares a topic again in the background
+	grantedTotal    atomic.Int64                // how many messages each receiver may hand out in all; Grant sets it
 
 	mu struct {
 		sync.Mutex

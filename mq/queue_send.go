@@ -70,8 +70,7 @@ func (q *Queue) sendIn(tx *Transaction, messages []*Message, calls hookCalls) er
 	if q.producer.isClosed() {
 		return q.failed("send to", ErrClosed)
 	}
-	q.activeSends.Add(1)
-	context.AfterFunc(tx.ctx, func() { q.activeSends.Add(-1) }) // the records may be written as late as the commit
+	q.countAsActiveSend(tx)
 	records, err := q.recordsOf(tx.ctx, messages)
 	if err != nil {
 		return q.failed("send to", err)
@@ -83,6 +82,20 @@ func (q *Queue) sendIn(tx *Transaction, messages []*Message, calls hookCalls) er
 	}
 	const ofMessages = true // partition the records as Send does
 	return tx.send(records, ofMessages, calls)
+}
+
+// countAsActiveSend counts a transaction in activeSends until it ends, since its records may be written as late as the
+// commit. Consecutive calls for one transaction count once, or its end would start a goroutine for each job.
+func (q *Queue) countAsActiveSend(tx *Transaction) {
+	q.activeSends.Add(1)
+	if counted := q.lastCounted.Swap(tx) == tx; counted {
+		q.activeSends.Add(-1)
+		return
+	}
+	context.AfterFunc(tx.ctx, func() {
+		q.lastCounted.CompareAndSwap(tx, nil)
+		q.activeSends.Add(-1)
+	})
 }
 
 // txnDelayCheckTimeout is how long checkTxnDelaySupport waits for a broker.

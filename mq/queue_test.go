@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -508,6 +509,14 @@ func TestSendInCreatesADeletedTopic(t *testing.T) {
 			require.NoError(t, p.Transact(t.Ctx, func(tx *mq.Transaction) error { return q.SendIn(tx, m) }))
 			require.Equal(t, []string{string(m.Value) + "/1"}, t.Receive(q, 3*time.Second, nil))
 		}
+		require.Zero(t, q.ActiveSends())
+
+		require.NoError(t, p.Transact(t.Ctx, func(tx *mq.Transaction) error {
+			err := errors.Join(q.SendIn(tx, &mq.Message{}), q.SendIn(tx, &mq.Message{}))
+			require.Equal(t, 1, q.ActiveSends(), "a transaction counts once")
+			return err
+		}))
+		synctest.Wait()
 		require.Zero(t, q.ActiveSends())
 	})
 }
