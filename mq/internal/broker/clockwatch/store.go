@@ -15,13 +15,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// A clock is suspect while it may be slow, for example because it shows an earlier date than it has shown before. Data
-// that gets its timestamps from such a clock would expire too early once the clock is corrected.
-//
-// To remember such periods across restarts, the znode zklayout.ClocksPath has a slowclock.Record for each broker. From
-// its own record, a starting broker learns that its clock has gone back. From the other records it learns which
-// timestamps to distrust when it takes over partitions. Each broker changes only its own record, by a conditional
-// write.
+// The periods in which a clock was suspect (see package slowclock) must outlast a restart. So the znode
+// zklayout.ClocksPath has a slowclock.Record for each broker. From its own record, a starting broker learns that its
+// clock has gone back. From the other records it learns which timestamps to distrust when it takes over partitions.
+// Each broker changes only its own record, by a conditional write.
 //
 // A date is a reading of the wall clock. A record has the highest trusted date so far (Reached), and the periods of the
 // current suspicion (Open) and of earlier ones (Closed).
