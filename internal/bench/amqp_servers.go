@@ -74,7 +74,7 @@ func ourNodes(n int) amqpStarter {
 			_, err = ps.start(env.Command, "up", "-servers", "1", "-brokers", "1", "-zk-port", "0", "-kafka-port", "0",
 				"-data", filepath.Join(ps.dir, "up"), "-amqp", "127.0.0.1:0")
 		} else {
-			err = startNodes(ps, env.Command, "-amqp", "127.0.0.1:0")
+			err = startNodes(ps, env.Command, "node", "-amqp", "127.0.0.1:0")
 		}
 		// Wait for every node. The first node comes last, so that s.addr ends up as its address.
 		for i := n - 1; i >= 0 && err == nil; i-- {

@@ -65,6 +65,7 @@ type Env struct {
 	// those that it started, rather than of time: for a machine that others use.
 	// Times stay what they are.
 	PerCore bool
+	Details io.Writer // gets what a repetition has measured besides its figure; nil: nobody
 
 	mu     sync.Mutex
 	dirs   int
@@ -114,6 +115,12 @@ func (e *Env) Close() error {
 	}
 	e.close, e.shared = nil, nil
 	return errors.Join(errs...)
+}
+
+func (e *Env) detail(measured fmt.Stringer) {
+	if e.Details != nil {
+		fmt.Fprintln(e.Details, measured)
+	}
 }
 
 // stopwatch begins to measure and returns what tells the seconds since then.
@@ -273,5 +280,5 @@ func profile(dir, name string) (stop func()) {
 
 // Rows returns all rows.
 func Rows() []Row {
-	return slices.Concat(walRows(), zkRows(), mqRows(), kafkaRows(), queueRows(), manyQueueRows(), drainRows(), jobRows(), stateRows(), embeddedRows(), mqttRows(), amqpRows(), failoverRows())
+	return slices.Concat(walRows(), zkRows(), mqRows(), kafkaRows(), queueRows(), manyQueueRows(), drainRows(), jobRows(), replicaRows(), latencyRows(), stateRows(), embeddedRows(), mqttRows(), amqpRows(), failoverRows())
 }

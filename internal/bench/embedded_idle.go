@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"time"
@@ -59,10 +58,9 @@ func idleSubjects(count usageCounter) []Subject {
 }
 
 func (count usageCounter) startOurs(ctx context.Context, env *Env) (*Bench, error) {
-	program := filepath.Join(env.Dir, "idlebus")
-	build := exec.CommandContext(ctx, "go", "build", "-o", program, "github.com/vivarium-go/vivarium/internal/bench/cmd/idlebus")
-	if out, err := build.CombinedOutput(); err != nil {
-		return nil, fmt.Errorf("building idlebus: %w: %s", err, out)
+	program, err := env.build(ctx, "idlebus")
+	if err != nil {
+		return nil, err
 	}
 
 	ps, err := newProcesses(env)

@@ -48,7 +48,7 @@ func kafkaRows() []Row {
 }
 
 // withTopic creates the topic, and writes a record to each partition: then all followers fetch. On an error it closes k.
-func withTopic(ctx context.Context, k *kafka, rf int, fsync bool) (_ messageLog, err error) {
+func withTopic(ctx context.Context, k *kafka, partitions, rf int, fsync bool) (_ messageLog, err error) {
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, k.Close())
@@ -59,7 +59,7 @@ func withTopic(ctx context.Context, k *kafka, rf int, fsync bool) (_ messageLog,
 		return nil, err
 	}
 	defer c.Close()
-	spec := mq.TopicSpec{Name: mqTopic, Partitions: mqPartitions, Replicas: rf, Configs: map[string]string{
+	spec := mq.TopicSpec{Name: mqTopic, Partitions: partitions, Replicas: rf, Configs: map[string]string{
 		"flush.messages": strconv.FormatInt(math.MaxInt64, 10), "min.insync.replicas": strconv.Itoa(rf),
 	}}
 	if fsync {
@@ -73,7 +73,7 @@ func withTopic(ctx context.Context, k *kafka, rf int, fsync bool) (_ messageLog,
 		return nil, err
 	}
 	var first []*mq.Record
-	for i := range int32(mqPartitions) {
+	for i := range int32(partitions) {
 		first = append(first, &mq.Record{Topic: mqTopic, Partition: i})
 	}
 	if err := p.SendSync(ctx, first...); err != nil {

@@ -146,7 +146,7 @@ func (a *apacheKafka) warm(ctx context.Context, env *Env) error {
 }
 
 func (a *apacheKafka) topic(ctx context.Context, rf int, fsync bool) (messageLog, error) {
-	return withTopic(ctx, &kafka{seeds: a.seeds, brokers: a.nodes, stop: func() error { return a.deleteTopic(ctx) }}, rf, fsync)
+	return withTopic(ctx, &kafka{seeds: a.seeds, brokers: a.nodes, stop: func() error { return a.deleteTopic(ctx) }}, mqPartitions, rf, fsync)
 }
 
 // deleteTopic returns when the files have gone, so that the next subject does not pay for them.

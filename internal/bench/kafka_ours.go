@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 // commandOf says how the command vivarium runs three brokers.
 type commandOf struct {
 	rf          int
+	partitions  int  // 0: mqPartitions
 	disk, fsync bool // else memory, else the page cache
 	apart       bool // a process for each broker, on disk; else one for all
 	nodes       bool // likewise, and each process has a ZooKeeper server too
@@ -51,7 +53,7 @@ func startCommand(of commandOf) func(context.Context, *Env) (messageLog, error) 
 		if err := of.start(ctx, ps, env.Command, k); err != nil {
 			return nil, errors.Join(err, k.Close())
 		}
-		return withTopic(ctx, k, of.rf, of.fsync || !of.disk) // in memory topics stay as they are by default
+		return withTopic(ctx, k, cmp.Or(of.partitions, mqPartitions), of.rf, of.fsync || !of.disk) // in memory topics stay as they are by default
 	}
 }
 
@@ -65,7 +67,7 @@ func (of commandOf) start(ctx context.Context, ps *processes, command string, k 
 	case of.apart:
 		err = startApart(ctx, ps, command, k)
 	case of.nodes:
-		err = startNodes(ps, command)
+		err = startNodes(ps, command, "node")
 	default:
 		_, err = ps.start(command, args...)
 	}
@@ -83,8 +85,8 @@ func (of commandOf) start(ctx context.Context, ps *processes, command string, k 
 	return nil
 }
 
-// startNodes starts three processes of vivarium node.
-func startNodes(ps *processes, command string, flags ...string) error {
+// startNodes starts three processes of a command that takes the flags of vivarium node.
+func startNodes(ps *processes, command string, args ...string) error {
 	addrs, err := freePorts(9)
 	if err != nil {
 		return err
@@ -95,8 +97,8 @@ func startNodes(ps *processes, command string, flags ...string) error {
 	}
 	for id := 1; id <= 3; id++ {
 		data := filepath.Join(ps.dir, fmt.Sprint("node-", id))
-		args := append([]string{"node", "-id", fmt.Sprint(id), "-hosts", strings.Join(hosts, ","), "-data", data}, flags...)
-		if _, err := ps.start(command, args...); err != nil {
+		own := []string{"-id", fmt.Sprint(id), "-hosts", strings.Join(hosts, ","), "-data", data}
+		if _, err := ps.start(command, slices.Concat(args, own)...); err != nil {
 			return err
 		}
 	}

@@ -7,13 +7,9 @@ import (
 	"math"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
-
-	"golang.org/x/sync/errgroup"
-	"golang.org/x/sys/unix"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/maven"
 )
@@ -23,12 +19,10 @@ import (
 // Ceiling shows what the machine allows without any broker. env.Dur is the length of a measurement, and env.Warm that
 // of the unmeasured load that a JVM gets first.
 
-// The steady load is so many records a second of so many bytes. Apache's producer sends them in batches of batchBytes.
+// The steady load is so many records a second of so many bytes.
 const (
-	steadyRate    = 20_000
-	steadyBytes   = 1024
-	batchBytes    = 16 << 10
-	batchInterval = time.Second * batchBytes / (steadyRate * steadyBytes)
+	steadyRate  = 20_000
+	steadyBytes = 1024
 )
 
 // steadyRows put the steady load on three brokers, with Apache's ProducerPerformance.
@@ -44,7 +38,7 @@ func steadyRows() []Row {
 		relaxed, synced, kafka, kafkaSynced)
 	tail := messageRow("kafka/steady-p99", "the producer's p99 at 20,000 × 1 KiB a second, R3", "ms", producerP99,
 		relaxed, synced)
-	tail.Subjects = append(tail.Subjects, Subject{Name: "three files", Role: Ceiling, Start: threeSteadyFiles})
+	tail.Subjects = append(tail.Subjects, steadyLoad(1).subject(writerKind{"three synced files", Ceiling, startThreeFiles(fsync)}, p99))
 	cost.Lower = true // less is better
 	tail.Lower = true
 	return []Row{cost, tail}
@@ -64,12 +58,17 @@ func produceSteadily(ctx context.Context, env *Env, k *kafka, warm, dur time.Dur
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, ps.Close()) }()
+	// The tool would take a whole core to make random records.
+	records := filepath.Join(ps.dir, "records")
+	if err := os.WriteFile(records, []byte(strings.Repeat("x", steadyBytes)+"\n"), 0o600); err != nil {
+		return 0, err
+	}
 	measured := max(recordsIn(dur), 1)
 	// TieredStopAtLevel turns off the JVM's optimizing compiler, which would take a core from the brokers for as long
 	// as a run lasts.
 	p, err := ps.start("java", "-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", jars,
 		"org.apache.kafka.tools.ProducerPerformance", "--bootstrap-server", strings.Join(k.seeds, ","), "--topic", mqTopic,
-		"--throughput", strconv.Itoa(steadyRate), "--record-size", strconv.Itoa(steadyBytes),
+		"--throughput", strconv.Itoa(steadyRate), "--payload-file", records,
 		"--warmup-records", strconv.Itoa(recordsIn(warm)), "--num-records", strconv.Itoa(recordsIn(warm)+measured))
 	if err != nil {
 		return 0, err
@@ -132,58 +131,4 @@ func producerP99(_ context.Context, env *Env, l messageLog) (*Bench, error) {
 	return &Bench{Close: l.Close, Run: func(ctx context.Context) (float64, error) {
 		return produceSteadily(ctx, env, l.(*kafka), min(env.Dur, 5*time.Second), env.Dur)
 	}}, nil
-}
-
-// threeSteadyFiles appends the steady load to three files, and returns the 99th percentile of the milliseconds from
-// when a batch is due until all three have synced it.
-func threeSteadyFiles(_ context.Context, env *Env) (*Bench, error) {
-	dir, remove, err := env.TempDir()
-	return &Bench{Close: remove, Run: func(context.Context) (float64, error) {
-		var g errgroup.Group
-		var took [3][]time.Duration // the latencies, by file and batch
-		batches := int(env.Dur/batchInterval) + 1
-		data := payload(64 * batchBytes)
-		begin := time.Now()
-		for i := range took {
-			g.Go(func() (err error) {
-				took[i], err = appendSteadily(filepath.Join(dir, fmt.Sprint(i)), data, begin, batches)
-				return err
-			})
-		}
-		if err := g.Wait(); err != nil {
-			return 0, err
-		}
-		all := took[0]
-		for n := range all {
-			all[n] = max(all[n], took[1][n], took[2][n])
-		}
-		slices.Sort(all)
-		return micros(all[len(all)*99/100]) / 1e3, nil
-	}}, err
-}
-
-// appendSteadily appends batches to a new file, and returns their latencies. One write and one sync take all batches
-// that are due, or as many as data holds.
-func appendSteadily(path string, data []byte, begin time.Time, batches int) (latencies []time.Duration, _ error) {
-	f, err := os.Create(path)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-
-	dueAt := func(batch int) time.Time { return begin.Add(time.Duration(batch) * batchInterval) }
-	for written := 0; written < batches; {
-		<-time.After(time.Until(dueAt(written)))
-		due := min(int(time.Since(begin)/batchInterval)+1, batches)
-		n := min(due-written, len(data)/batchBytes)
-		_, err := f.Write(data[:n*batchBytes])
-		if err := errors.Join(err, unix.Fdatasync(int(f.Fd()))); err != nil {
-			return nil, err
-		}
-		for i := range n {
-			latencies = append(latencies, time.Since(dueAt(written+i)))
-		}
-		written += n
-	}
-	return latencies, nil
 }

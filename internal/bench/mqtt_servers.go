@@ -91,12 +91,9 @@ func startGateway(ctx context.Context, env *Env, s *mqttServer) (err error) {
 // startNullMQTT returns the starter of cmd/mqttnull, which it builds at its first use.
 func startNullMQTT(args ...string) mqttStarter {
 	return func(ctx context.Context, env *Env, s *mqttServer) (err error) {
-		program := filepath.Join(env.Dir, "mqttnull")
-		if _, err := os.Stat(program); err != nil {
-			build := exec.CommandContext(ctx, "go", "build", "-o", program, "github.com/vivarium-go/vivarium/internal/bench/cmd/mqttnull")
-			if out, err := build.CombinedOutput(); err != nil {
-				return fmt.Errorf("building the null server: %w: %s", err, out)
-			}
+		program, err := env.build(ctx, "mqttnull")
+		if err != nil {
+			return err
 		}
 
 		s.null = true

@@ -29,6 +29,19 @@ type processes struct {
 	all    []*process
 }
 
+// build builds a command of this module, once in a run, and returns its path.
+func (e *Env) build(ctx context.Context, name string) (string, error) {
+	program := filepath.Join(e.Dir, name)
+	if _, err := os.Stat(program); err == nil {
+		return program, nil
+	}
+	build := exec.CommandContext(ctx, "go", "build", "-o", program, "github.com/vivarium-go/vivarium/internal/bench/cmd/"+name)
+	if out, err := build.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("building %s: %w: %s", name, err, out)
+	}
+	return program, nil
+}
+
 func newProcesses(env *Env) (*processes, error) {
 	dir, remove, err := env.TempDir()
 	return &processes{dir: dir, remove: remove}, err
@@ -56,11 +69,15 @@ func (ps *processes) start(name string, args ...string) (*process, error) {
 	return p, nil
 }
 
-// Close kills the servers and removes their files.
-func (ps *processes) Close() error {
+func (ps *processes) kill() {
 	for _, p := range ps.all {
 		_ = p.cmd.Process.Kill() // it may have ended
 	}
+}
+
+// Close kills the servers and removes their files.
+func (ps *processes) Close() error {
+	ps.kill()
 	for _, p := range ps.all {
 		<-p.ended
 	}

@@ -67,6 +67,7 @@ func run() error {
 	opt := bench.Options{Reps: *reps, ProfileDir: *profiles, QuietCores: *quiet, Timeout: time.Minute + 10*(*dur) + 3*(*warm)}
 	if *verbose {
 		opt.Progress = os.Stderr
+		env.Details = os.Stderr
 	}
 	return table(ctx, os.Stdout, which, who, *list, env, opt)
 }
