@@ -144,7 +144,9 @@ func RecoverTopics(ctx context.Context, dir string) (DataDirRepair, error) {
 }
 
 // ErrNotServing is wrapped by the error of Health while a broker runs but cannot serve every request.
-var ErrNotServing = broker.ErrNotServing
+var ErrNotServing = errNotServing
+
+var errNotServing = broker.ErrNotServing // a name here keeps the internal package out of go doc
 
 // Health returns nil while the broker serves clients fully. Otherwise it returns ErrClosed, or ErrNotServing if the
 // broker is shutting down, is cut off from the ensemble or from other brokers, has lost a listener, has a disk that is

@@ -80,7 +80,9 @@ func (c NodeConfig) internal() node.Config {
 }
 
 // ErrNodeRemoved is the error of a node that Client.RemoveNode has taken out of its cluster.
-var ErrNodeRemoved = node.ErrRemoved
+var ErrNodeRemoved = errNodeRemoved
+
+var errNodeRemoved = node.ErrRemoved // a name here keeps the internal package out of go doc
 
 // Node is a ZooKeeper server and a broker that share a process and a data directory. If one of them ends, the whole
 // node ends. All methods are safe for concurrent use.

@@ -53,7 +53,15 @@ const (
 
 // ErrClosed is returned by every call on a client, a server or an ensemble that
 // has been closed.
-var ErrClosed = server.ErrClosed
+var ErrClosed = errClosed
+
+// The internal server returns these errors. With a name here, go doc shows no package that users cannot import.
+var (
+	errClosed       = server.ErrClosed
+	errServerClosed = server.ErrServerClosed
+	errNoState      = server.ErrNoState
+	errNotServing   = server.ErrNotServing
+)
 
 // ErrTooLarge is returned for a request above ClientConfig.RequestBytesMax,
 // which is not sent, and for a reply above ReplyBytesMax, which is skipped. Our

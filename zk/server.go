@@ -13,18 +13,20 @@ import (
 )
 
 // Version is the version that a server reports to ZooKeeper's tools, which infer from it what behaviour to expect.
-const Version = report.Version
+const Version = reportedVersion
+
+const reportedVersion = report.Version // a name here keeps the internal package out of go doc
 
 // ErrServerClosed is the error of a server after Close or Shutdown. It matches ErrClosed.
-var ErrServerClosed = server.ErrServerClosed
+var ErrServerClosed = errServerClosed
 
 // ErrNoState is returned by StartServer for an empty data directory when Config.Bootstrap is not set and no other
 // configured server has a vote. No peer could supply the state, and if the server has lost its disk, the ensemble may
 // have grown meanwhile.
-var ErrNoState = server.ErrNoState
+var ErrNoState = errNoState
 
 // ErrNotServing is wrapped by Health's error while a server runs but cannot serve all requests.
-var ErrNotServing = server.ErrNotServing
+var ErrNotServing = errNotServing
 
 // Server is one member of an ensemble, created by StartServer. Its methods are safe for concurrent use.
 type Server struct{ server serverImpl }

@@ -263,6 +263,55 @@ func TestOnlyWireDecodes(t *testing.T) {
 
 var unfinished = regexp.MustCompile(`\b(TODO|FIXME|XXX)\b`)
 
+// go doc prints the value of an exported constant or variable. It should name no package that users cannot import.
+func TestExportedValuesNameNoInternalPackage(t *testing.T) {
+	planted := parse(t, token.NewFileSet(), "mq/planted.go", `package mq
+import "`+module+`/mq/internal/protocol/kerr"
+var ErrClosed, errOther = kerr.ErrClosed, kerr.ErrClosed`)
+	require.Len(t, internalNamesInValues(planted), 1)
+
+	for _, s := range sources(t) {
+		if !s.test && !strings.Contains(s.path, "internal/") && s.ast.Name.Name != "main" {
+			report(t, internalNamesInValues(s))
+		}
+	}
+}
+
+func internalNamesInValues(s *source) (faults []string) {
+	for _, value := range exportedValues(s.ast) {
+		for n := range ast.Preorder(value) {
+			for _, imported := range s.ast.Imports {
+				from := strings.Trim(imported.Path.Value, `"`)
+				if name := selected(n, path.Base(from)); name != "" && strings.Contains(from, "/internal/") {
+					faults = append(faults, s.at(n)+": go doc shows "+path.Base(from)+"."+name)
+				}
+			}
+		}
+	}
+	return faults
+}
+
+func exportedValues(file *ast.File) (values []ast.Expr) {
+	for _, decl := range file.Decls {
+		group, ok := decl.(*ast.GenDecl)
+		if !ok {
+			continue
+		}
+		for _, spec := range group.Specs {
+			declared, ok := spec.(*ast.ValueSpec)
+			if !ok {
+				continue
+			}
+			for i, value := range declared.Values {
+				if declared.Names[i].IsExported() {
+					values = append(values, value)
+				}
+			}
+		}
+	}
+	return values
+}
+
 func TestNothingUnfinished(t *testing.T) {
 	for _, s := range sources(t) {
 		if s.dir == "internal/tidy" {

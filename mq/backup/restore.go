@@ -22,7 +22,9 @@ import (
 )
 
 // ErrDamaged is wrapped by the error about a stream that is damaged, cut off, or no backup that this release knows.
-var ErrDamaged = backupfile.ErrDamaged
+var ErrDamaged = errDamaged
+
+var errDamaged = backupfile.ErrDamaged // a name here keeps the internal package out of go doc
 
 // Info describes a backup.
 type Info struct {

@@ -23,7 +23,9 @@ const AnyRequest kmsg.Key = -1
 
 // Relay is the type of the requests that carry an mq.Relay's subscriptions, messages and replies. One request may carry
 // several of them.
-const Relay kmsg.Key = relay.Key
+const Relay kmsg.Key = relayKey
+
+const relayKey = relay.Key // a name here keeps the internal package out of go doc
 
 // keyName returns the name of a request type.
 func keyName(key kmsg.Key) string {
