@@ -212,24 +212,45 @@ func (l *Lease) lockMillisLeft() int64 { return millisUp(max(l.lockDuration-l.lo
 
 func millisUp(micros int64) int64 { return (micros + millisecond - 1) / millisecond }
 
-// tick expires, releases or renews a session's lock when that is due.
-func (l *Lease) tick() {
-	r := l.member.r
-	if r.now >= l.chargedUntil {
-		l.endCharge()
-	}
+// chore is what the passing of time demands of a lease.
+type chore uint8
 
+const (
+	nothingDue chore = iota
+	expiryDue
+	backoffOver
+	waitedTooLong // for a handler
+	renewalDue
+)
+
+func (l *Lease) due() chore {
+	r := l.member.r
 	switch {
 	case l.aboutToExpire():
-		l.expire()
+		return expiryDue
 	case l.state == backingOff && r.now >= l.backoff.until:
-		l.settle(release(share.Remark{Untouched: l.backoff.untouched}))
+		return backoffOver
 	case l.state == fetched && r.cfg.OnVivarium && l.lockAge() >= min(l.lockDuration/3, fetchedWaitMax):
 		// Stuck handlers must not keep the message from other receivers forever. It is not given back to Apache Kafka,
 		// which would count that as a delivery.
-		r.handlersStalled = true
-		l.giveBack()
+		return waitedTooLong
 	case !l.renewing && l.keptAlive() && l.lockAge() >= l.renewPeriod():
+		return renewalDue
+	}
+	return nothingDue
+}
+
+// tick expires, releases or renews a session's lock when that is due.
+func (l *Lease) tick() {
+	switch l.due() {
+	case expiryDue:
+		l.expire()
+	case backoffOver:
+		l.settle(release(share.Remark{Untouched: l.backoff.untouched}))
+	case waitedTooLong:
+		l.member.r.handlersStalled = true
+		l.giveBack()
+	case renewalDue:
 		l.renew(share.Remark{})
 	}
 }

@@ -199,8 +199,8 @@ func (r *Receiver) HasIdleHandler() bool { return r.idleHandlers > 0 }
 func (r *Receiver) Running() iter.Seq[*Lease] {
 	return func(yield func(*Lease) bool) {
 		for s := range r.Sessions() {
-			for _, l := range s.sortedLeases() {
-				if l.HandedOut() && l.keptAlive() && !yield(l) {
+			for _, l := range s.sortedLeases(func(l *Lease) bool { return l.HandedOut() && l.keptAlive() }) {
+				if !yield(l) {
 					return
 				}
 			}

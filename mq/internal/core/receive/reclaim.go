@@ -44,10 +44,8 @@ type lockFilter func(share.Part, share.Lock) bool
 
 // orphanUnsent takes the selected leases and unsent verdicts from the session. Those that cannot be reclaimed are lost.
 func (s *Session) orphanUnsent(selected lockFilter, cause error) {
-	for _, l := range s.sortedLeases() {
-		if selected(l.Part, l.Lock) {
-			s.orphanLease(l)
-		}
+	for _, l := range s.sortedLeases(func(l *Lease) bool { return selected(l.Part, l.Lock) }) {
+		s.orphanLease(l)
 	}
 	s.verdicts = s.orphanVerdicts(s.verdicts, selected, cause)
 }

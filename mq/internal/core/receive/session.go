@@ -1,7 +1,6 @@
 package receive
 
 import (
-	"maps"
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
@@ -88,9 +87,16 @@ func (s *Session) isAssigned(part share.Part) bool {
 
 func (s *Session) partitionsChanged() bool { return !slices.Equal(s.assigned, s.partitionsAtBroker) }
 
-// sortedLeases returns a list that the caller may range over while leases end.
-func (s *Session) sortedLeases() []*Lease {
-	return slices.SortedFunc(maps.Values(s.leases), func(a, b *Lease) int { return a.compare(b.Key) })
+// sortedLeases returns the selected leases, in a list that the caller may range over while leases end. It sorts only
+// those, because a gateway's session holds thousands, of which a tick concerns few.
+func (s *Session) sortedLeases(selected func(*Lease) bool) (list []*Lease) {
+	for _, l := range s.leases {
+		if selected(l) {
+			list = append(list, l)
+		}
+	}
+	slices.SortFunc(list, func(a, b *Lease) int { return a.compare(b.Key) })
+	return list
 }
 
 func (s *Session) removeLease(l *Lease) {
@@ -112,7 +118,12 @@ func (s *Session) idle() bool {
 
 func (s *Session) tick() {
 	s.followLeaders()
-	for _, l := range s.sortedLeases() {
+	for _, l := range s.leases {
+		if s.r.now >= l.chargedUntil {
+			l.endCharge()
+		}
+	}
+	for _, l := range s.sortedLeases(func(l *Lease) bool { return l.due() != nothingDue }) {
 		l.tick()
 	}
 	s.releaseSurplus()

@@ -128,7 +128,7 @@ func (l *Lease) mustBackOff(o *Outcome) bool {
 // releaseAll queues a release for each lease that a closing session still holds.
 func (s *Session) releaseAll() {
 	ending := s.r.ending
-	for _, l := range s.sortedLeases() {
+	for _, l := range s.sortedLeases(func(*Lease) bool { return true }) {
 		var remark share.Remark
 		switch l.state {
 		case fetched:
