@@ -123,7 +123,7 @@ func (f *Flusher) Stats() FlusherStats {
 	process.Unlock()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return FlusherStats{OpenFiles: open, Workers: f.mu.workers + f.mu.newLogWorkers, Idle: f.mu.idle}
+	return FlusherStats{OpenFiles: open, Workers: f.mu.workers + f.mu.newLogs.workers + f.mu.long.workers, Idle: f.mu.idle}
 }
 
 func (h *segFile) link(ring *segFile) {

@@ -2,13 +2,18 @@ package wal
 
 import "sync"
 
-// flusherParallelism is the default parallelism of a Flusher.
-const flusherParallelism = 4
+const (
+	// flusherParallelism is the default parallelism of a Flusher.
+	flusherParallelism = 4
+	// longFlushesMax bounds the flushes at a time that store a manifest or write back megabytes. Evenly loaded logs
+	// need those together, and many at once would fill the disk's queue ahead of the short flushes (R32).
+	longFlushesMax = 4
+)
 
 // Flusher syncs logs in the background with bounded parallelism, and bounds their open files. One Flusher can serve all
 // logs of a data directory. It starts goroutines only when there is work, and is safe for concurrent use.
 type Flusher struct {
-	parallelism int
+	parallelism int // of the common queue
 	files       fileCache
 	wg          sync.WaitGroup
 
@@ -19,14 +24,19 @@ type Flusher struct {
 		workers int
 		idle    int // workers that wait, and that enqueue has not woken
 		closed  bool
-		// newLogs holds the logs that await their first flush. Separate workers serve them.
-		newLogs                         logQueue
-		newLogWorkers, newLogWorkersMax int
+		newLogs lane // the logs that await their first flush
+		long    lane // those whose next flush has much to do
 		// durable holds the parent directories known to be durable, so that each new log need not sync all its
 		// ancestors again.
 		durable map[durableDir]bool
 		warned  map[string]bool // warnings that have been logged
 	}
+}
+
+// lane is a queue apart from the common one. Its workers end when it is empty.
+type lane struct {
+	queue               logQueue
+	workers, workersMax int
 }
 
 // warnOnce logs a warning unless a log of the same Flusher has already logged it.
@@ -42,12 +52,17 @@ func (l *Log) warnOnce(text string, args ...any) {
 }
 
 // NewFlusher returns a Flusher that syncs at most parallelism logs at the same time. The default, for 0, is 4.
+// From 8 on, four of these are set apart for rolls and for the syncs that nobody has asked for, which get no others.
 // Close the Flusher after its logs.
 func NewFlusher(parallelism int) *Flusher {
 	if parallelism <= 0 {
 		parallelism = flusherParallelism
 	}
 	f := &Flusher{parallelism: parallelism}
+	if parallelism >= 2*longFlushesMax {
+		f.parallelism -= longFlushesMax
+		f.mu.long.workersMax = longFlushesMax
+	}
 	f.mu.work.L = &f.mu.Mutex
 	f.mu.durable = map[durableDir]bool{}
 	f.mu.warned = map[string]bool{}
@@ -60,7 +75,7 @@ func NewFlusher(parallelism int) *Flusher {
 func (f *Flusher) SetNewLogsMax(n int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.mu.newLogWorkersMax = n
+	f.mu.newLogs.workersMax = n
 }
 
 // enqueue queues a log for a worker, and returns false if the Flusher is closed. The caller holds the log's mutex.
@@ -71,11 +86,11 @@ func (f *Flusher) enqueue(l *Log) bool {
 		return false
 	}
 
-	if !l.hasManifest && f.mu.newLogWorkersMax > 0 { // a new log: its first flush writes the manifest
-		f.mu.newLogs.push(l)
-		if f.mu.newLogWorkers < f.mu.newLogWorkersMax {
-			f.mu.newLogWorkers++
-			f.wg.Go(f.serveNewLogs)
+	if own := f.laneLocked(l); own != nil {
+		own.queue.push(l)
+		if own.workers < own.workersMax {
+			own.workers++
+			f.wg.Go(func() { f.serve(own) })
 		}
 		return true
 	}
@@ -90,6 +105,17 @@ func (f *Flusher) enqueue(l *Log) bool {
 		f.wg.Go(f.run)
 	}
 	return true
+}
+
+// laneLocked returns the lane for a log's next flush, or nil for the common queue. The caller holds both mutexes.
+func (f *Flusher) laneLocked(l *Log) *lane {
+	switch {
+	case !l.hasManifest && f.mu.newLogs.workersMax > 0: // a new log: its first flush writes the manifest
+		return &f.mu.newLogs
+	case (l.manifestDirty || l.syncCallbacks.empty()) && f.mu.long.workersMax > 0:
+		return &f.mu.long
+	}
+	return nil
 }
 
 func (f *Flusher) run() {
@@ -110,16 +136,16 @@ func (f *Flusher) run() {
 	}
 }
 
-// serveNewLogs serves new logs until none waits.
-func (f *Flusher) serveNewLogs() {
+// serve flushes the logs of a lane until none waits.
+func (f *Flusher) serve(own *lane) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for l := f.mu.newLogs.pop(); l != nil; l = f.mu.newLogs.pop() {
+	for l := own.queue.pop(); l != nil; l = own.queue.pop() {
 		f.mu.Unlock()
 		l.runScheduledFlush()
 		f.mu.Lock()
 	}
-	f.mu.newLogWorkers--
+	own.workers--
 }
 
 // logQueue is a queue of logs, linked by Log.flusherNext.

@@ -109,8 +109,7 @@ type file struct {
 func (f *file) WriteAt(p []byte, off int64) (int, error) {
 	defer f.fs.coalescer.noteChange()
 	if !f.isNew {
-		// A write to an existing file is a log's normal append. A few workers sync all logs, and must not wait for
-		// other syncs to gather.
+		// A write to an existing file is a log's normal append. Its sync must not wait for other syncs to gather.
 		f.syncsAlone.Store(true)
 	}
 	return f.osFile.WriteAt(p, off)

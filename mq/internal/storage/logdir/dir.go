@@ -30,8 +30,9 @@ import (
 )
 
 // parallelSyncs is how many of a directory's logs are synced at once. A cloud volume takes milliseconds for a sync, but
-// serves many together. With few, a record would wait for the syncs of all other busy partitions.
-const parallelSyncs = 64
+// serves many together. With few, a record would wait for the syncs of all other busy partitions. The Flusher sets
+// four apart for rolls and background syncs.
+const parallelSyncs = 64 + 4
 
 // Names in a broker's data directory.
 const (
@@ -207,7 +208,7 @@ func (d *Dir) prepare(cfg *Config, newID zklayout.ID) (err error) {
 		return err
 	}
 
-	d.flusher = wal.NewFlusher(parallelSyncs)
+	d.flusher = wal.NewFlusher(min(parallelSyncs, descriptors.Burst())) // a file stays open during its sync
 	if !vfs.InMemory(plain) {
 		if err := d.makeTopicsDir(); err != nil {
 			return err
