@@ -16,6 +16,7 @@ import (
 	"os"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/storage/writeback"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -49,6 +50,7 @@ type Finder struct {
 	fsys    vfs.FS
 	name    string
 	file    vfs.File // nil until a bucket overflows
+	writer  *writeback.Writer
 	size    int64
 	hasher  Hasher
 	records uint64
@@ -100,10 +102,11 @@ func (f *Finder) overflow(b *bucket) error {
 			return err
 		}
 		f.file = file
-		_ = f.fsys.Remove(f.name) // Close tries again, for a system that cannot remove an open file
+		f.writer = writeback.NewWriter(file) // the system would write the file back in one burst
+		_ = f.fsys.Remove(f.name)            // Close tries again, for a system that cannot remove an open file
 	}
 
-	if _, err := f.file.WriteAt(b.rest, f.size); err != nil {
+	if _, err := f.writer.WriteAt(b.rest, f.size); err != nil {
 		return err
 	}
 	b.blocks = append(b.blocks, block{f.size, crc32.ChecksumIEEE(b.rest)})

@@ -8,6 +8,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/storage/writeback"
+	"github.com/vivarium-go/vivarium/internal/testtools/unsynced"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -49,4 +51,14 @@ func TestFind(t *testing.T) {
 	require.NoError(t, err)
 	_, err = f.Find(from, free)
 	require.ErrorIs(t, err, ErrChanged)
+}
+
+func TestFileSyncsAsItGoes(t *testing.T) {
+	disk := unsynced.NewDisk()
+	f := NewFinder(disk.FS, "keys")
+	defer f.Close()
+	for range 100_000 {
+		require.NoError(t, f.Add([]byte("one bucket")))
+	}
+	disk.RequireAtMost(t, writeback.StepBytes)
 }
