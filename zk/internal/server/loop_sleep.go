@@ -21,7 +21,10 @@ import (
 const (
 	// sleepsInSyncLimit is the least number of sleeps that fit into SyncLimit. A sleeping leader pings once per sleep.
 	sleepsInSyncLimit = 5
-	shortSleepMax     = beat.QuietPeriod / 2
+	// sleepsInLease is the same for the session timeouts of this server's clients. A sleeping server neither repeats a
+	// touch nor notices that a lease is overdue.
+	sleepsInLease = 10
+	shortSleepMax = beat.QuietPeriod / 2
 )
 
 // sleepTicks returns the length of an ordinary, short sleep in ticks. If it is below 2, the server never sleeps.
@@ -70,8 +73,14 @@ func (s *loop) timersStretched() bool { return s.pace.Idle() }
 // follows another sleep. Sleeps end at multiples of their period, so that all parts of a process wake together.
 func (s *loop) sleepLength(now time.Duration, hasSlept bool) time.Duration {
 	period := time.Duration(s.sleepTicks()) * s.tick
-	if hasSlept && now >= s.shortSleepsUntil && s.maySleepLong() {
+	switch {
+	case now < s.shortSleepsUntil:
+		period = min(period, beat.IdlePeriod)
+	case hasSlept && s.maySleepLong():
 		period = beat.QuietPeriod
+	default:
+		forLeases := (s.leases.shortestTimeout / sleepsInLease).Truncate(beat.IdlePeriod)
+		period = min(period, max(forLeases, beat.IdlePeriod))
 	}
 	length := beat.Next(s.tick/2, period) // to the next multiple of period that is over half a tick away
 	if s.lead != nil {                    // this server is an established leader
@@ -111,8 +120,8 @@ func (s *loop) idleFor(d time.Duration) bool {
 	return !ok || deadline > s.sessionMillis()+(d+s.cfg.TickTime).Milliseconds()
 }
 
-// shortSleepTime is how long a server does without long sleeps after it has woken late. A sleep of 1 s that ends late
-// counts as only 100 ms. On a machine whose timers are always late, sessions would otherwise last ten times too long.
+// shortSleepTime is how long a server sleeps for 100 ms at most after it has woken late. A longer sleep that ends late
+// counts as only 100 ms. On a machine whose timers are always late, sessions would otherwise last far too long.
 const shortSleepTime = time.Minute
 
 // countSleptTicks advances the clocks by the part of a sleep that has passed.

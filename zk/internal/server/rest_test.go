@@ -81,6 +81,11 @@ func TestServersWithALongSyncLimitSleepLonger(t *testing.T) {
 		require.InDelta(t, 100, after-before, 20)
 		require.EqualValues(t, old, leader)
 
+		defer f.connectFor(old%3+1, time.Second).Close()
+		time.Sleep(10 * time.Second)
+		last, _ := status()
+		require.GreaterOrEqual(t, last-after, 90, "a short session spans ten sleeps")
+
 		f.memory.Isolate(fmt.Sprintf("zk-%d", old), "zk-1", "zk-2", "zk-3")
 		time.Sleep(syncLimit*tickTime + tickTime)
 		_, leader = status()
