@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/zk/internal/logentry"
 	"github.com/vivarium-go/vivarium/zk/internal/peer"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
@@ -51,7 +52,7 @@ type Checker struct {
 	digests         []digestAt // indexed by zxid modulo Kept; grows on demand
 	poll            poll
 	unanswered      map[zab.ServerID]digestAt // peers' polls about zxids that are not applied yet; may be nil
-	disputeLoggedAt time.Duration
+	disputeLog      loglimit.Throttle
 	waitingLearners []waitingLearner // oldest first
 }
 
@@ -143,8 +144,7 @@ func (c *Checker) dispute(own digestAt, other uint64) {
 		return
 	}
 	c.host.Mismatches.Add(1)
-	if now := time.Since(c.host.Started); c.disputeLoggedAt == 0 || now-c.disputeLoggedAt > time.Second {
-		c.disputeLoggedAt = now
+	if c.disputeLog.Due() {
 		c.host.Log.Error("trees differ", "zxid", own.zxid, "digest", fmt.Sprintf("%016x", own.digest), "other", fmt.Sprintf("%016x", other))
 	}
 	c.openPoll(own, forDispute)
