@@ -19,6 +19,8 @@ const (
 	snapshotZnodeBytes = 256
 	// writesBetweenSnapshots makes each server save a snapshot about every four seconds of the load.
 	writesBetweenSnapshots = 2000
+	// afterSnapshot is left out of both subjects, since the server then removes older files.
+	afterSnapshot = 200 * time.Millisecond
 )
 
 // snapshotRow measures 500 writes a second to three processes of vivarium zk. Its two subjects run the same load, and
@@ -54,9 +56,14 @@ func (l openLoad) besideSnapshots(during bool) func(context.Context, *Env) (*Ben
 			return nil, errors.Join(err, w.close())
 		}
 
+		var savingAt time.Time // when a snapshot was last seen unfinished
 		counts := func() bool {
 			unfinished, _ := filepath.Glob(filepath.Join(ps.dir, "zk-?", "vivarium", "snapshot.*.tmp")) // the pattern is valid
-			return during == (len(unfinished) > 0)
+			if len(unfinished) > 0 {
+				savingAt = time.Now()
+				return during
+			}
+			return !during && time.Since(savingAt) > afterSnapshot
 		}
 		return &Bench{Close: w.close, Run: func(ctx context.Context) (float64, error) {
 			var took latencies

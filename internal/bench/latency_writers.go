@@ -41,20 +41,28 @@ func startOurWriter(partitions int, fsync bool, partitioner kgo.Partitioner) fun
 	}
 }
 
+// startJetStreamWriter starts three servers, and connects to the stream's leader, as franz-go does to a partition's.
 func startJetStreamWriter(ctx context.Context, env *Env) (_ *writer, err error) {
 	ps, err := newProcesses(env)
 	if err != nil {
 		return nil, err
 	}
+	servers := &service{processes: ps}
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, ps.Close())
+			err = errors.Join(err, servers.Close())
 		}
 	}()
 	if err := startNATSReplicas(ctx, env, ps, "-events"); err != nil {
 		return nil, err
 	}
-	address, err := ps.all[0].awaitOutput(ctx, `(?m)^ready nats=(\S+)\s`)
+	if err := servers.dial(ctx); err != nil {
+		return nil, err
+	}
+	if err := await(ctx, servers.findLeader); err != nil {
+		return nil, err
+	}
+	address, err := ps.all[servers.leader].awaitOutput(ctx, `(?m)^ready nats=(\S+)\s`)
 	if err != nil {
 		return nil, err
 	}
@@ -77,7 +85,7 @@ func startJetStreamWriter(ctx context.Context, env *Env) (_ *writer, err error) 
 		},
 		close: func() error {
 			conn.Close()
-			return ps.Close()
+			return servers.Close()
 		},
 	}, nil
 }

@@ -24,6 +24,7 @@ func replicaRows() []Row {
 		ours     = serviceKind{"vivarium", Ours, startOurReplicas}
 		unsynced = serviceKind{"JetStream not synced", Peer, startJetStreamReplicas()}
 		synced   = serviceKind{"JetStream synced", Peer, startJetStreamReplicas("-sync")}
+		retrying = serviceKind{"JetStream not synced", Peer, startJetStreamReplicas("-patience", "250ms")}
 	)
 	row := func(name, title, unit string, work serviceWork, kinds ...serviceKind) Row {
 		r := Row{Name: "replicas/" + name, Title: title, Unit: unit, Lower: unit != "jobs/s", Durs: idleDurs}
@@ -36,7 +37,7 @@ func replicaRows() []Row {
 		row("senders-1", "jobs on three replicas from one sender", "jobs/s", (*service).rateOfOneSender, ours, unsynced, synced),
 		row("senders-64", "jobs on three replicas from 64 senders", "jobs/s", (*service).rateOf64Senders, ours, unsynced, synced),
 		row("send-p99", "the Send of one of 64 senders, p99", "ms", (*service).sendP99, ours, unsynced, synced),
-		row("kill", "the slowest Send through a kill of the leader", "ms", (*service).pauseAfterKill, ours, unsynced),
+		row("kill", "the slowest Send through a kill of the leader", "ms", (*service).pauseAfterKill, ours, retrying),
 		row("idle", "an idle replica: processor time", "ms/s", (*service).idleProcessorTime, ours, unsynced),
 	}
 }
@@ -120,6 +121,16 @@ func startNATSReplicas(ctx context.Context, env *Env, ps *processes, flags ...st
 
 // connect connects to the replicas, sends the first jobs, and finds the leader.
 func (s *service) connect(ctx context.Context) error {
+	if err := s.dial(ctx); err != nil {
+		return err
+	}
+	if _, err := s.sendFromAll(ctx, 3, 100*time.Millisecond); err != nil {
+		return err
+	}
+	return await(ctx, s.findLeader)
+}
+
+func (s *service) dial(ctx context.Context) error {
 	for _, p := range s.all {
 		address, err := p.awaitOutput(ctx, `(?m)^ready rpc=(\S+)\s`)
 		if err != nil {
@@ -131,11 +142,7 @@ func (s *service) connect(ctx context.Context) error {
 		}
 		s.replicas = append(s.replicas, client)
 	}
-
-	if _, err := s.sendFromAll(ctx, 3, 100*time.Millisecond); err != nil {
-		return err
-	}
-	return await(ctx, s.findLeader)
+	return nil
 }
 
 func (s *service) findLeader() error {

@@ -28,6 +28,7 @@ var (
 	dir       = flag.String("data", "", "the data directory")
 	synced    = flag.Bool("sync", false, "sync each message")
 	events    = flag.Bool("events", false, "keep the messages and handle none; the default is a work queue")
+	patience  = flag.Duration("patience", 10*time.Second, "how long a sender waits before it sends its job again")
 	cert      = flag.String("cert", "", "a file with a key and a certificate, for TLS between the servers")
 	authority = flag.String("ca", "", "the certificate of that certificate's authority")
 )
@@ -55,7 +56,7 @@ func run(ctx context.Context) error {
 	if *events {
 		cfg.Retention = jetstream.LimitsPolicy
 	}
-	err = insist(ctx, func(ctx context.Context) error {
+	err = insist(ctx, time.Second, func(ctx context.Context) error {
 		_, err := js.CreateStream(ctx, cfg)
 		return err
 	})
@@ -112,7 +113,7 @@ func clusterOptions(own *url.URL) (server.ClusterOpts, error) {
 
 func handleJobs(ctx context.Context, js jetstream.JetStream, handled *atomic.Int64) error {
 	var consumer jetstream.Consumer
-	err := insist(ctx, func(ctx context.Context) (err error) {
+	err := insist(ctx, time.Second, func(ctx context.Context) (err error) {
 		consumer, err = js.CreateConsumer(ctx, replica.Name, jetstream.ConsumerConfig{Durable: replica.Name})
 		return err
 	})
@@ -134,10 +135,10 @@ func handleJobs(ctx context.Context, js jetstream.JetStream, handled *atomic.Int
 }
 
 // insist calls try until it succeeds, for a minute at most. JetStream drops requests while it has no leader, so each
-// try has a short timeout.
-func insist(ctx context.Context, try func(context.Context) error) error {
+// try has a timeout.
+func insist(ctx context.Context, timeout time.Duration, try func(context.Context) error) error {
 	for end := time.Now().Add(time.Minute); ; {
-		tryCtx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
+		tryCtx, cancel := context.WithTimeout(ctx, timeout)
 		err := try(tryCtx)
 		cancel()
 		if err == nil || time.Now().After(end) {
@@ -155,7 +156,7 @@ type queue struct {
 }
 
 func (q queue) Send(ctx context.Context, job []byte) error {
-	return insist(ctx, func(ctx context.Context) error {
+	return insist(ctx, *patience, func(ctx context.Context) error {
 		_, err := q.js.Publish(ctx, replica.Name, job)
 		return err
 	})
