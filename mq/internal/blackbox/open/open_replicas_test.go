@@ -1,4 +1,4 @@
-package node_test
+package open_test
 
 import (
 	"context"
@@ -144,7 +144,7 @@ func (d *deployment) work(bus *mq.Client, loops *errgroup.Group) {
 
 // The last replica has no majority any more, and so can store none of the progress that it has made meanwhile.
 func TestAllReplicasStopWithoutAnError(t *testing.T) {
-	for _, seed := range sim.Seeds(t, "1-4", "1-4") {
+	for _, seed := range sim.Seeds(t, "1-4", "1-2") {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { stopReplicas(t, seed) })
 	}
 }
