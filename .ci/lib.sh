@@ -13,6 +13,9 @@ export GOROOT GOTOOLCHAIN=local GOFLAGS="${GOFLAGS:-} -trimpath"
 # Compiling is much of a run from an empty cache. No debugger reads these builds, and the compiler may use more memory.
 GOFLAGS+=" -gcflags=all=-dwarf=false -ldflags=-w '-toolexec=env GOGC=400'"
 
+# By default, tests that repeat a path for each seed, byte or crash try only a sample.
+export VIVARIUM_WHOLE_SWEEPS=1
+
 # main [PART...] runs the parts, all by default, and prints a summary. It fails if one of them failed.
 main() {
   local part status=0

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -111,7 +112,7 @@ func TestBitFlips(t *testing.T) {
 	switch {
 	case *full:
 		segmentBytes = 24 << 10
-	case testing.Short():
+	case sim.Sampled():
 		segmentBytes = 1 << 10
 	}
 	for _, clean := range []bool{true, false} {

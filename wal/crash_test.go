@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -38,8 +39,7 @@ func crashEverywhere(t *testing.T, names vfs.NameSync) {
 	c := crasher{mem: mem, exhaustive: 6, random: 4, every: 1, rng: rand.New(rand.NewPCG(1, 1))}
 	if *full {
 		c.exhaustive, c.random = 12, 64
-	}
-	if testing.Short() {
+	} else if sim.Sampled() {
 		c.every = 4
 	}
 	c.m = newModel(vfs.Inject(mem, c.hook))
@@ -101,6 +101,8 @@ func killedThenCrash(t *testing.T, names vfs.NameSync) {
 	step := 8
 	if *full {
 		c.exhaustive, c.every, step = 4, 3, 1
+	} else if sim.Sampled() {
+		step = 29
 	}
 	kills := 0
 	for n := 0; ; n += step {
@@ -131,7 +133,7 @@ func killedThenCrash(t *testing.T, names vfs.NameSync) {
 		require.NoError(t, err, "killed at operation %d", n)
 	}
 	t.Logf("killed %d times, then %d crash points, %d states, %d of them checked", kills, c.points, c.states, c.checked)
-	require.Greater(t, c.checked, 500)
+	require.Greater(t, c.checked, 4000/max(step, 8))
 }
 
 func dump(t *testing.T, disk *vfs.Mem) {
@@ -173,7 +175,7 @@ func errorWalks(t *testing.T, names vfs.NameSync) {
 			noWait(t)
 			rng := rand.New(rand.NewPCG(2, 2))
 			poisoned, n, step := 0, 0, 1
-			if testing.Short() {
+			if sim.Sampled() && !*full {
 				step = 3
 			}
 			for ; ; n += step {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -106,7 +107,7 @@ func TestTornAtEveryByte(t *testing.T) {
 // (R14). Run with the counts of open files of an injected file system.
 func TestManyLogs(t *testing.T) {
 	n := 1500
-	if testing.Short() {
+	if sim.Sampled() {
 		n = 700
 	}
 	var open, most atomic.Int64
@@ -210,7 +211,7 @@ func TestReadersWhileRecycling(t *testing.T) {
 	}
 	rng := rand.New(rand.NewPCG(5, 5))
 	lives := 4000
-	if testing.Short() {
+	if sim.Sampled() {
 		lives = 400
 	}
 	for life := range lives {

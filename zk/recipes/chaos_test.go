@@ -44,7 +44,7 @@ const (
 func TestChaos(t *testing.T) {
 	sum := make(map[string]int)
 	seeds, duration := sim.Seeds(t, "1-2", "1"), chaosTime
-	if testing.Short() {
+	if sim.Sampled() {
 		duration = chaosTime / 3
 	}
 	for _, seed := range seeds {

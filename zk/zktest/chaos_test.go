@@ -31,7 +31,7 @@ const (
 // Seeds choose the faults; goroutines still race, so a seed is no replay.
 func TestChaos(t *testing.T) {
 	var total tallies
-	for _, seed := range sim.Seeds(t, "1-2", "1-2") {
+	for _, seed := range sim.Seeds(t, "1-2", "1") {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { total.add(chaos(t, seed)) })
 		})

@@ -149,6 +149,7 @@ func TestAMQPAndSTOMPFlags(t *testing.T) {
 
 // On nodes that are closed as security.md says, clients log in as the brokers' users and have their rights.
 func TestAMQPOnSecuredNodes(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("takes several seconds")
 	}

@@ -149,6 +149,7 @@ func TestMQTTFlags(t *testing.T) {
 // Closed nodes with gateways start one after another. Devices log in by certificate. When the first node has gone, its
 // device finds its session at another, and no application can read the gateways' znodes.
 func TestMQTTOnSecuredNodes(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("takes several seconds")
 	}

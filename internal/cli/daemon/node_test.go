@@ -54,6 +54,7 @@ func TestMetricsFlag(t *testing.T) {
 // Under load one node becomes three, the first is killed and comes back, and the second is killed and replaced by an
 // empty one.
 func TestNodeProcesses(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("takes several seconds")
 	}

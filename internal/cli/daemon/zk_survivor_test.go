@@ -20,6 +20,7 @@ import (
 // Two of three servers have lost their disks for good. The third logs what to do, and after that the three form an
 // ensemble with its data.
 func TestSurvivor(t *testing.T) {
+	t.Parallel()
 	files := writeEnsemble(t, 3)
 	servers := make([]*process, 3)
 	start := func() {

@@ -210,6 +210,7 @@ func TestServerAlone(t *testing.T) {
 // A taken AdminServer port is fatal to a standalone server, but not to a member of an ensemble. A new member is not
 // advised to bootstrap another ensemble.
 func TestAdminPortTaken(t *testing.T) {
+	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer l.Close()

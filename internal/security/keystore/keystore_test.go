@@ -13,6 +13,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
 const testPassword = "changeit"
@@ -129,7 +131,7 @@ func TestRefused(t *testing.T) {
 func TestDamaged(t *testing.T) {
 	for _, c := range stores {
 		step := 61 // key derivation is slow
-		if !testing.Short() && slices.Contains([]string{"java.jks", "java_trust.jks", "openssl1.p12", "openssl3.p12"}, c.file) {
+		if !sim.Sampled() && slices.Contains([]string{"java.jks", "java_trust.jks", "openssl1.p12", "openssl3.p12"}, c.file) {
 			step = 1
 		}
 		data := load(t, c.file)

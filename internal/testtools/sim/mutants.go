@@ -134,8 +134,10 @@ func (m Mutants) find(t *testing.T, binary string) string {
 	var out []byte
 	fails := func(tests string, flags ...string) bool {
 		flags = append(flags, "-test.failfast", "-test.timeout=10m", "-test.run=^("+tests+")$")
+		cmd := exec.CommandContext(t.Context(), binary, append(flags, m.Args...)...)
+		cmd.Env = append(os.Environ(), wholeSweeps+"=1")
 		var err error
-		out, err = exec.CommandContext(t.Context(), binary, append(flags, m.Args...)...).CombinedOutput()
+		out, err = cmd.CombinedOutput()
 		return err != nil
 	}
 

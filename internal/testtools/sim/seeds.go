@@ -10,16 +10,16 @@ import (
 
 var seedsFlag = flag.String("seeds", "", "the seeds of randomized tests, first-last or one alone, instead of each test's few")
 
-// Seeds returns the seeds that a randomized test runs: those of the flag -seeds, or else the range usual, or under
-// -short the range short. A range is "first-last" or one seed.
-func Seeds(t testing.TB, usual, short string) []uint64 {
+// Seeds returns the seeds that a randomized test runs: those of the flag -seeds, or else the range whole, or the range
+// sample if sweeps are [Sampled]. A range is "first-last" or one seed.
+func Seeds(t testing.TB, whole, sample string) []uint64 {
 	t.Helper()
-	spec := usual
+	spec := whole
 	switch {
 	case *seedsFlag != "":
 		spec = *seedsFlag
-	case testing.Short():
-		spec = short
+	case Sampled():
+		spec = sample
 	}
 	first, last, err := ParseSeeds(spec)
 	if err != nil {

@@ -28,7 +28,7 @@ import (
 // new. No acknowledged write is lost, nobody is served from an empty tree, and in the end all
 // serve the same.
 func TestBeginningsInChaos(t *testing.T) {
-	for _, seed := range sim.Seeds(t, "1-8", "1-8") {
+	for _, seed := range sim.Seeds(t, "1-8", "1-3") {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			cryptotest.SetGlobalRandom(t, seed)
 			synctest.Test(t, func(t *testing.T) { newBeginning(t, seed).run() })

@@ -12,13 +12,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/datadir"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
-var beginEvery = flag.Int64("begin-every", 4, "TestPowerFailsWhileAnEnsembleBegins has power fail at one in so many operations")
+var beginEvery = flag.Int64("begin-every", 4, "TestPowerFailsWhileAnEnsembleBegins has power fail at one in so many operations of a whole sweep")
 
 // Power fails at an operation of any disk while an ensemble begins, grows or takes over an
 // import, and comes back for all. It goes on from there by itself, with all that its first
@@ -50,7 +51,11 @@ func TestPowerFailsWhileAnEnsembleBegins(t *testing.T) {
 		}, -1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			for at, all := int64(1), false; !all; at += *beginEvery {
+			step := *beginEvery
+			if sim.Sampled() {
+				step = 4*step + 1
+			}
+			for at, all := int64(1), false; !all; at += step {
 				synctest.Test(t, func(t *testing.T) { all = powerFails(t, at, test.servers, test.before, test.kept) })
 				require.False(t, t.Failed(), "at operation %d", at)
 			}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/internal/ensemble"
@@ -96,7 +97,7 @@ func TestSnapshotCutAtEachByte(t *testing.T) {
 		}
 		time.Sleep(5 * time.Second)
 		cuts, step := 0, int64(1)
-		if testing.Short() {
+		if sim.Sampled() {
 			step = 13
 		}
 		for cut := int64(0); ; cut += step {

@@ -104,7 +104,7 @@ type pinned struct {
 // snapshots taken at any time, published or not, and encoded later. Recovery is Z17 and Z18: a snapshot and the
 // transactions above it make the live tree.
 func TestModel(t *testing.T) {
-	for _, seed := range sim.Seeds(t, "0-59", "0-59") {
+	for _, seed := range sim.Seeds(t, "0-59", "0-19") {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { runModel(t, seed) })
 	}
 }

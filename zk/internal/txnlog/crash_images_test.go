@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
@@ -24,7 +25,7 @@ func TestCrashImages(t *testing.T) {
 
 func crashImages(t *testing.T, names vfs.NameSync) {
 	options := vfs.CrashOptions{ExhaustiveMax: 12, Random: 40, Rand: rand.New(rand.NewPCG(1, 3))}
-	if testing.Short() {
+	if sim.Sampled() {
 		options = vfs.CrashOptions{ExhaustiveMax: 3, Random: 1, Rand: options.Rand}
 	}
 	images := 0

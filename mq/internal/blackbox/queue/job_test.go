@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
@@ -64,6 +65,9 @@ func TestJobQueueRecoversFromAnOutage(t *testing.T) {
 		client, log := harness.OpenBus(ctx, t, "mem:")
 		q := harness.JobQueueWith(ctx, t, client, "mail")
 		jobs := make([]*mq.Message, 50_000)
+		if sim.Sampled() {
+			jobs = jobs[:5000]
+		}
 		for i := range jobs {
 			jobs[i] = &mq.Message{}
 		}

@@ -22,7 +22,7 @@ import (
 // Brokers lose power or are cut off, and responders come and go. Each stored request gets a reply from each of two
 // queues, and no reply to another request.
 func TestRequestsInChaos(t *testing.T) {
-	for _, seed := range sim.Seeds(t, "0-1", "0-1") {
+	for _, seed := range sim.Seeds(t, "0-1", "0") {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			harness.InBubble(t, 20*time.Minute, func(ctx context.Context, t *testing.T) { requestsInChaos(ctx, t, seed+1) })
 		})

@@ -76,7 +76,7 @@ func pipelineLoad(ctx context.Context, t *testing.T, client *mq.Client) (check f
 
 // Under load every broker is restarted, has its replicas moved between its directories, and is replaced by a new one.
 func TestAdministrationUnderLoad(t *testing.T) {
-	for _, seed := range sim.Seeds(t, "0-2", "0-2") {
+	for _, seed := range sim.Seeds(t, "0-2", "0") {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			cfg := mq.ClusterConfig{Servers: 1, Seed: seed + 1, Broker: mq.Config{ExtraDataDirs: []string{"b"}, OffsetsTopicNumPartitions: 1, TxnTopicNumPartitions: 1}}
 			harness.WithClient(t, cfg, func(ctx context.Context, t *testing.T, c *mq.Cluster, client *mq.Client) {

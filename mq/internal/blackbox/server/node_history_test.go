@@ -26,7 +26,7 @@ import (
 // what each volume has acknowledged. Nodes that serve together must have one history, and all its jobs. The volumes of
 // refused nodes must still have theirs, which the test finds out by following the error's cure.
 func TestServiceThroughRollBacks(t *testing.T) {
-	for _, seed := range sim.Seeds(t, "1-2", "1-6") {
+	for _, seed := range sim.Seeds(t, "1-6", "1-2") {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			withService(t, seed, func(s *service) {
 				if s.choose.IntN(4) > 0 {

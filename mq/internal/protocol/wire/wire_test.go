@@ -12,6 +12,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
 // encoder is what all of kmsg's messages have in common.
@@ -273,7 +275,7 @@ func TestBombs(t *testing.T) {
 		last := version+1 == s.layout.flexibleFrom || i+2 >= len(all) || all[i+2].layout != s.layout
 		for _, name := range append(arrays(s.layout.fields.Get()), "") {
 			for _, x := range []bomb{{n: 50}, {n: 9000}, {n: 5000, chars: 1}, {n: 3000, chars: 9}, {n: 500, tags: 1}, {n: 1, tags: 500}} {
-				if x.n != 50 && !last {
+				if x.n != 50 && (!last || (sim.Sampled() && i%4 != 0)) {
 					continue // versions between differ too little
 				}
 				x.version, x.flexible, x.array = version, version >= s.layout.flexibleFrom, name

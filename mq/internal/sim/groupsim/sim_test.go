@@ -18,7 +18,7 @@ const (
 // TestSim runs seeds: a group under faults, then healed, then deleted; see package sim for the flag -seeds.
 func TestSim(t *testing.T) {
 	seeds := "1-100"
-	if testing.Short() {
+	if sim.Sampled() {
 		seeds = "1-15"
 	}
 	sim.Batch{

@@ -21,7 +21,7 @@ const (
 // TestSim runs seeds; see package sim for the flag -seeds.
 func TestSim(t *testing.T) {
 	seeds := "1-40"
-	if testing.Short() {
+	if sim.Sampled() {
 		seeds = "1-10"
 	}
 	sim.Batch{

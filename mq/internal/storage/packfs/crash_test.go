@@ -210,7 +210,7 @@ func TestCrashEverywhere(t *testing.T) {
 		}
 		s.run(vfs.Inject(disk, func(op vfs.Op) error {
 			s.promise(func() {
-				if !op.Changes() || (testing.Short() && rng.IntN(8) > 0) {
+				if !op.Changes() || (sim.Sampled() && rng.IntN(8) > 0) {
 					return
 				}
 				promised := maps.Clone(s.promised)
@@ -232,7 +232,7 @@ func TestCrashEverywhere(t *testing.T) {
 // Each disk operation fails once, permanently or for lack of free space.
 func TestErrorWalk(t *testing.T) {
 	step := int64(1)
-	if testing.Short() {
+	if sim.Sampled() {
 		step = 7
 	}
 	for _, fault := range []error{syscall.EIO, syscall.ENOSPC} {

@@ -255,7 +255,7 @@ type compactedHistory struct {
 // One history again: go test ./mq/internal/storage/partition -run TestCompactionHistories -seeds N
 func TestCompactionHistories(t *testing.T) {
 	marks := map[string]int{}
-	seeds := sim.Seeds(t, "1-40", "1-40")
+	seeds := sim.Seeds(t, "1-40", "1-15")
 	for _, seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			h := &compactedHistory{

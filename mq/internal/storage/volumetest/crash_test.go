@@ -124,6 +124,9 @@ func outagesOfALife(t *testing.T, model vfs.NameSync, machines, stride int, seed
 // All machines lose power at once, during the first start, the first records or the stop.
 func TestPowerFailsInTheFirstRun(t *testing.T) {
 	for machines, stride := range map[int]int{1: 10, 3: 60} {
+		if sim.Sampled() {
+			stride *= 3
+		}
 		for name, model := range models {
 			for _, seed := range sim.Seeds(t, "0", "0") {
 				t.Run(fmt.Sprint(machines, "/", name, "/", seed), func(t *testing.T) {
