@@ -130,7 +130,7 @@ func (q *Queue) Messages(ctx context.Context) iter.Seq2[*Message, error] {
 func (r *receiver) yieldMessages(yield func(*Message, error) bool) bool {
 	var previous *lease
 	for {
-		l, err := r.next(previous)
+		l, err := r.next(previous, r.now())
 		previous = l
 		switch {
 		case err != nil:
@@ -338,8 +338,7 @@ func (r *receiver) watchStop() {
 
 // next waits for a message, for ErrNoMessage, or for the error about one that was left unsettled. It returns nil, nil
 // after a stop. previous is the message that the caller has just finished, or nil.
-func (r *receiver) next(previous *lease) (*lease, error) {
-	now := r.now()
+func (r *receiver) next(previous *lease, now int64) (*lease, error) {
 	r.lock()
 	defer r.unlock()
 	defer r.core.EndEmptyCheck()

@@ -25,6 +25,10 @@ type workers struct {
 	abandoned int           // guarded by receiver.mu
 }
 
+// timeOfVerdict leaves the core's time as the last verdict has set it, since the core ignores an earlier one. Another
+// reading of the clock would add a twentieth to the cost of a short job.
+const timeOfVerdict = 0
+
 // run handles messages until the receiver stops, or until another goroutine has taken this one's place.
 func (w *workers) run() {
 	r := w.r
@@ -36,7 +40,8 @@ func (w *workers) run() {
 	}()
 	// handlers.run marks this goroutine, so that the queue can tell when one of its handlers calls it.
 	r.q.handlers.run(func() {
-		for l, _ := r.next(nil); l != nil; l, _ = r.next(l) { // next counts l as done, and waits; nil after a stop
+		// next counts l as done, and waits. It returns nil after a stop.
+		for l, _ := r.next(nil, r.now()); l != nil; l, _ = r.next(l, timeOfVerdict) {
 			if r.q.cfg.HandlerTimeout == 0 {
 				l.settleAsync(w.call(l))
 				continue
