@@ -64,7 +64,7 @@
 // zk.Config.DataDir advises and the command vivarium does. The one client of the
 // rows over TCP spends a third of its time on each member.
 //
-// The rows kafka/ are explained in internal/bench/README.md.
+// The rows kafka/, latency/ and replicas/ are explained in internal/bench/README.md.
 //
 // In the rows mqtt/ each server is a process, started anew for each repetition: Mosquitto without persistence, and the
 // gateway with one broker and one ZooKeeper server in memory. The same clients drive both, in version 3.1.1, with clean

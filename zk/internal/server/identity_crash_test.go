@@ -19,7 +19,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
-var beginEvery = flag.Int64("begin-every", 4, "TestPowerFailsWhileAnEnsembleBegins has power fail at one in so many operations of a whole sweep")
+var beginEvery = flag.Int64("begin-every", 0, "TestPowerFailsWhileAnEnsembleBegins has power fail at one in so many operations; 0: 4, or 17 in a sample")
 
 // Power fails at an operation of any disk while an ensemble begins, grows or takes over an
 // import, and comes back for all. It goes on from there by itself, with all that its first
@@ -51,9 +51,11 @@ func TestPowerFailsWhileAnEnsembleBegins(t *testing.T) {
 		}, -1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			step := *beginEvery
-			if sim.Sampled() {
-				step = 4*step + 1
+			step := int64(4)
+			if *beginEvery > 0 {
+				step = *beginEvery
+			} else if sim.Sampled() {
+				step = 17
 			}
 			for at, all := int64(1), false; !all; at += step {
 				synctest.Test(t, func(t *testing.T) { all = powerFails(t, at, test.servers, test.before, test.kept) })

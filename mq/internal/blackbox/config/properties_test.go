@@ -110,8 +110,8 @@ func TestCleanerThatIsOff(t *testing.T) {
 	}
 }
 
-// stranger starts one more broker, on a new disk.
-func stranger(ctx context.Context, cluster *mqtest.Cluster, id int32, chroot string, properties map[string]string) (*mq.Broker, error) {
+// startOutsider starts one more broker, on a new disk.
+func startOutsider(ctx context.Context, cluster *mqtest.Cluster, id int32, chroot string, properties map[string]string) (*mq.Broker, error) {
 	ensemble := cluster.Ensemble().ClientConfig()
 	ensemble.Chroot = chroot
 	return mq.StartBroker(ctx, mq.Config{BrokerID: id, Zookeeper: ensemble, Network: cluster.Network, Listeners: []mq.Listener{{Address: "other:0"}}, Properties: properties})
@@ -122,7 +122,7 @@ func TestBrokerInTheWrongPlace(t *testing.T) {
 	withProperties(t, nil, func(t *testing.T, cluster *mqtest.Cluster, client *mq.Client) {
 		before, err := client.DescribeTopic(t.Context(), "t")
 		require.NoError(t, err)
-		_, err = stranger(t.Context(), cluster, 1, "", nil)
+		_, err = startOutsider(t.Context(), cluster, 1, "", nil)
 		require.ErrorContains(t, err, "broker 1 is registered already")
 		after, err := client.DescribeTopic(t.Context(), "t")
 		require.NoError(t, err)
@@ -135,7 +135,7 @@ func TestBrokerInTheWrongPlace(t *testing.T) {
 		_, err = z.Create(t.Context(), "/apache/brokers/ids/5", []byte(`{"version":4,"endpoints":["PLAINTEXT://a:9092"],"listener_security_protocol_map":{"PLAINTEXT":"PLAINTEXT"}}`), zk.Ephemeral)
 		require.NoError(t, err)
 		for range 2 {
-			_, err = stranger(t.Context(), cluster, 1, "/apache", nil)
+			_, err = startOutsider(t.Context(), cluster, 1, "/apache", nil)
 			require.ErrorContains(t, err, "a cluster of Apache Kafka")
 		}
 	})
@@ -160,7 +160,7 @@ func registerOldBroker(t *testing.T, cluster *mqtest.Cluster) *zk.Client {
 func TestBrokerRefusesALiveBrokerThatIsTooOld(t *testing.T) {
 	withProperties(t, nil, func(t *testing.T, cluster *mqtest.Cluster, _ *mq.Client) {
 		z := registerOldBroker(t, cluster)
-		_, err := stranger(t.Context(), cluster, 3, "", nil)
+		_, err := startOutsider(t.Context(), cluster, 3, "", nil)
 		require.ErrorContains(t, err, "broker 7 "+release.ErrTooOld.Error()+": "+release.Cure)
 		require.NotContains(t, err.Error(), "unless it is dead")
 
@@ -172,7 +172,7 @@ func TestBrokerRefusesALiveBrokerThatIsTooOld(t *testing.T) {
 func TestBrokerWaitsOutADeadBrokerThatIsTooOld(t *testing.T) {
 	withProperties(t, nil, func(t *testing.T, cluster *mqtest.Cluster, client *mq.Client) {
 		registerOldBroker(t, cluster).Abandon()
-		b, err := stranger(t.Context(), cluster, 3, "", nil)
+		b, err := startOutsider(t.Context(), cluster, 3, "", nil)
 		require.NoError(t, err)
 		defer b.Close()
 
@@ -185,7 +185,7 @@ func TestBrokerWaitsOutADeadBrokerThatIsTooOld(t *testing.T) {
 func TestBrokersWithoutIDs(t *testing.T) {
 	withProperties(t, nil, func(t *testing.T, cluster *mqtest.Cluster, _ *mq.Client) {
 		for want := range int32(2) {
-			b, err := stranger(t.Context(), cluster, -1, "", map[string]string{"reserved.broker.max.id": "50"})
+			b, err := startOutsider(t.Context(), cluster, -1, "", map[string]string{"reserved.broker.max.id": "50"})
 			require.NoError(t, err)
 			require.NoError(t, b.Close())
 			require.Equal(t, 51+want, b.ID())
@@ -194,12 +194,12 @@ func TestBrokersWithoutIDs(t *testing.T) {
 			nodeID string
 			want   int32
 		}{{"53", 53}, {"-1", 54}} { // 53 is not generated a second time
-			b, err := stranger(t.Context(), cluster, -1, "", map[string]string{"reserved.broker.max.id": "50", "node.id": c.nodeID})
+			b, err := startOutsider(t.Context(), cluster, -1, "", map[string]string{"reserved.broker.max.id": "50", "node.id": c.nodeID})
 			require.NoError(t, err)
 			require.NoError(t, b.Close())
 			require.Equal(t, c.want, b.ID())
 		}
-		_, err := stranger(t.Context(), cluster, -1, "", map[string]string{"broker.id.generation.enable": "false"})
+		_, err := startOutsider(t.Context(), cluster, -1, "", map[string]string{"broker.id.generation.enable": "false"})
 		require.ErrorContains(t, err, "broker.id is not set")
 	})
 }
