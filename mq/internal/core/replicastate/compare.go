@@ -76,6 +76,7 @@ func (r *Replica) noteReport(req FetchRequest) kerr.Code {
 // reviewTrust takes the next step of a replica that does not lead. If its log is known to lack committed records, it
 // leaves the ISR, unless it is the last member. Otherwise it decides a comparison that awaits no more reports.
 func (r *Replica) reviewTrust() {
+	r.forgetReportsOfDamagedLogs()
 	if r.role.Kind == Leader || r.role.Kind == Failed || !r.stateWrites.idle() {
 		return
 	}
@@ -88,6 +89,21 @@ func (r *Replica) reviewTrust() {
 	case comparing && !slices.ContainsFunc(r.members, r.awaited):
 		r.decide()
 	}
+}
+
+// forgetReportsOfDamagedLogs discards the report of a replica that may have quarantined its files since. The comparison
+// would otherwise give the partition to an empty log.
+func (r *Replica) forgetReportsOfDamagedLogs() {
+	for i := range r.members {
+		if m := &r.members[i]; r.mayAwaitRepair(m.broker) && !slices.Contains(r.state.ISR, m.broker) {
+			m.reported = false
+		}
+	}
+}
+
+// mayAwaitRepair reports whether a replica has Damaged files, and is free to begin their repair.
+func (r *Replica) mayAwaitRepair(broker int32) bool {
+	return r.state.Pending == "" && slices.Contains(r.state.Damaged, broker)
 }
 
 // knownCommitted returns the offset up to which an unverified replica knows that records were committed. It is 0 for a
@@ -103,8 +119,7 @@ func (r *Replica) knownCommitted() int64 {
 func (r *Replica) awaited(m member) bool {
 	// Two kinds of replica will not fetch: an Offline one, whose data directory has failed, and one that awaits the
 	// repair of Damaged files. The latter does fetch while Pending is set, since its log may be the best.
-	mayAwaitRepair := r.state.Pending == "" && slices.Contains(r.state.Damaged, m.broker)
-	if m.reported || slices.Contains(r.state.Offline, m.broker) || mayAwaitRepair {
+	if m.reported || slices.Contains(r.state.Offline, m.broker) || r.mayAwaitRepair(m.broker) {
 		return false
 	}
 

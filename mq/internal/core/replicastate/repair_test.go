@@ -67,3 +67,21 @@ func TestComparisonDoesNotWaitForADamagedReplica(t *testing.T) {
 	hear(r, 2, Position{1, 10}, 0)
 	require.Equal(t, Overrule, commit(t, r).Reason)
 }
+
+// Broker 3 reports the longest log, and then finds it damaged and quarantines it. Its report may also arrive late.
+func TestComparisonDoesNotYieldToAQuarantinedLog(t *testing.T) {
+	for _, late := range []bool{false, true} {
+		r := restarted(1, 1, 10, 10)
+		r.SetState(state(1, 5, 1), 1)
+		hear(r, 3, Position{1, 11}, 0)
+		r.SetState(listing(state(1, 5, 1), 3), 2)
+		if late {
+			hear(r, 3, Position{1, 11}, 0)
+		}
+		hear(r, 2, Position{1, 10}, 0)
+
+		w := commit(t, r)
+		require.Equal(t, []int32{1}, w.State.ISR)
+		require.Equal(t, []int32{3}, w.State.Overruled)
+	}
+}
