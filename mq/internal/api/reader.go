@@ -396,11 +396,12 @@ func overlaps(earlier, later kmsg.Key) bool {
 
 // pipelined reports whether an API is part of the steady work of producers and consumers. Such a request either takes
 // its place in a log or a group before the next one is read, or its sender needs the response to go on.
+// InitProducerID is neither: if its sender gives up and sends another, the first would fence the second.
 func pipelined(key kmsg.Key) bool {
 	switch key {
 	case kmsg.Produce, kmsg.Fetch, kmsg.Metadata, kmsg.FindCoordinator,
 		kmsg.JoinGroup, kmsg.SyncGroup, kmsg.Heartbeat, kmsg.LeaveGroup, kmsg.ConsumerGroupHeartbeat, kmsg.OffsetCommit,
-		kmsg.InitProducerID, kmsg.AddPartitionsToTxn, kmsg.AddOffsetsToTxn, kmsg.TxnOffsetCommit, kmsg.EndTxn, kmsg.WriteTxnMarkers,
+		kmsg.AddPartitionsToTxn, kmsg.AddOffsetsToTxn, kmsg.TxnOffsetCommit, kmsg.EndTxn, kmsg.WriteTxnMarkers,
 		kmsg.ShareGroupHeartbeat, kmsg.ShareFetch, kmsg.ShareAcknowledge, kmsg.WriteShareGroupState, keyRelay:
 		return true
 	}

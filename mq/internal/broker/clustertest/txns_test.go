@@ -257,3 +257,28 @@ func TestTransactions(t *testing.T) {
 		})
 	}
 }
+
+// A producer that gives up waiting for InitProducerID sends another. An earlier request must not fence a later one.
+func TestInitProducerIDsTakeEffectInOrder(t *testing.T) {
+	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
+		r := newRawClient(ctx, t, startTestCluster(ctx, t, localcluster.Config{}))
+		defer r.close()
+		x := r.newTxnProducer("x", false, time.Minute)
+		conn := r.conns[r.txnCoordinator(x.id)]
+
+		req := kmsg.NewPtrInitProducerIDRequest()
+		req.SetVersion(4)
+		req.TransactionalID = &x.id
+		req.TransactionTimeoutMillis = 60_000
+		var sent []int32
+		for range 20 {
+			require.NoError(t, conn.Send(req))
+			sent = append(sent, conn.LastSent())
+		}
+		for i, correlationID := range sent {
+			resp, err := conn.Receive(req, correlationID)
+			require.NoError(t, err)
+			require.EqualValues(t, int(x.p.epoch)+i+1, resp.(*kmsg.InitProducerIDResponse).ProducerEpoch)
+		}
+	})
+}
