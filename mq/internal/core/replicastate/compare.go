@@ -66,6 +66,7 @@ func (r *Replica) noteReport(req FetchRequest) kerr.Code {
 	}
 	m := r.member(req.Replica)
 	m.reported = true
+	m.reportedWhilePending = r.state.Pending != ""
 	m.incarnation = req.Incarnation
 	m.log = Position{req.LastEpoch, req.Offset}
 	m.start = req.LogStart
@@ -76,7 +77,6 @@ func (r *Replica) noteReport(req FetchRequest) kerr.Code {
 // reviewTrust takes the next step of a replica that does not lead. If its log is known to lack committed records, it
 // leaves the ISR, unless it is the last member. Otherwise it decides a comparison that awaits no more reports.
 func (r *Replica) reviewTrust() {
-	r.forgetReportsOfDamagedLogs()
 	if r.role.Kind == Leader || r.role.Kind == Failed || !r.stateWrites.idle() {
 		return
 	}
@@ -89,21 +89,6 @@ func (r *Replica) reviewTrust() {
 	case comparing && !slices.ContainsFunc(r.members, r.awaited):
 		r.decide()
 	}
-}
-
-// forgetReportsOfDamagedLogs discards the report of a replica that may have quarantined its files since. The comparison
-// would otherwise give the partition to an empty log.
-func (r *Replica) forgetReportsOfDamagedLogs() {
-	for i := range r.members {
-		if m := &r.members[i]; r.mayAwaitRepair(m.broker) && !slices.Contains(r.state.ISR, m.broker) {
-			m.reported = false
-		}
-	}
-}
-
-// mayAwaitRepair reports whether a replica has Damaged files, and is free to begin their repair.
-func (r *Replica) mayAwaitRepair(broker int32) bool {
-	return r.state.Pending == "" && slices.Contains(r.state.Damaged, broker)
 }
 
 // knownCommitted returns the offset up to which an unverified replica knows that records were committed. It is 0 for a
@@ -119,7 +104,8 @@ func (r *Replica) knownCommitted() int64 {
 func (r *Replica) awaited(m member) bool {
 	// Two kinds of replica will not fetch: an Offline one, whose data directory has failed, and one that awaits the
 	// repair of Damaged files. The latter does fetch while Pending is set, since its log may be the best.
-	if m.reported || slices.Contains(r.state.Offline, m.broker) || r.mayAwaitRepair(m.broker) {
+	mayAwaitRepair := r.state.Pending == "" && slices.Contains(r.state.Damaged, m.broker)
+	if m.reported || slices.Contains(r.state.Offline, m.broker) || mayAwaitRepair {
 		return false
 	}
 
@@ -279,7 +265,14 @@ const joinRetryTicks = 10
 
 // mayJoin reports whether another replica may be proposed for the ISR. After ZooKeeper has refused such a write, the
 // replica's broker must have registered anew, which gives it a new incarnation, or joinRetryTicks must have passed.
+//
+// A Damaged replica may have quarantined the log that it has reported. No repair begins while the state is Pending, so
+// only a report from that time will do.
 func (r *Replica) mayJoin(c candidate) bool {
+	logIsKept := r.state.Pending != "" && c.member.reportedWhilePending
+	if slices.Contains(r.state.Damaged, c.broker) && !logIsKept {
+		return false
+	}
 	return c.member.refusedIncarnation != c.member.incarnation || r.now-c.member.refusedAt >= joinRetryTicks
 }
 

@@ -18,19 +18,20 @@ import (
 
 // member is another replica of the partition, as the leader sees it.
 type member struct {
-	broker             int32
-	incarnation        int64    // grows with each registration of the broker; the newest that fetched, or -1
-	end                int64    // its fetch offset in this leader epoch; -1: it has not fetched yet
-	start              int64    // its log start offset at that fetch
-	caughtUpAt         int      // it has everything that the leader had at this tick
-	fetchedAt          int      // tick of its last fetch in this leader epoch
-	fetchNumber        int64    // of that fetch; see Replica.Fetches
-	goal               int64    // a log end offset of the leader that it is catching up to
-	goalAt             int      // tick at which the leader's log ended there
-	refusedIncarnation int64    // incarnation that ZooKeeper refused for the ISR; -1: none
-	refusedAt          int      // tick of that refusal
-	reported           bool     // it has fetched during the comparison of logs
-	log                Position // as of that fetch
+	broker               int32
+	incarnation          int64    // grows with each registration of the broker; the newest that fetched, or -1
+	end                  int64    // its fetch offset in this leader epoch; -1: it has not fetched yet
+	start                int64    // its log start offset at that fetch
+	caughtUpAt           int      // it has everything that the leader had at this tick
+	fetchedAt            int      // tick of its last fetch in this leader epoch
+	fetchNumber          int64    // of that fetch; see Replica.Fetches
+	goal                 int64    // a log end offset of the leader that it is catching up to
+	goalAt               int      // tick at which the leader's log ended there
+	refusedIncarnation   int64    // incarnation that ZooKeeper refused for the ISR; -1: none
+	refusedAt            int      // tick of that refusal
+	reported             bool     // it has fetched during the comparison of logs
+	reportedWhilePending bool     // see mayJoin
+	log                  Position // as of that fetch
 }
 
 func newMember(broker int32) member {

@@ -68,20 +68,19 @@ func TestComparisonDoesNotWaitForADamagedReplica(t *testing.T) {
 	require.Equal(t, Overrule, commit(t, r).Reason)
 }
 
-// Broker 3 reports the longest log, and then finds it damaged and quarantines it. Its report may also arrive late.
-func TestComparisonDoesNotYieldToAQuarantinedLog(t *testing.T) {
-	for _, late := range []bool{false, true} {
+// Broker 3 reports the longest log, and then finds it damaged. It may have quarantined that log since, or not.
+func TestComparisonAsksADamagedReplicaAgain(t *testing.T) {
+	for now, winner := range map[Position]int32{{-1, 0}: 1, {1, 11}: 3} {
 		r := restarted(1, 1, 10, 10)
 		r.SetState(state(1, 5, 1), 1)
 		hear(r, 3, Position{1, 11}, 0)
 		r.SetState(listing(state(1, 5, 1), 3), 2)
-		if late {
-			hear(r, 3, Position{1, 11}, 0)
-		}
 		hear(r, 2, Position{1, 10}, 0)
+		require.Equal(t, zklayout.PendingRecords, commit(t, r).State.Pending)
 
+		hear(r, 3, now, 0)
 		w := commit(t, r)
-		require.Equal(t, []int32{1}, w.State.ISR)
-		require.Equal(t, []int32{3}, w.State.Overruled)
+		require.Equal(t, []int32{winner}, w.State.ISR)
+		require.Empty(t, w.State.Pending)
 	}
 }
