@@ -24,8 +24,8 @@ type Flusher struct {
 		workers int
 		idle    int // workers that wait, and that enqueue has not woken
 		closed  bool
-		newLogs lane // the logs that await their first flush
-		long    lane // those whose next flush has much to do
+		newLogs sideQueue // the logs that await their first flush
+		long    sideQueue // those whose next flush has much to do
 		// durable holds the parent directories known to be durable, so that each new log need not sync all its
 		// ancestors again.
 		durable map[durableDir]bool
@@ -33,8 +33,8 @@ type Flusher struct {
 	}
 }
 
-// lane is a queue apart from the common one. Its workers end when it is empty.
-type lane struct {
+// sideQueue is a queue apart from the common one. Its workers end when it is empty.
+type sideQueue struct {
 	queue               logQueue
 	workers, workersMax int
 }
@@ -52,7 +52,7 @@ func (l *Log) warnOnce(text string, args ...any) {
 }
 
 // NewFlusher returns a Flusher that syncs at most parallelism logs at the same time. The default, for 0, is 4.
-// From 8 on, four of these are set apart for rolls and for the syncs that nobody has asked for, which get no others.
+// If parallelism is 8 or more, four of the workers serve the rolls and the background syncs, and only those.
 // Close the Flusher after its logs.
 func NewFlusher(parallelism int) *Flusher {
 	if parallelism <= 0 {
@@ -86,7 +86,7 @@ func (f *Flusher) enqueue(l *Log) bool {
 		return false
 	}
 
-	if own := f.laneLocked(l); own != nil {
+	if own := f.sideQueueLocked(l); own != nil {
 		own.queue.push(l)
 		if own.workers < own.workersMax {
 			own.workers++
@@ -107,8 +107,9 @@ func (f *Flusher) enqueue(l *Log) bool {
 	return true
 }
 
-// laneLocked returns the lane for a log's next flush, or nil for the common queue. The caller holds both mutexes.
-func (f *Flusher) laneLocked(l *Log) *lane {
+// sideQueueLocked returns the side queue for a log's next flush, or nil for the common queue. The caller holds
+// both mutexes.
+func (f *Flusher) sideQueueLocked(l *Log) *sideQueue {
 	switch {
 	case !l.hasManifest && f.mu.newLogs.workersMax > 0: // a new log: its first flush writes the manifest
 		return &f.mu.newLogs
@@ -136,8 +137,8 @@ func (f *Flusher) run() {
 	}
 }
 
-// serve flushes the logs of a lane until none waits.
-func (f *Flusher) serve(own *lane) {
+// serve flushes the logs of a side queue until none waits.
+func (f *Flusher) serve(own *sideQueue) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for l := own.queue.pop(); l != nil; l = own.queue.pop() {

@@ -28,7 +28,8 @@ import (
 const lifeChild = "VIVARIUM_INTEROP_QUEUE_LIFE"
 
 // A program with a broker and its workers is killed and deployed, each time with other settings. Some of its jobs kill
-// it too. Every job ends handled, or as a dead letter after its own failures, and the kills that it caused or met alone.
+// it too. Every job ends handled, or as a dead letter after its own failures, and the kills that it caused or met
+// alone.
 func TestQueueThroughKillsAndDeploys(t *testing.T) {
 	ends := 50
 	if testing.Short() {
@@ -293,7 +294,8 @@ func runLives(t *testing.T, ends int, live func(life int, l *jobLedger)) {
 		require.True(t, j.handled || j.dead || !j.sent, "%s is lost: %+v", name, j)
 		crashes := max(j.kills, j.lone) // a last try runs beside other jobs, so a guilty one need not have been alone
 		require.True(t, !j.dead || j.failures+crashes >= deliveriesLeast, "%s is given up too early: %+v", name, j)
-		require.LessOrEqual(t, j.kills, deliveriesLeast+3, "%s has ended too many lives", name) // two that do not count, and DeliveriesMax last tries
+		// Two kills do not count as deliveries, and DeliveriesMax last tries follow.
+		require.LessOrEqual(t, j.kills, deliveriesLeast+3, "%s has ended too many lives", name)
 		if j.dead {
 			dead[kind]++
 		}
