@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"strings"
 	"time"
 
@@ -223,7 +222,7 @@ func (cl *call) reply(resp kmsg.Response) {
 func (cl *call) appendResponse(dst []byte, resp kmsg.Response) []byte {
 	b, err := wire.AppendResponse(dst, resp)
 	if err != nil {
-		cl.conn.server.connLog.log(slog.LevelWarn, "connection closed", "remote", cl.conn.remote, "err", err)
+		cl.conn.server.cfg.Logger.Warn("connection closed", "remote", cl.conn.remote, "err", err)
 		cl.conn.close()
 		return dst
 	}

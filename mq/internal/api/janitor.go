@@ -62,7 +62,7 @@ func (s *Server) closeOverdue(now int64, slowedDown bool, tickLength time.Durati
 		if slowedDown && level == slog.LevelInfo { // a test that skips a week would log thousands of these
 			level = slog.LevelDebug
 		}
-		s.connLog.log(level, "connection closed", "remote", c.remote, "reason", why)
+		s.cfg.Logger.Log(s.ctx, level, "connection closed", "remote", c.remote, "reason", why)
 		c.close()
 	}
 }

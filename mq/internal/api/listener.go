@@ -3,7 +3,6 @@ package api
 import (
 	"bufio"
 	"crypto/tls"
-	"log/slog"
 	"math"
 	"net"
 	"time"
@@ -69,7 +68,7 @@ func (s *Server) accept(l net.Listener, config *Listener) {
 		s.admit(nc, config)
 	}
 	_ = accepting.Loop(s.ctx, l, serve, func(err error) { // an accepting.Listener reports its own end
-		s.connLog.log(slog.LevelWarn, "accepting a connection failed", "listener", config.Name, "err", err, "cure", accepting.DescriptorsCure)
+		s.cfg.Logger.Warn("accepting a connection failed", "listener", config.Name, "err", err, "cure", accepting.DescriptorsCure)
 	})
 }
 
@@ -186,7 +185,7 @@ func (s *Server) evictLocked(openedBefore int64, why string) bool {
 	}
 	c := oldest.Value.(*conn)
 	s.unlistUnauthenticatedLocked(c)
-	s.connLog.log(slog.LevelWarn, "connection closed", "remote", c.remote, "reason", why)
+	s.cfg.Logger.Warn("connection closed", "remote", c.remote, "reason", why)
 	c.close()
 	return true
 }

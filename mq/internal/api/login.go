@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"log/slog"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -83,7 +82,7 @@ func (s *Server) closeWithdrawn(l *Listener) {
 
 	for _, c := range withPasswords {
 		if withdrawn := *c.passwordWithdrawn.Load(); withdrawn() {
-			s.connLog.log(slog.LevelInfo, "connection closed", "remote", c.remote, "principal", c.client.Principal, "reason", "its password has been withdrawn")
+			s.cfg.Logger.Info("connection closed", "remote", c.remote, "principal", c.client.Principal, "reason", "its password has been withdrawn")
 			c.close()
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"encoding/binary"
 	"io"
-	"log/slog"
 	"strings"
 	"time"
 
@@ -36,7 +35,7 @@ func (s *Server) serveIfBroker(c *conn, slot *descriptors.Slot, admitsBrokers bo
 		}
 	}
 	limits = append(limits, "cure", "close clients that are not needed, or raise the limit that this line names")
-	s.connLog.log(slog.LevelWarn, "connection refused: too many are open", append([]any{"remote", c.remote}, limits...)...)
+	s.cfg.Logger.Warn("connection refused: too many are open", append([]any{"remote", c.remote}, limits...)...)
 	refuse(br, c.nc)
 	_ = c.nc.Close()
 	slot.Release()

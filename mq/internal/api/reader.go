@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"net"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -77,9 +76,9 @@ func (r *reader) read() {
 		return // the writer closes when the queue is empty
 	}
 	if _, refused := errors.AsType[refusedLogin](err); refused {
-		r.server.connLog.log(slog.LevelWarn, "login refused", "remote", r.remote, "err", fmt.Sprintf("%.500s", err))
+		r.server.cfg.Logger.Warn("login refused", "remote", r.remote, "err", fmt.Sprintf("%.500s", err))
 	} else if !quietEnd(err) && !errors.Is(err, errRefusedAgain) {
-		r.server.connLog.log(slog.LevelWarn, "connection closed", "remote", r.remote, "err", fmt.Sprintf("%.500s", err))
+		r.server.cfg.Logger.Warn("connection closed", "remote", r.remote, "err", fmt.Sprintf("%.500s", err))
 	}
 	r.close()
 }

@@ -3,7 +3,6 @@ package api
 import (
 	"crypto/rand"
 	"encoding/binary"
-	"log/slog"
 	"sync"
 	"time"
 
@@ -258,7 +257,7 @@ func (l *relayLink) expire() {
 	l.timer.Reset(relayPoll)
 	l.hub.mu.Unlock()
 	if silent {
-		l.c.server.connLog.log(slog.LevelInfo, "connection closed", "remote", l.c.remote, "err", "the client of a relay has stopped polling")
+		l.c.server.cfg.Logger.Info("connection closed", "remote", l.c.remote, "err", "the client of a relay has stopped polling")
 		l.c.close()
 	}
 }

@@ -89,7 +89,8 @@ type Config struct {
 	ProcessOf func(token string, remote net.Addr) string
 	// MemoryFull returns why a batch of that size must be refused, or "". It may be nil.
 	MemoryFull func(bytes int) string
-	// Logger logs misbehaving connections and denied requests.
+	// Logger logs misbehaving connections and denied requests. Clients can cause such lines at will, so the broker
+	// passes a logger of loglimit.Wrap.
 	Logger *slog.Logger
 }
 
@@ -122,8 +123,6 @@ type Server struct {
 	// refusedLogins counts the calls of refuseLogin.
 	refusedLogins atomic.Int64
 	lastRefusal   lastRefusal
-	// connLog and accessLog have separate limits, so that unauthenticated clients cannot crowd out denials.
-	connLog, accessLog limitedLog
 
 	mu struct {
 		sync.Mutex
@@ -142,10 +141,8 @@ func New(cfg Config, b backend.Backend) *Server {
 	s := &Server{cfg: cfg, backend: b}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.meter = meter{began: time.Now(), seed: maphash.MakeSeed(), window: cfg.QuotaWindow, buckets: map[bucketKey]tokenbucket.Bucket{}}
-	s.connLog = limitedLog{logger: cfg.Logger, clock: s.meter.now}
-	s.accessLog = limitedLog{logger: cfg.Logger, clock: s.meter.now}
 	if cfg.Authorizer != nil {
-		s.authorizer = &authz.Authorizer{Policy: *cfg.Authorizer, AutoCreates: cfg.AutoCreates, Metadata: b.Metadata, Shares: b.ShareMembers, Log: s.accessLog.log}
+		s.authorizer = &authz.Authorizer{Policy: *cfg.Authorizer, AutoCreates: cfg.AutoCreates, Metadata: b.Metadata, Shares: b.ShareMembers, Logger: cfg.Logger}
 	}
 
 	s.frameBudget.init(cfg.QueuedBytesMax)

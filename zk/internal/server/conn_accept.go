@@ -76,7 +76,7 @@ func (f *frontend) serveClient(nc net.Conn, at servercfg.Endpoint, slot *descrip
 	if !errors.Is(why, errSessionClosed) && c.session != 0 {
 		f.stats.ConnectionsDropped.Add(1)
 	}
-	c.log.Log(f.ctx, f.anonymousLevel(closeLevel(why)), "client gone", "session", sessionID(c.session), "err", why)
+	c.log.Log(f.ctx, closeLevel(why), "client gone", "session", sessionID(c.session), "err", why)
 }
 
 // closeLevel returns the log level for the end of a connection. An operator should see it if the client broke the
@@ -91,17 +91,6 @@ func closeLevel(why error) slog.Level {
 		}
 	}
 	return slog.LevelDebug
-}
-
-// anonymousLinesMax is how many log lines a second unauthenticated clients may cause.
-const anonymousLinesMax = 100
-
-// anonymousLevel lowers level once unauthenticated clients have caused too many lines.
-func (f *frontend) anonymousLevel(l slog.Level) slog.Level {
-	if l >= slog.LevelWarn && !f.anonymousLines.Take(anonymousLinesMax, time.Since(f.started)) {
-		return slog.LevelDebug
-	}
-	return l
 }
 
 // serveConn takes a connection through its handshake, and then serves its requests. It returns why the connection ends.
@@ -144,7 +133,7 @@ func (f *frontend) admitAfterHello(nc net.Conn, slot *descriptors.Slot, overLimi
 	}
 	if overLimit != nil {
 		f.stats.ConnectionsRejected.Add(1)
-		f.log.Log(f.ctx, f.anonymousLevel(slog.LevelWarn), "client not let in", "remote", nc.RemoteAddr().String(), "err", overLimit,
+		f.log.Warn("client not let in", "remote", nc.RemoteAddr().String(), "err", overLimit,
 			"cure", "close clients that are not needed, or raise the limit that the error names")
 		return overLimit
 	}

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"net"
 	"slices"
 	"strings"
@@ -59,7 +58,7 @@ func (c *conn) startTLS(cfg *tls.Config) error {
 	if err != nil {
 		c.front.stats.TLSFailures.Add(1)
 		if !isHangUp(err) || errors.Is(err, secret.ErrDiffer) {
-			c.logRefusal(err)
+			c.log.Warn("login refused", "err", err)
 		}
 		return fmt.Errorf("TLS: %w", err)
 	}
@@ -99,11 +98,7 @@ func isHangUp(err error) bool {
 // noteRefusal counts and logs a refused login.
 func (c *conn) noteRefusal(why error) {
 	c.front.stats.AuthFailures.Add(1)
-	c.logRefusal(why)
-}
-
-func (c *conn) logRefusal(why error) {
-	c.log.Log(c.front.ctx, c.front.anonymousLevel(slog.LevelWarn), "login refused", "err", why)
+	c.log.Warn("login refused", "err", why)
 }
 
 // auth adds identities, or ends the connection.

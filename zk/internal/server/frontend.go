@@ -43,7 +43,6 @@ type frontend struct {
 	outputBudget        limits.OutputBudget
 	newSessions         limits.Rate
 	newReservedSessions limits.Rate // the new sessions of brokers
-	anonymousLines      limits.Rate // log lines about unauthenticated clients
 
 	// The loop locks publishMu to make applied entries visible, and a read holds the read lock. It guards the tree's
 	// published zxid, clients, bySession and watches. With only the read lock, watches also needs watchesMu.

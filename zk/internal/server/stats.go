@@ -3,7 +3,6 @@ package server
 import (
 	"cmp"
 	"context"
-	"log/slog"
 	"slices"
 	"time"
 
@@ -182,7 +181,7 @@ func (s *Server) ResetConnectionStats() { s.front.openConns.resetEach() }
 // NoteRefusedLogin implements report.Server.
 func (s *Server) NoteRefusedLogin(remote string, why error) {
 	s.stats.AuthFailures.Add(1)
-	s.log.Log(s.ctx, s.front.anonymousLevel(slog.LevelWarn), "login refused", "remote", remote, "err", why)
+	s.log.Warn("login refused", "remote", remote, "err", why)
 }
 
 // Reports returns the server's AdminServer and metrics.

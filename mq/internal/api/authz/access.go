@@ -1,6 +1,7 @@
 package authz
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -25,8 +26,8 @@ type Authorizer struct {
 	Shares interface {
 		ShareSettings(group string) *share.Settings
 	}
-	// Log logs a denial.
-	Log func(level slog.Level, message string, args ...any)
+	// Logger logs denials.
+	Logger *slog.Logger
 }
 
 // Access decides what the client of one request may do, by the ACLs as of the request's arrival or the last Renew.
@@ -94,7 +95,8 @@ func (a *Access) Need(op acl.Operation, t acl.Type, name string) kerr.Code {
 	if op == acl.ClusterAction { // the client is most likely a broker, whose replication then stalls
 		level = slog.LevelWarn
 	}
-	a.cfg.Log(level, "access denied", "principal", fmt.Sprintf("%.300s", a.client.Principal), "host", a.client.Host,
+	a.cfg.Logger.Log(context.Background(), level, "access denied",
+		"principal", fmt.Sprintf("%.300s", a.client.Principal), "host", a.client.Host,
 		"operation", acl.Operations[op], "resource", fmt.Sprintf("%s:%.300s", acl.Types[t], name), "request", a.key.Name())
 	switch t {
 	case acl.Topic:

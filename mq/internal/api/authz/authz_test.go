@@ -1,12 +1,12 @@
 package authz
 
 import (
-	"log/slog"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata/metadatatest"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
@@ -29,12 +29,12 @@ func TestRequestsWithoutARuleAreRefused(t *testing.T) {
 type fixture struct {
 	*metadatatest.Cluster
 	authorizer Authorizer
-	denials    int
+	log        testlog.Buffer
 }
 
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{Cluster: metadatatest.New(t, 1)}
-	f.authorizer = Authorizer{Metadata: f.Cluster, Log: func(slog.Level, string, ...any) { f.denials++ }}
+	f.authorizer = Authorizer{Metadata: f.Cluster, Logger: f.log.Logger()}
 	return f
 }
 
@@ -74,7 +74,7 @@ func TestHandlerSeesOnlyAllowedTopics(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, allowed)
 	require.Equal(t, []kmsg.ProduceRequestTopic{{Topic: "open"}}, req.Topics)
-	require.Equal(t, 1, f.denials)
+	require.Equal(t, 1, f.log.Count("access denied"))
 
 	resp := &kmsg.ProduceResponse{Topics: []kmsg.ProduceResponseTopic{{Topic: "open"}}}
 	a.Amend(resp)

@@ -137,16 +137,18 @@ func producing(acks int16, topics ...string) *kmsg.ProduceRequest {
 func TestLoginComesFirst(t *testing.T) {
 	withGuarded(t, localcluster.Config{Brokers: 1}, func(t *testing.T, g *guarded) {
 		metadata, handshake := &kmsg.MetadataRequest{}, &kmsg.SASLHandshakeRequest{Version: 1, Mechanism: sasl.Plain}
-		for key := range kmsg.Key(kmsg.MaxKey + 1) {
-			if req := key.Request(); req != nil && key != kmsg.ApiVersions && key != kmsg.SASLHandshake {
-				req.SetVersion(req.MaxVersion())
-				_, err := g.dial(1, nil).Ask(req)
-				require.Error(t, err, key.Name())
+		for range 2 { // more requests than the log takes lines
+			for key := range kmsg.Key(kmsg.MaxKey + 1) {
+				if req := key.Request(); req != nil && key != kmsg.ApiVersions && key != kmsg.SASLHandshake {
+					req.SetVersion(req.MaxVersion())
+					_, err := g.dial(1, nil).Ask(req)
+					require.Error(t, err, key.Name())
+				}
 			}
 		}
-		require.Len(t, g.log.take(), 50, "the log takes no more at once")
+		require.Len(t, g.log.take(), 100, "the log takes no more within a minute")
 		time.Sleep(2 * time.Minute)
-		g.cutOff(g.dial(1, nil), metadata, "lines left out")
+		require.Regexp(t, "connection closed.* omitted=", strings.Join(g.log.take(), "\n"))
 
 		for _, login := range []*sasl.Client{nil, anybody("ann")} {
 			c := g.dial(1, login)
