@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
@@ -67,6 +68,10 @@ func patient(cfg ConsumerConfig) ConsumerConfig {
 // with and without auto commit. Records written meanwhile are consumed, at the cost of one commit request.
 func TestStartIsCommitted(t *testing.T) {
 	tp := TopicPartition{"t", 0}
+	idle := 3 * renewalMax
+	if sim.Sampled() {
+		idle = 3 * time.Minute
+	}
 	for _, auto := range []time.Duration{0, time.Minute} {
 		for reset, start := range map[Reset]int64{ResetEarliest: 6, ResetLatest: 10} {
 			t.Run(fmt.Sprint(auto, reset), func(t *testing.T) {
@@ -82,7 +87,7 @@ func TestStartIsCommitted(t *testing.T) {
 					located(t, t.Context(), c, 1)
 					require.Equal(t, map[TopicPartition]int64{tp: start}, f.commitsOf())
 					require.NoError(t, c.Commit(t.Context()))
-					time.Sleep(3 * renewalMax)
+					time.Sleep(idle)
 					require.NoError(t, c.Close())
 					require.Equal(t, 1, f.requests("OffsetCommit"), "nothing has changed since")
 

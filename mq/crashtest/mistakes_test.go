@@ -48,7 +48,7 @@ func TestMistakesAreFound(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it runs many seeds")
 	}
-	for _, c := range []struct {
+	for i, c := range []struct {
 		mistake mistake
 		round   func(mistake, *testing.T, *crashtest.Round)
 		want    string
@@ -65,6 +65,9 @@ func TestMistakesAreFound(t *testing.T) {
 		{checksThenInserts, mistake.databaseRound, "has 2 rows"},
 		{writesTwice, mistake.queueRound, "charges of order-"},
 	} {
+		if sim.Sampled() && i%4 != 0 {
+			continue
+		}
 		t.Run(string(c.mistake), func(t *testing.T) {
 			output := failing.Output(t, func() {
 				crashtest.Run(t, crashtest.Config{}, func(t *testing.T, r *crashtest.Round) { c.round(c.mistake, t, r) })

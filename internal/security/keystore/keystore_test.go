@@ -139,7 +139,7 @@ func TestDamaged(t *testing.T) {
 		require.NoError(t, err)
 		covered := filepath.Ext(c.file) != ".pem" && c.file != "no_mac.p12" && c.file != "plain.p12"
 		for i := range data {
-			if !covered && i%step != 0 {
+			if (!covered || sim.Sampled()) && i%step != 0 {
 				continue
 			}
 			_, err := Read(data[:i], c.password)

@@ -29,7 +29,6 @@ const (
 	// healthyWaitMax is how long a healthy job may take: a few failovers, and a slow failure ahead of it.
 	healthyWaitMax = 90 * time.Second
 
-	manyJobs     = 21_000
 	payloadBytes = 32 << 10
 	segmentBytes = 1 << 20
 )
@@ -37,7 +36,8 @@ const (
 // week is the state of TestBadWeek.
 type week struct {
 	*service
-	ledger *ledger
+	ledger   *ledger
+	manyJobs int // how many jobs wait all week, in each of two queues
 }
 
 // Jobs fail, wait, crash and run long, while nodes are killed, deployed and restored, workers keep dying, and
@@ -58,6 +58,10 @@ func newWeek(t *testing.T, seed uint64) *week {
 	w := &week{
 		service: &service{T: t, rng: rand.New(rand.NewPCG(seed, 0)), log: log, network: zk.NewMemoryNetwork()},
 		ledger:  &ledger{cure: time.Now().Add(6 * night), crashed: make(chan *process, 100), jobs: map[string]*job{}},
+	}
+	w.manyJobs = 21_000
+	if sim.Sampled() {
+		w.manyJobs = 1000
 	}
 	for i := range w.disks {
 		w.disks[i] = vfs.NewMem()
@@ -137,10 +141,10 @@ func (w *week) sendBadJobs() {
 	client := w.processes[0].client
 	w.send(client, "mail", w.ledger.newJobs(postponed, 1))
 	require.NoError(w, client.AlterTopicConfigs(w.Context(), "mail", mq.ConfigChange{Name: "segment.bytes", Value: fmt.Sprint(segmentBytes)}))
-	w.send(client, "mail", w.ledger.newJobs(waiting, manyJobs))
+	w.send(client, "mail", w.ledger.newJobs(waiting, w.manyJobs))
 	w.send(client, "mail", w.ledger.newJobs(failing, 30))
 	w.send(client, "accounts", w.ledger.newJobs(reminder, 1))
-	w.send(client, "accounts", w.ledger.newJobs(stuck, manyJobs))
+	w.send(client, "accounts", w.ledger.newJobs(stuck, w.manyJobs))
 }
 
 // workThrough sends healthy jobs and runs long ones, while troubles happen.
@@ -292,15 +296,15 @@ func (w *week) deadLetters() (n int64) {
 
 // checkDisk demands that the jobs which wait in the queue mail have not kept the finished ones.
 func (w *week) checkDisk() {
-	const waitingBytes = manyJobs * 100
-	const bytesMax = 2*waitingBytes + 4*segmentBytes
+	waitingBytes := w.manyJobs * 100
+	bytesMax := 2*waitingBytes + 4*segmentBytes
 	require.Greater(w, len(w.ledger.ofKind(healthy))/2*payloadBytes, 2*bytesMax, "too little was sent for this check")
 
 	for _, p := range w.processes {
 		testwait.Within(w, 5*time.Minute, "the finished jobs have left the disk", func() bool {
 			dirs, err := p.client.LogDirs(w.Context(), int32(p.index+1))
 			require.NoError(w, err)
-			return dirs[0].Replicas[mq.TopicPartition{Topic: "mail"}].Bytes < bytesMax
+			return dirs[0].Replicas[mq.TopicPartition{Topic: "mail"}].Bytes < int64(bytesMax)
 		})
 	}
 }

@@ -1,4 +1,4 @@
-package gateway_test
+package gateways_test
 
 import (
 	"fmt"
@@ -41,7 +41,7 @@ func TestManualListsGatewayMetrics(t *testing.T) {
 		for _, protocols := range slices.Sorted(maps.Keys(sections)) {
 			fmt.Fprintf(&table, "| **%s** | |\n%s", protocols, sections[protocols])
 		}
-		script.CheckPage(t, "../../docs/reference/metrics.md", "gateways", table.String())
+		script.CheckPage(t, "../../../docs/reference/metrics.md", "gateways", table.String())
 	})
 }
 

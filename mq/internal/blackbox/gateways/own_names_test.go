@@ -1,4 +1,4 @@
-package gateway_test
+package gateways_test
 
 import (
 	"context"
@@ -34,7 +34,7 @@ import (
 type ownName struct{ kind, pattern, reachedBy string }
 
 func readOwnNames(t *testing.T) (table []ownName) {
-	page, err := os.ReadFile("../../docs/reference/rights.md")
+	page, err := os.ReadFile("../../../docs/reference/rights.md")
 	require.NoError(t, err)
 	for _, row := range regexp.MustCompile(`(?m)^\| (topic|group|znode) \| (.*) \| .* \| (.*) \|`).FindAllStringSubmatch(string(page), -1) {
 		for pattern := range strings.SplitSeq(row[2], ", ") {
