@@ -3,6 +3,7 @@ package wsport
 import (
 	"bufio"
 	"context"
+	"crypto/fips140"
 	"crypto/tls"
 	"fmt"
 	"io"
@@ -116,7 +117,11 @@ func (p *Port) upgrade(w http.ResponseWriter, r *http.Request) {
 	defer p.serving.Done()
 
 	// allowsOrigin replaces the library's check, which trusts any site that points its own name at this port.
-	socket, err := websocket.Accept(w, r, &websocket.AcceptOptions{Subprotocols: p.cfg.Protocol.subprotocols, InsecureSkipVerify: true})
+	options := &websocket.AcceptOptions{Subprotocols: p.cfg.Protocol.subprotocols, InsecureSkipVerify: true}
+	var socket *websocket.Conn
+	var err error
+	// The handshake hashes the client's key with SHA-1, which protects nothing (RFC 6455, section 10.8).
+	fips140.WithoutEnforcement(func() { socket, err = websocket.Accept(w, r, options) })
 	if err != nil {
 		return // Accept has responded
 	}

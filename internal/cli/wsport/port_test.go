@@ -1,12 +1,15 @@
 package wsport
 
 import (
+	"crypto/fips140"
 	"fmt"
 	"io"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"os/exec"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -60,6 +63,25 @@ func TestEachSTOMPFrameIsOneMessage(t *testing.T) {
 		_, _, err := socket.Read(t.Context())
 		require.Equal(t, websocket.StatusNormalClosure, websocket.CloseStatus(err))
 	})
+}
+
+func TestUpgradeUnderStrictFIPS(t *testing.T) {
+	if !fips140.Enforced() { // only a new process can enter that mode
+		child := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$")
+		child.Env = append(os.Environ(), "GODEBUG=fips140=only")
+		out, err := child.CombinedOutput()
+		require.NoError(t, err, string(out))
+		return
+	}
+
+	// This runs in real time, from which that mode draws its entropy.
+	_, dial := serve(t, MQTT, echo)
+	var socket *websocket.Conn
+	fips140.WithoutEnforcement(func() { socket = dial() }) // the client needs SHA-1 too
+	require.NoError(t, socket.Write(t.Context(), websocket.MessageBinary, []byte("ping")))
+	_, got, err := socket.Read(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, "ping", string(got))
 }
 
 func TestSilentConnectionsMakeWay(t *testing.T) {
