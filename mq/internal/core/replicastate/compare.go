@@ -22,7 +22,7 @@ import (
 // A verified replica compares too if the state's field Pending says that the leader must not serve yet:
 //
 //	PendingUnclean  the election was unclean, and the best of the live replicas has yet to be found
-//	PendingRecords  an earlier comparison has found that records are missing, which an absent replica may have
+//	PendingRecords  a comparison has found that records are missing, which an absent or damaged replica may have
 //
 // A decision may go against a replica that holds acknowledged records, for example because it was absent. The state
 // lists such a replica as Overruled, which makes it save the records that it truncates.
@@ -140,7 +140,8 @@ type candidate struct {
 //	finding                                               Reason    what the replica writes to the state
 //	all logs lack committed records, a replica is absent  Await     Pending = PendingRecords, and it waits on
 //	all logs lack committed records, none is absent       Abandon   no leader, until an operator has one elected
-//	another log is better                                 Yield     no leader; the best logs are the ISR
+//	another log is better, and mayJoin the ISR            Yield     no leader; the best logs are the ISR
+//	another log is better, and may not join yet           Await     Pending = PendingRecords, and it waits on
 //	an absent or damaged replica is not Overruled yet     Overrule  that list; the best logs are the ISR
 //	Pending is set                                        Confirm   Pending is cleared
 //	none of these                                                   nothing: it leads at once
@@ -220,9 +221,7 @@ func bestOf(all []candidate) []candidate {
 // it. A replica that is absent, or whose records may differ from theirs, is listed as overruled.
 func (r *Replica) proposeBestAsISR(all, best []candidate, absent []int32, reason Reason) {
 	s := r.state.Clone()
-	// With Overrule this replica has won. It avoids another election, in which the controller of an earlier release
-	// would drop s.Overruled.
-	staysElected := reason == Overrule
+	staysElected := reason == Overrule // this replica has won, and saves another election
 	if !staysElected {
 		s.Leader = zklayout.NoLeader
 		s.LeaderIncarnation = zklayout.NoIncarnation
@@ -267,7 +266,8 @@ const joinRetryTicks = 10
 // replica's broker must have registered anew, which gives it a new incarnation, or joinRetryTicks must have passed.
 //
 // A Damaged replica may have quarantined the log that it has reported. No repair begins while the state is Pending, so
-// only a report from that time will do.
+// only a report from that time will do. A late fetch can still pass for one. The new copy is then elected, but it is
+// unverified and has the old log's high watermark, so its own comparison gives the partition back.
 func (r *Replica) mayJoin(c candidate) bool {
 	logIsKept := r.state.Pending != "" && c.member.reportedWhilePending
 	if slices.Contains(r.state.Damaged, c.broker) && !logIsKept {

@@ -71,8 +71,6 @@ func commit(t *testing.T, r *Replica) StateWrite {
 	return w
 }
 
-// The controller of an earlier release drops Overruled when it elects. A replica that resigned in order to write the
-// list would be elected without it, for ever.
 func TestOverrulingNeedsNoController(t *testing.T) {
 	r := restarted(1, 0, 10, 10)
 	r.SetState(state(1, 1, 1), 0)
@@ -81,9 +79,8 @@ func TestOverrulingNeedsNoController(t *testing.T) {
 	require.Equal(t, Role{Kind: Leader, Leader: 1, Epoch: 2, EpochStart: 10}, r.Role())
 }
 
-// The controller of an earlier release does not say that an election is unclean, and prefers a replica that is not
-// suspect.
-func TestUncleanElectionByAnEarlierRelease(t *testing.T) {
+// The unclean election picks the shorter log. The replica with the best log must accept the loss too.
+func TestReplicasRecognizeAnUncleanElection(t *testing.T) {
 	short, best := restarted(1, 0, 5, 10), restarted(2, 0, 7, 10)
 	abandoned := state(zklayout.NoLeader, 2, 2)
 	abandoned.Untrusted = []int32{2}

@@ -79,6 +79,6 @@
 //     deleted records do not return with a replica that was down at the time. An overruled replica's start counts only
 //     if its log is known to be part of the best one.
 //
-// A controller of an earlier release drops these fields in an election. So a replica that has the best log, and only
-// has to list absent replicas as overruled, raises the leader epoch itself and needs no further election.
+// A replica that has the best log, and only has to list absent replicas as overruled, raises the leader epoch itself
+// and needs no further election.
 package replicastate

@@ -16,8 +16,8 @@ import (
 //     quarantine the files, which means moving them out of the log's way, and follow with an empty log.
 //  3. EndRepair removes the entry, once the new log has caught up and was read back. The leader then admits it.
 //
-// The list is the queue of repairs. A broker of an earlier release drops it when it writes the state. The damaged
-// replica's broker then adds itself again, and the evidence of a loss (trust.go) keeps an incomplete copy from leading.
+// The list is the queue of repairs. A new copy inherits the old log's high watermark, and that evidence of a loss
+// (trust.go) keeps it from leading while it is incomplete.
 
 // ListDamaged returns the state of step 1. It returns false if the state need not change. The last member of the ISR
 // stays, and keeps leading: no other replica is known to have all that was committed.
@@ -75,8 +75,8 @@ func deleteBroker(list []int32, broker int32) []int32 {
 	return slices.DeleteFunc(list, func(b int32) bool { return b == broker })
 }
 
-// SetDamaged records whether the log is known to be damaged. Outside the ISR a damaged log does not fetch, or a leader
-// of an earlier release would admit it.
+// SetDamaged records whether the log is known to be damaged. Outside the ISR a damaged log does not fetch, since its
+// files are about to be replaced.
 func (r *Replica) SetDamaged(damaged bool) { r.trust.damaged = damaged }
 
 // awaitsRepair reports whether the replica must not fetch because of damage. It does fetch while the state is Pending:

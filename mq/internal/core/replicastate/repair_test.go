@@ -84,3 +84,14 @@ func TestComparisonAsksADamagedReplicaAgain(t *testing.T) {
 		require.Empty(t, w.State.Pending)
 	}
 }
+
+// A late fetch of the quarantined log has got its new copy elected.
+func TestElectedNewCopyGivesThePartitionBack(t *testing.T) {
+	r := restarted(3, 0, 0, 9)
+	r.SetState(listing(state(3, 7, 3), 3), 1)
+	r.At(4)
+	require.Equal(t, Await, commit(t, r).Reason)
+
+	hear(r, 1, Position{1, 10}, 0)
+	require.Equal(t, []int32{1}, commit(t, r).State.ISR)
+}

@@ -117,8 +117,8 @@ func (r *Replica) Checkpoint() int64 {
 }
 
 // allUntrusted reports whether every member of the ISR is listed as Untrusted. A partition gets out of such a state
-// only by an unclean election. A controller of an earlier release does not set PendingUnclean, so a replica recognizes
-// its unclean election by this: the old state was allUntrusted, and the new one is not.
+// only if the loss is accepted, as by an unclean election. A replica that this election passes over may still have the
+// best log. It recognizes the election by this: the old state was allUntrusted, and the new one is not.
 func allUntrusted(s zklayout.PartitionState) bool {
 	return len(s.ISR) > 0 && containsAll(s.Untrusted, s.ISR)
 }

@@ -49,7 +49,7 @@ func (p *Replica) logComparison(w *replicastate.StateWrite) {
 			"topic", p.topic, "partition", index, "overruled", w.State.Overruled)
 	case replicastate.Await:
 		log.Error("a partition is offline: this replica lacks records, and waits for a replica that may have them",
-			"topic", p.topic, "partition", index, "end", p.log.LEO(),
+			"topic", p.topic, "partition", index, "end", p.log.LEO(), "damaged", w.State.Damaged,
 			"cure", "start the brokers that are down; to go on without the records, run "+electAdvice(p.topic, index))
 	case replicastate.Abandon:
 		log.Error("a partition is offline: all its replicas have lost records", "topic", p.topic, "partition", index,
