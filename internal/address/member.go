@@ -144,7 +144,7 @@ func (a Address) checkDir(id int) error {
 	owner := owningNode(names)
 
 	// Any node but the first has peers. For node 1, its server's stored list of voters tells.
-	hasPeers := owner > 1 || (servers == 1 && clusterdir.Voters(vfs.OS, filepath.Join(a.Dir, "zk-1")) > 1)
+	hasPeers := owner > 1 || (servers == 1 && clusterdir.Voters(vfs.OS, filepath.Join(a.Dir, clusterdir.Server.Name(1))) > 1)
 	if hasPeers && len(a.Node.Hosts) == 1 {
 		return fmt.Errorf("%s belongs to node %d of several: write hosts= with all nodes, and secret-file=", a.Dir, owner)
 	}
@@ -163,7 +163,7 @@ func (a Address) checkDir(id int) error {
 
 // owningNode returns the id of the node whose data directory has these entries.
 func owningNode(names []string) int {
-	if slices.Contains(names, "zk-1") {
+	if slices.Contains(names, clusterdir.Server.Name(1)) {
 		return 1 // a cluster in one process has zk-1 to zk-N, and counts as node 1
 	}
 	return clusterdir.SizeOf(names).Servers // the highest N of a zk-N

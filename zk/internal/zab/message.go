@@ -10,7 +10,6 @@ const (
 	// MsgNotification: the sender's state and vote in the election [State, Round, Vote, Epoch (of its leader), Commit
 	// (the version of the newest configuration that it knows to be committed), Prev (its own current and accepted
 	// epoch, as epoch and counter), Zxid (its own last entry), Flags: FlagAsk, FlagVoter, FlagEstablished, FlagAside].
-	// Older releases leave Prev and Zxid zero, and ignore them.
 	MsgNotification MessageType = iota + 1
 	// MsgFollowerInfo, learner → leader: opens a session [Session, Epoch (accepted), Round, Flags: FlagVoter].
 	MsgFollowerInfo

@@ -44,8 +44,8 @@ type startup struct {
 // noteReport records what an election's notification says about its sender, the server c.
 func (c *contact) noteReport(m *Message) {
 	r := report{heard: true, voter: m.Flags.has(FlagVoter), history: m.Vote, accepted: m.Epoch}
-	// Older releases do not send their own history, and leave Prev 0. Their vote, as set above, then stands in for it:
-	// a looking server never votes for a history behind its own.
+	// A server that has accepted no epoch yet sends Prev 0. Its vote, as set above, then stands in for its history: a
+	// looking server never votes for a history behind its own.
 	if m.Prev != 0 {
 		// In a notification, Prev is no real zxid. Its two halves are the sender's current and accepted epoch.
 		r.history = Vote{Epoch: m.Prev.Epoch(), Zxid: m.Zxid}
