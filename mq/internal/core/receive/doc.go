@@ -11,12 +11,15 @@
 // The caller serializes all calls. After each one it takes the Events, and acts on them.
 //
 //	when                               it calls
+//	a priority is found                AddMember
 //	partitions or leaders change       Route, and runs the sessions that come with EventOpen
-//	a connection opens or fails        Session.Connect or Session.Disconnect
+//	a connection opens or fails        Session.Connect, or Session.Disconnect and RemoveIfUnassigned
 //	a session is woken                 Session.NextRequest until that is nil, and sends each request
 //	a response arrives                 Session.Apply, and then NextRequest
 //	a handler is free                  Next; while it has nothing, BeginIdle and EndIdle around a wait
-//	a handler has returned             Settle
+//	a handler has returned             Settle and HandlerReturned
+//	the body of a loop has ended       Lease.EndBody; EndEmptyCheck when the loop gets its next message
+//	the program gives credit           Grant
 //	TickPeriod has passed              Tick, and then NextRequest for each session, unless the receiver is Idle
 //	the receiver is to stop            Drain or Cancel, and at last Close
 //
@@ -27,13 +30,15 @@
 //
 // A lease has one state, and one method for each transition:
 //
-//	        handOut           EndBody             backOff
-//	fetched ───────► running ─────────► yielded ───────────► backingOff
-//	   │                │  └──────────────┼───────────────────────┤
-//	   └────────────────┴─────────────────┴───────────────────────┤
-//	                                             settle ▼         ▼ lose
-//	                                              settled ──────► lost
-//	                                                      Abandon
+//	        handOut           EndBody
+//	fetched ───────► running ─────────► yielded
+//	   │             └────────────┬───────────┘
+//	   │                          ├───────────► backingOff
+//	   │                          │   backOff       │
+//	   └──────────────────────────┴───────┬─────────┤
+//	                               settle ▼         ▼ lose
+//	                                settled ──────► lost
+//	                                        Abandon
 //
 // A running or yielded lease is handed out: the program has its message. Such a lease is an orphan while it has no
 // session, because its lock must be reclaimed. Only a broker that cannot delay a redelivery needs backingOff.

@@ -9,7 +9,8 @@ import "github.com/vivarium-go/vivarium/mq/internal/core/share"
 //  2. When the session next fetches and can take the client's Permit, it fetches in the mode Alone.
 //  3. The end of that message's lease releases the Permit, and so does a fetch that brings none.
 //
-// A released broker lets no suspect wait, and reports each that it would have run alone. The same steps serve it.
+// A broker of 7e23e7a or before lets no suspect wait, and reports each that it would have run alone. The same steps
+// serve it.
 
 // Permit is the right to run a last try.
 type Permit interface {
@@ -24,7 +25,7 @@ func (l *Lease) IsLastTry() bool { return l.member.r.lastTry == l }
 
 // lastTryDue reports whether the session's next fetch is to take a last try.
 func (s *Session) lastTryDue() bool {
-	oldEnough := s.r.now >= share.CrashWaitMin*millisecond // released brokers do not check this
+	oldEnough := s.r.now >= share.CrashWaitMin*millisecond // brokers of 7e23e7a do not check this
 	return s.hasLastTry && oldEnough && s.r.cfg.LastTry.Available()
 }
 

@@ -346,7 +346,7 @@ func ParseRemark(b []byte) (Remark, error) {
 const jobQueueOfRelease = 3
 
 // EncodeMode returns the value of wire.ModeTag. Its second byte is 0, so that a broker of release 7e23e7a3 counts each
-// crash in the mode Alone as a delivery. Released brokers ignore the rest.
+// crash in the mode Alone as a delivery. Brokers of 7e23e7a ignore the rest.
 func EncodeMode(mode Mode, w Worker) []byte {
 	return appendNumbers([]byte{byte(mode), 0}, numberOf(w.JobQueue), w.Uptime)
 }
