@@ -29,7 +29,7 @@ const lifeChild = "VIVARIUM_INTEROP_QUEUE_LIFE"
 
 // A program with a broker and its workers is killed and deployed, each time with other settings. Some of its jobs kill
 // it too. Every job ends handled, or as a dead letter after its own failures, and the kills that it caused or met
-// alone.
+// in a last try.
 func TestQueueThroughKillsAndDeploys(t *testing.T) {
 	ends := 50
 	if testing.Short() {
@@ -57,6 +57,9 @@ const (
 	jobsPerLife = 12
 	// The program's DeliveriesMax is this, or one more.
 	deliveriesLeast = 2
+	// A job's first kills use up no delivery. Its last tries follow, once a life has lasted for lastTryWait.
+	freeKills   = 2
+	lastTryWait = 5 * time.Second
 	// From this life on the program sends nothing, and ends by itself when the queue is empty.
 	lastLives = 1000
 )
@@ -211,17 +214,18 @@ func (p *jobProgram) report(client *mq.Client, letters int64) error {
 type jobLedger struct {
 	t    *testing.T
 	jobs map[string]*jobRecord
-	// Of the current life: how it is to end, after how many more lines about handlers, and its running handlers.
-	ending  lifeEnd
-	left    int
-	running map[string]bool
-	// alone is the job that began last, unless it had company. Its verdict may be unsaved though its handler has ended.
-	alone *jobRecord
+	// Of the current life: when it began, how it is to end, and after how many more lines about handlers.
+	began  time.Time
+	ending lifeEnd
+	left   int
+	// strayKills counts the kills that may have met the last try of an innocent job. A client has one last try at a
+	// time, so each costs at most one job a delivery. That job's handler need not have begun.
+	strayKills int
 }
 
 type jobRecord struct {
-	sent, handled, dead   bool
-	failures, kills, lone int
+	sent, handled, dead bool
+	failures, kills     int
 }
 
 type lifeEnd int
@@ -248,34 +252,39 @@ func (l *jobLedger) note(line string) lifeEnd {
 		return goesOn
 	case "kill":
 		j.kills++
+		if j.kills <= freeKills { // otherwise the last try is this job's
+			l.noteStrayKill()
+		}
 		l.ending = killed
 		return killed
-	case "begun":
-		if l.alone = nil; len(l.running) == 0 {
-			l.alone = j
-		}
-		l.running[name] = true
-	default:
-		j.handled = j.handled || verb == "handled"
-		if delete(l.running, name); verb == "failed" {
-			j.failures++
-		}
+	case "handled":
+		j.handled = true
+	case "failed":
+		j.failures++
 	}
-	if l.left--; l.left == 0 {
-		return l.ending
+
+	if l.left--; l.left != 0 {
+		return goesOn
 	}
-	return goesOn
+	if l.ending == killed {
+		l.noteStrayKill()
+	}
+	return l.ending
+}
+
+func (l *jobLedger) noteStrayKill() {
+	if time.Since(l.began) >= lastTryWait {
+		l.strayKills++
+	}
 }
 
 func runLives(t *testing.T, ends int, live func(life int, l *jobLedger)) {
 	l, r := &jobLedger{t: t, jobs: map[string]*jobRecord{}}, rand.New(rand.NewPCG(1, 3))
 	count := map[lifeEnd]int{}
 	run := func(life int, ending lifeEnd, lines int) {
-		l.ending, l.left, l.running, l.alone = ending, lines, map[string]bool{}, nil
+		l.ending, l.left = ending, lines
 		live(life, l)
-		if count[l.ending]++; l.ending == killed && l.alone != nil {
-			l.alone.lone++
-		}
+		count[l.ending]++
 	}
 	for life := 0; count[killed] < ends || count[deployed] < ends; life++ {
 		ending := killed
@@ -289,19 +298,22 @@ func runLives(t *testing.T, ends int, live func(life int, l *jobLedger)) {
 		run(life, goesOn, -1)
 	}
 	dead := map[string]int{}
+	var unexplained []string // a job's name for each delivery that it has lost without a fault of its own
 	for name, j := range l.jobs {
 		kind := kindOf(name)
 		require.True(t, j.handled || j.dead || !j.sent, "%s is lost: %+v", name, j)
-		crashes := max(j.kills, j.lone) // a last try runs beside other jobs, so a guilty one need not have been alone
-		require.True(t, !j.dead || j.failures+crashes >= deliveriesLeast, "%s is given up too early: %+v", name, j)
-		// Two kills do not count as deliveries, and DeliveriesMax last tries follow.
-		require.LessOrEqual(t, j.kills, deliveriesLeast+3, "%s has ended too many lives", name)
+		require.LessOrEqual(t, j.kills, freeKills+deliveriesLeast+1, "%s has ended too many lives", name)
 		if j.dead {
 			dead[kind]++
+			for range deliveriesLeast - j.failures - j.kills {
+				unexplained = append(unexplained, name)
+			}
 		}
 	}
+	require.LessOrEqual(t, len(unexplained), l.strayKills, "jobs are given up too early: %v", unexplained)
 	require.Positive(t, dead[poisonJob])
-	t.Logf("%d jobs through %d kills and %d deploys; dead letters: %v", len(l.jobs), count[killed], count[deployed], dead)
+	t.Logf("%d jobs through %d kills and %d deploys; dead letters: %v; %d stray kills have cost %v a delivery",
+		len(l.jobs), count[killed], count[deployed], dead, l.strayKills, unexplained)
 }
 
 // liveAsChild is the process of liveInProcess. It waits for a line after each of its own, and stops at the line
@@ -338,6 +350,7 @@ func liveInProcess(t *testing.T, dir string, life int, l *jobLedger) {
 	require.NoError(t, err)
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)
+	l.began = time.Now()
 	require.NoError(t, cmd.Start())
 	for lines := bufio.NewScanner(out); lines.Scan(); {
 		switch l.note(lines.Text()) {
@@ -360,6 +373,7 @@ func liveInProcess(t *testing.T, dir string, life int, l *jobLedger) {
 func liveInBubble(t *testing.T, disk *vfs.Mem, life int, l *jobLedger) *vfs.Mem {
 	next := disk
 	synctest.Test(t, func(t *testing.T) {
+		l.began = time.Now()
 		dead, kill := context.WithTimeout(t.Context(), 5*time.Minute)
 		defer kill()
 		deploy, stop := context.WithCancel(dead)
