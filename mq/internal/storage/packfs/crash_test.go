@@ -301,6 +301,12 @@ func TestJournalIsBehind(t *testing.T) {
 // In the midst of its sync the journal is short of a descriptor, and a packed file is closed for it. That file is
 // synced all the same.
 func TestShortOfDescriptors(t *testing.T) {
+	for range 20 { // in a third of the runs, a background sync is using the file just then
+		syncShortOfDescriptors(t)
+	}
+}
+
+func syncShortOfDescriptors(t *testing.T) {
 	closeAll := func() { _ = descriptors.Retry(func() error { return syscall.EMFILE }, vfs.OutOfFiles) }
 	synctest.Test(t, func(t *testing.T) {
 		disk := vfs.NewMem()
