@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"path"
 	"slices"
@@ -12,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/accepting"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
@@ -82,18 +84,21 @@ func (n *Node) checkAlone(ctx context.Context, network brokercfg.Network) error 
 	bounded, cancel := context.WithTimeout(ctx, peerWaitMax)
 	defer cancel()
 	context.AfterFunc(bounded, closeListener)
-	for {
-		c, err := l.Accept()
-		if err != nil {
-			return ctx.Err() // nil if peerWaitMax has passed, and no other server has dialed
-		}
+
+	var sought error
+	inspect := func(c net.Conn) {
 		_ = c.SetReadDeadline(time.Now().Add(nodeTick))
 		received, _ := c.Read(make([]byte, 1)) // a port probe sends nothing
 		_ = c.Close()
 		if received > 0 {
-			return fmt.Errorf("it has no data and lists only itself, but another node (%s) looks for it: list all hosts", c.RemoteAddr())
+			sought = fmt.Errorf("it has no data and lists only itself, but another node (%s) looks for it: list all hosts", c.RemoteAddr())
+			cancel()
 		}
 	}
+	_ = accepting.Loop(bounded, l, inspect, func(err error) { // it ends with the listener
+		n.log.Warn("accepting a connection failed", "err", err, "cure", accepting.DescriptorsCure)
+	})
+	return cmp.Or(sought, ctx.Err())
 }
 
 // awaitEnsemble waits until the server has a leader. Meanwhile it keeps telling the other nodes its address.
