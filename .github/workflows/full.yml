@@ -24,7 +24,7 @@ jobs:
         part: ${{ fromJSON(needs.parts.outputs.names) }}
         go: [stable]
     runs-on: ubuntu-latest
-    timeout-minutes: 45
+    timeout-minutes: ${{ matrix.part == 'mutants' && 120 || 45 }}
     env:
       PART: ${{ matrix.part }}
     steps:
