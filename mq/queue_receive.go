@@ -130,7 +130,7 @@ func (q *Queue) Messages(ctx context.Context) iter.Seq2[*Message, error] {
 func (r *receiver) yieldMessages(yield func(*Message, error) bool) bool {
 	var previous *lease
 	for {
-		l, err := r.next(previous, r.now())
+		l, err := r.next(previous)
 		previous = l
 		switch {
 		case err != nil:
@@ -338,9 +338,14 @@ func (r *receiver) watchStop() {
 
 // next waits for a message, for ErrNoMessage, or for the error about one that was left unsettled. It returns nil, nil
 // after a stop. previous is the message that the caller has just finished, or nil.
-func (r *receiver) next(previous *lease, now int64) (*lease, error) {
+func (r *receiver) next(previous *lease) (*lease, error) {
+	now := r.now()
 	r.lock()
 	defer r.unlock()
+	return r.nextLocked(now, previous)
+}
+
+func (r *receiver) nextLocked(now int64, previous *lease) (*lease, error) {
 	defer r.core.EndEmptyCheck()
 	if previous != nil {
 		r.core.HandlerReturned()

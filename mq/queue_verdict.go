@@ -27,19 +27,29 @@ import (
 // waits there for the broker's response.
 func (l *lease) settle(failure error, result chan<- error) {
 	r := l.session.r
+	o, failure := l.prepareVerdict(failure, result != nil)
+	now := r.now()
+	r.lock()
+	defer r.unlock()
+	l.settleLocked(now, o, failure, result)
+}
+
+// prepareVerdict is the part of settle that must run without the mutex. Its results are those of outcomeOf.
+func (l *lease) prepareVerdict(failure error, awaited bool) (receive.Outcome, error) {
 	o, failure := l.outcomeOf(failure)
-	o.Awaited = result != nil
+	o.Awaited = awaited
 	o.Last = failure != nil && l.givenUp(&o)
 	if o.Last && l.message.replyTo != "" {
 		l.sendRejection(&o) // the message is a request, whose sender waits for a reply
 	}
-	if o.Untouched && o.Wait == 0 && r.handlersCancelled() {
+	if o.Untouched && o.Wait == 0 && l.session.r.handlersCancelled() {
 		l.logInterrupted()
 	}
+	return o, failure
+}
 
-	now := r.now()
-	r.lock()
-	defer r.unlock()
+func (l *lease) settleLocked(now int64, o receive.Outcome, failure error, result chan<- error) {
+	r := l.session.r
 	var refusal error
 	if !r.onVivarium && l.HandedOut() && postponed(failure) { // Apache Kafka cannot postpone
 		refusal = unsupported("Postpone")

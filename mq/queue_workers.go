@@ -25,10 +25,6 @@ type workers struct {
 	abandoned int           // guarded by receiver.mu
 }
 
-// timeOfVerdict leaves the core's time as the last verdict has set it, since the core ignores an earlier one. Another
-// reading of the clock would add a twentieth to the cost of a short job.
-const timeOfVerdict = 0
-
 // run handles messages until the receiver stops, or until another goroutine has taken this one's place.
 func (w *workers) run() {
 	r := w.r
@@ -40,18 +36,36 @@ func (w *workers) run() {
 	}()
 	// handlers.run marks this goroutine, so that the queue can tell when one of its handlers calls it.
 	r.q.handlers.run(func() {
-		// next counts l as done, and waits. It returns nil after a stop.
-		for l, _ := r.next(nil, r.now()); l != nil; l, _ = r.next(l, timeOfVerdict) {
+		l, _ := r.next(nil) // only the loop of Messages gets errors
+		for l != nil {
 			if r.q.cfg.HandlerTimeout == 0 {
-				l.settleAsync(w.call(l))
+				l = w.handleAndTakeNext(l)
 				continue
 			}
 			replaced = w.handleTimed(l)
 			if replaced {
 				return
 			}
+			l, _ = r.next(l)
 		}
 	})
+}
+
+// handleAndTakeNext handles a message, and returns the next one, or nil after a stop. It reads the clock and takes the
+// mutex once for both steps, since those are much of the cost of a short job.
+func (w *workers) handleAndTakeNext(l *lease) *lease {
+	r := w.r
+	const awaited = false
+	o, failure := l.prepareVerdict(w.call(l), awaited)
+
+	now := r.now()
+	r.lock()
+	defer r.unlock()
+	l.settleLocked(now, o, failure, nil)
+	r.applyEventsLocked()
+	r.noteStopLocked() // the verdict may have failed the receiver
+	next, _ := r.nextLocked(now, l)
+	return next
 }
 
 var errHandlerExited = errors.New("a handler has called runtime.Goexit")

@@ -20,10 +20,10 @@ const (
 	lost                         // its lock is gone
 )
 
-// Key names a message.
+// Key names a message. In this order its fields have no padding between them, so a map hashes them in one step.
 type Key struct {
-	share.Part
 	Offset int64
+	share.Part
 }
 
 func (k Key) compare(other Key) int {

@@ -148,12 +148,19 @@ func (r *Receiver) Next(now int64) (*Lease, Wait) {
 
 // nextMember returns the member whose message is next, or nil if none is ready or a higher priority is expected.
 func (r *Receiver) nextMember() *member {
+	if len(r.members) == 1 { // most queues have no priorities to take turns
+		if len(r.members[0].ready) == 0 {
+			return nil
+		}
+		return r.members[0]
+	}
+
 	// One bit for each priority, from the lowest up: it has a fetched message, or is likely to get one soon.
 	var ready, expected uint
 	for priority, m := range r.members {
 		if len(m.ready) > 0 {
 			ready |= 1 << priority
-		} else if len(r.members) > 1 && m.awaitsResponse() { // choosing now could cost this priority its turn
+		} else if m.awaitsResponse() { // choosing now could cost this priority its turn
 			return nil
 		} else if ready != 0 && m.expectsMessages() { // only a priority above a ready one is worth waiting for
 			expected |= 1 << priority

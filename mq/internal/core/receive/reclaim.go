@@ -221,7 +221,7 @@ func (s *Session) reclaimsDue() (list []share.Reclaim) {
 // applyReclaims adopts the orphans that the broker has granted, and gives up those that it has refused.
 func (s *Session) applyReclaims(req *Request, resp *Response) {
 	for i, outcome := range resp.Outcomes {
-		key := Key{req.Reclaims[i].Part, req.Reclaims[i].Offset}
+		key := Key{Part: req.Reclaims[i].Part, Offset: req.Reclaims[i].Offset}
 		o := s.member.orphans[key]
 		if o == nil || outcome == share.ReclaimLater {
 			continue

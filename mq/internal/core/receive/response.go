@@ -95,7 +95,7 @@ func (s *Session) Apply(now int64, req *Request, resp *Response) (fatal *PartErr
 
 func (s *Session) applyCancellations(list []share.Reclaim) {
 	for _, record := range list {
-		if l := s.leases[Key{record.Part, record.Offset}]; l != nil {
+		if l := s.leases[Key{Part: record.Part, Offset: record.Offset}]; l != nil {
 			l.cancel()
 		}
 	}

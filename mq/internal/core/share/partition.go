@@ -227,6 +227,12 @@ func (p *Partition) addEntry(e entry) (_ *entry, first bool) {
 
 // entryIndex returns the position of the first entry at or after an offset.
 func (p *Partition) entryIndex(offset int64) int {
+	if len(p.entries) > 0 { // while a backlog drains, the offsets are mostly consecutive
+		i := offset - p.entries[0].offset
+		if 0 <= i && i < int64(len(p.entries)) && p.entries[i].offset == offset {
+			return int(i)
+		}
+	}
 	return sort.Search(len(p.entries), func(i int) bool { return p.entries[i].offset >= offset })
 }
 
