@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
@@ -37,6 +39,11 @@ func TestSim(t *testing.T) {
 			"for one member", "receiver config waits", "receiver config lapsed", "keys restored", "skewed", "window not extended", "swept",
 		},
 	}.Test(t)
+}
+
+// A leader locks a suspect whose wait is over, and is replaced before it has saved that. No second wait follows.
+func TestUnsavedLockOfASuspect(t *testing.T) {
+	require.NoError(t, run(sim.NewEngine(17987862580051)))
 }
 
 // TestMutants puts bugs in and demands that the simulator finds them. Without the flag it only checks that they still

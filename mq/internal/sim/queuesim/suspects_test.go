@@ -16,6 +16,7 @@ type suspicion struct {
 	last *recordLock // the newest delivery
 	// inFlight counts the deliveries that members have begun since the last verdict or retirement.
 	inFlight         int
+	inFlightSince    int64 // when the last of those was locked; a lock that has reached no member earns no wait
 	lastAloneCount   int16 // the count of the last delivery that has begun alone, unless it was given back
 	blamedDeliveries int16 // deliveries that may count against the record
 	retriedNow       bool  // an administrator has tried to end a wait of the record
@@ -135,7 +136,7 @@ func (q *queue) checkSuspect(by *share.Fetch, d share.Delivery, k *recordLock) {
 	q.assert(f.inFlight == 0 || d.Crashes > 0, "%d was in flight, and is no suspect", d.Offset)
 	if f.inFlight >= share.CrashesToWait && !f.retriedNow {
 		q.assert(by.Uptime >= share.CrashWaitMin, "%d was in flight twice, and goes to a member that has just started", d.Offset)
-		q.assert(q.now() >= f.last.began+share.CrashWaitMin, "%d was in flight twice, and has not waited", d.Offset)
+		q.assert(q.now() >= f.inFlightSince+share.CrashWaitMin, "%d was in flight twice, and has not waited", d.Offset)
 		q.engine.Mark("suspect waited")
 	}
 	q.assert(f.inFlight < share.CrashesToWait || k.mode == share.Alone, "%d has a last try, and is not fetched alone", d.Offset)
@@ -157,6 +158,7 @@ func (q *queue) began(l *leader, d share.Delivery, k *recordLock) {
 		return
 	}
 	f.inFlight++
+	f.inFlightSince = k.began
 	if k.mode == share.Alone {
 		f.lastAloneCount = d.Count
 		q.engine.Mark("alone")
