@@ -72,8 +72,12 @@ type hookedRecord struct {
 // TransactionTimeout. After any other error the producer may be used again.
 //
 // A producer has one transaction at a time; a concurrent call fails. Its first transaction ends any that earlier
-// producers with its TransactionalID left open.
+// producers with its TransactionalID left open. If ctx has ended before the call, fn does not run.
 func (p *Producer) Transact(ctx context.Context, fn func(tx *Transaction) error) error {
+	if err := refuseEnded(ctx); err != nil {
+		return &OpError{Op: "begin a transaction of", Subject: p.cfg.TransactionalID, Err: err}
+	}
+
 	running := p.beginLoop(ctx)
 	defer p.c.loops.end(running)
 	_, err := p.transact(running.handlerCtx, fn)

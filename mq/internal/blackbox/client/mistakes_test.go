@@ -36,7 +36,10 @@ func TestEndedContextWritesNothing(t *testing.T) {
 			"Put":        func(ctx context.Context) error { return seats.Put(ctx, "a", "ann") },
 			"Delete":     func(ctx context.Context) error { return seats.Delete(ctx, "a") },
 			"Transact": func(ctx context.Context) error {
-				return transactional.Transact(ctx, func(tx *mq.Transaction) error { return tx.Send(&mq.Record{Topic: "orders"}) })
+				return transactional.Transact(ctx, func(tx *mq.Transaction) error {
+					require.NoError(t, ctx.Err(), "the record would race with the abort")
+					return tx.Send(&mq.Record{Topic: "orders"})
+				})
 			},
 		}
 		require.NoError(t, q.Send(t.Ctx, &mq.Message{}))
