@@ -29,7 +29,7 @@ type Process struct {
 	dialed    atomic.Bool
 	cutOff    atomic.Bool
 	killed    atomic.Bool
-	dead      chan struct{} // is closed when the killed process has lost its network
+	dead      chan struct{} // is closed when the killed process has lost its network, and its context has ended
 }
 
 // Connect returns a client, which is closed after the process has ended. For a configuration of your own, call
@@ -112,12 +112,13 @@ func (p *Process) survives(call string) bool {
 }
 
 // kill ends the process as kill -9 does. The network goes before the context. Otherwise the service would commit and
-// leave its group, and the crash would be an orderly stop.
+// leave its group, and the crash would be an orderly stop. The context goes before the clients are closed and Call
+// fails, so that the service can tell those errors from its own.
 func (p *Process) kill() {
 	if p.killed.Swap(true) {
 		return
 	}
 	memnet.Of(p.cluster.Network).Down(p.host)
-	close(p.dead)
 	p.cancel()
+	close(p.dead)
 }
