@@ -72,10 +72,10 @@ func TestCuratorTracksEveryEnsemble(t *testing.T) {
 			return err == nil && len(m.Servers) == 3 && m.Servers[0].Election != m.Servers[0].Peer
 		}
 		require.False(t, parses())
-		for i, node := range nodes {
+		for _, node := range nodes { // that release is too old for a rolling upgrade
 			node.Stop(t)
-			require.True(t, start(vivarium, i+1).Serves(t))
 		}
+		awaitAll(t, func(id int) *harness.Program { return start(vivarium, id) })
 		harness.WaitFor(t, "a mended configuration", parses)
 		track(t, address)
 	})
