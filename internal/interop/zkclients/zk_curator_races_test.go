@@ -24,6 +24,8 @@ var curatorRaces = []string{
 	"recipes.cache.TestPathChildrenCache#testKilledSession",
 	// The test expects its items in the order of their due times, but one can be consumed before an earlier one is put.
 	"recipes.queue.TestDistributedDelayQueue#testSimple",
+	// The test counts changes after a read of its own, which can overtake the read that the watcher sends from its thread.
+	"recipes.shared.TestSharedCount#testDisconnectReconnectEventDoesNotFireValueWatcher",
 }
 
 const curatorPackage = "org.apache.curator.framework."
