@@ -24,7 +24,7 @@ jobs:
         part: ${{ fromJSON(needs.parts.outputs.names) }}
         go: [stable]
     runs-on: ubuntu-latest
-    timeout-minutes: ${{ matrix.part == 'mutants' && 120 || 45 }}
+    timeout-minutes: 120 # mutants and crashes can take an hour
     env:
       PART: ${{ matrix.part }}
     steps:
