@@ -237,6 +237,11 @@ func playScript(t *testing.T, lines []scriptLine, b *scriptBroker, run scriptRun
 			b.transactions(t, w[1])
 		case "barrier":
 			b.barrier(t)
+		case "broker-config":
+			harness.Eventually(t, "the broker has applied its setting", func() bool {
+				entries, _ := b.client.DescribeBrokerConfigs(t.Context(), 1)
+				return slices.ContainsFunc(entries, func(e mq.ConfigEntry) bool { return e.Name == w[1] && e.Value == w[2] })
+			})
 		case "count-acls":
 			harness.Eventually(t, "the broker has read the ACLs", func() bool {
 				all, err := b.client.DescribeACLs(t.Context(), mq.ACLFilter{})
