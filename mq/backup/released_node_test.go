@@ -13,13 +13,18 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// nodeArchive has the directory of a node: address, with the secret that the node has made for itself.
-const nodeArchive = "node-7e23e7a3.zip"
+// Each of the nodeArchives has the directory of a node: address, with the secret that the node has made for itself.
+// Since 732397c3 its ZooKeeper log has epoch marks.
+var nodeArchives = []string{"node-7e23e7a3.zip", "node-732397c3.zip"}
 
 // archiveNode needs real time and the default ports, since a node of the release listens only on TCP.
 func archiveNode(t *testing.T, archive string) {
 	dir := t.TempDir()
-	bus := must(mq.Open(t.Context(), "node:"+filepath.Join(dir, "data")))(t)
+	address := "node:" + filepath.Join(dir, "data")
+	first := must(mq.Open(t.Context(), address))(t) // only the leaders after the first write an epoch mark
+	require.NoError(t, first.Shutdown(t.Context()))
+
+	bus := must(mq.Open(t.Context(), address))(t)
 	forever := map[string]string{"retention.ms": "-1"}
 	require.NoError(t, bus.CreateTopic(t.Context(), mq.TopicSpec{Name: "orders", Partitions: 1, Configs: forever}))
 	producer := must(bus.NewProducer(mq.ProducerConfig{}))(t)
@@ -35,7 +40,7 @@ func checkNodeArchive(t *testing.T, archive string) {
 	require.NoError(t, os.WriteFile(secretCopy, must(os.ReadFile(filepath.Join(data, "secret")))(t), 0o600))
 
 	synctest.Test(t, func(t *testing.T) {
-		time.Sleep(time.Until(time.Date(2027, time.January, 1, 0, 0, 0, 0, time.UTC))) // the day after it was written
+		time.Sleep(time.Until(time.Date(2027, time.January, 2, 0, 0, 0, 0, time.UTC))) // after the latest was written
 		cfg := mq.ClientConfig{Network: zk.NewMemoryNetwork()}
 		bus := must(mq.OpenWith(t.Context(), "node:"+data+"?network=custom", cfg))(t)
 		defer bus.Close()

@@ -31,6 +31,10 @@ var archives = map[string][]storedState{
 	"bus-7e23e7a3.zip": {
 		gatewaysVersion1, amqpVersion2, mqttVersion2, offsetTrailer, jobsInEveryState, thinnedLog, queueTrailer, crashCounts,
 	},
+	"bus-732397c3.zip": {
+		gatewaysVersion1, amqpVersion2, mqttVersion2, offsetTrailer, jobsInEveryState, thinnedLog, queueTrailer, crashCounts,
+		recipeZnodes, processedTable,
+	},
 }
 
 var writeArchive = flag.String("write-archive", "", "the name of an archive to write, in a checkout of its release")
@@ -46,14 +50,16 @@ func TestDataOfReleases(t *testing.T) {
 		})
 	}
 
-	t.Run(nodeArchive, func(t *testing.T) {
-		archive := filepath.Join("testdata", nodeArchive)
-		if nodeArchive == *writeArchive {
-			archiveNode(t, archive)
-			return // the release cannot run a node on the check's network
-		}
-		checkNodeArchive(t, archive)
-	})
+	for _, name := range nodeArchives {
+		t.Run(name, func(t *testing.T) {
+			archive := filepath.Join("testdata", name)
+			if name == *writeArchive {
+				archiveNode(t, archive)
+				return // release 7e23e7a cannot run a node on the check's network
+			}
+			checkNodeArchive(t, archive)
+		})
+	}
 }
 
 func checkArchive(t *testing.T, archive string, states []storedState) {

@@ -5,7 +5,7 @@
 // such window.
 //
 // A format or request that servers must agree on gets a constant here, whose value is that of [Current]. When Oldest
-// reaches that value, delete the constant and the branches that test it.
+// reaches that value, the constant and the branches that test it can be deleted.
 package release
 
 import "errors"
@@ -15,24 +15,17 @@ type Number uint16
 
 const (
 	// Current is the number that the code in this tree will have as a release.
-	Current Number = 9
+	Current Number = 10
 	// Oldest is the oldest release from which a cluster can be upgraded one process at a time.
-	Oldest Number = 7
+	Oldest Number = 8
 
-	oldestCommit = "9cc9fad"
+	oldestCommit = "7e23e7a"
 )
 
 // Each of these is the first release with a feature.
 const (
-	// GatewayQueues: a broker knows the topic configuration gateway.queue.
-	GatewayQueues Number = 8
 	// LongJobs: a broker reads a queue's state of up to 250,000 unfinished records, and lets receivers reclaim locks.
 	LongJobs Number = 8
-	// OffsetTopicIDs: a broker reads a committed offset's topic id, and the expiry time in a record with one.
-	OffsetTopicIDs Number = 8
-	// Thinning: a follower removes the finished queue messages that its leader has removed, and does not mistake the
-	// gaps for lost records.
-	Thinning Number = 8
 
 	// Lineages: a ZooKeeper server tells its peers which leaders have written its history.
 	Lineages Number = 9

@@ -10,7 +10,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/internal/base/release"
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
 	"github.com/vivarium-go/vivarium/mq"
 )
@@ -62,26 +61,17 @@ func (j *jobsByState) finished() map[string]int {
 	return maps.Clone(j.done)
 }
 
-func requireNoFindOrCancel(ctx context.Context, t *testing.T, q *mq.Queue) {
-	var last error
-	for _, err := range q.Find(ctx, "retrying") {
-		last = err
-	}
-	require.ErrorIs(t, last, errors.ErrUnsupported)
-	_, err := q.Cancel(ctx, "retrying")
-	require.ErrorIs(t, err, errors.ErrUnsupported)
-}
-
 // TestUpgradeOfQueuesWithJobsInEveryState replaces the brokers of a release one by one, and one of them back.
 func TestUpgradeOfQueuesWithJobsInEveryState(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds a release")
 	}
-	t.Run("9cc9fad", func(t *testing.T) { upgradeJobs(t, "9cc9fad", 7) })
-	t.Run("7e23e7a", func(t *testing.T) { upgradeJobs(t, "7e23e7a", 8) })
+	for _, commit := range []string{"7e23e7a", "732397c"} {
+		t.Run(commit, func(t *testing.T) { upgradeJobs(t, commit) })
+	}
 }
 
-func upgradeJobs(t *testing.T, commit string, number release.Number) {
+func upgradeJobs(t *testing.T, commit string) {
 	checkout := harness.CheckOut(t, commit)
 	old, now := buildPrograms(t, checkout), buildPrograms(t, harness.Root)
 	oldWorker, newWorker := buildWorker(t, checkout), buildWorker(t, harness.Root)
@@ -143,10 +133,7 @@ func upgradeJobs(t *testing.T, commit string, number release.Number) {
 		member int
 		to     build
 	}{{0, now}, {1, now}, {0, old}, {2, now}, {0, now}, {1, now}}
-	for i, step := range steps {
-		if number < release.LongJobs && i < len(steps)-1 { // a broker of the release still runs
-			requireNoFindOrCancel(ctx, t, busy)
-		}
+	for _, step := range steps {
 		c.members[step.member].Stop(t)
 		c.start(step.to, c.members[step.member])
 		duplicate := &mq.Message{ID: "done", Key: []byte("done"), Subject: "done"}
@@ -157,9 +144,7 @@ func upgradeJobs(t *testing.T, commit string, number release.Number) {
 	runsAlone.kill(itsWorker)
 	runsAlone.finish(newWorker)
 	mostCrashes := len(forNewWorker) - 1
-	if number >= release.LongJobs { // the release before stores no counts
-		forNewWorker[mostCrashes].requireWaiting(ctx, newWorker)
-	}
+	forNewWorker[mostCrashes].requireWaiting(ctx, newWorker)
 	lastTry := forOldWorker[mostCrashes]
 	lastTry.kill(lastTry.begin(oldWorker)) // a fifth crash
 	for i := range forNewWorker {

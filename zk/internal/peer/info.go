@@ -53,8 +53,9 @@ const (
 	InfoJoinSecret = 1 << 7 // the server has a Config.PeerJoinSecret
 )
 
-// unnumberedRelease is the first release that sends the byte 1, and no number.
-const unnumberedRelease release.Number = 7
+// unnumberedRelease is 7e23e7a, the last release that sends the byte 1 and no number. A server of 9cc9fad sends the
+// same, and so is not refused, although it is before release.Oldest.
+const unnumberedRelease release.Number = 8
 
 const (
 	infoHead         = 1 + 8 + 4 + 16 + 8 + 4 + 4 + 8 + 1 // the least number of bytes after the length

@@ -43,7 +43,7 @@ func TestLargestInfoFitsEarlierReleases(t *testing.T) {
 }
 
 func TestInfoTellsTheRelease(t *testing.T) {
-	for tail, want := range map[string]release.Number{"": 0, "\x00": 0, "\x00\x01": 7, "\x00\x01\x00\x0c" + strings.Repeat("\x00", 9): 12} {
+	for tail, want := range map[string]release.Number{"": 0, "\x00": 0, "\x00\x01": 8, "\x00\x01\x00\x0c" + strings.Repeat("\x00", 9): 12} {
 		info, err := decodeInfo(append(make([]byte, infoHead+2), tail...))
 		require.NoError(t, err)
 		require.Equal(t, want, info.Release, "%x", tail)

@@ -47,12 +47,9 @@ func (img *Image) LongJobs(stateTopic string) bool {
 	return img.AllHave(release.LongJobs)
 }
 
-// OffsetTopicID returns the id to store with an offset that is committed for a topic. It is zero until every live
-// broker reads such ids.
+// OffsetTopicID returns the id to store with an offset that is committed for a topic. It is zero for an unknown
+// topic.
 func (img *Image) OffsetTopicID(topic string) zklayout.ID {
-	if !img.AllHave(release.OffsetTopicIDs) {
-		return zklayout.ID{}
-	}
 	id, _, _ := img.Topic(topic)
 	return id
 }

@@ -6,7 +6,6 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/intervals"
-	"github.com/vivarium-go/vivarium/internal/base/release"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
@@ -144,8 +143,7 @@ func (s *Scheduler) thin(p *Replica) (rewritten bool) {
 	return rewritten
 }
 
-// thinnablePartition returns the replica's partition if the replica is in sync with a leader, and the brokers of all
-// replicas know thinning, even those that are down. Otherwise it returns nil.
+// thinnablePartition returns the replica's partition if the replica is in sync with a leader, and otherwise nil.
 func (s *Scheduler) thinnablePartition(img *metadata.Image, p *Replica) *metadata.Partition {
 	t := img.TopicByID(p.Key.Topic)
 	if t == nil || int(p.Key.Index) >= len(t.Partitions) {
@@ -153,7 +151,7 @@ func (s *Scheduler) thinnablePartition(img *metadata.Image, p *Replica) *metadat
 	}
 	mp := &t.Partitions[p.Key.Index]
 	inSync := img.Leader(mp) != zklayout.NoLeader && slices.Contains(mp.State.ISR, s.cfg.Broker.BrokerID)
-	if !inSync || slices.ContainsFunc(mp.Replicas, func(b int32) bool { return img.Features[b].Release < release.Thinning }) {
+	if !inSync {
 		return nil
 	}
 	return mp
