@@ -63,7 +63,8 @@ type ProducerConfig struct {
 	// TransactionTimeout is how long a transaction may stay open before the cluster aborts it, so that ReadCommitted
 	// consumers do not wait for a dead producer. 0: 1 minute. By default, brokers reject more than 15 minutes.
 	TransactionTimeout time.Duration
-	// AutoCreateTopics asks brokers to create topics that do not exist; they do if auto.create.topics.enable is set.
+	// AutoCreateTopics asks brokers to create topics that do not exist; they do if auto.create.topics.enable is set,
+	// as it is under the addresses mem:, file: and node:.
 	AutoCreateTopics bool
 	// DisableHooks turns ClientConfig.OnSend off for this producer, for example because the hook itself uses it.
 	DisableHooks bool
@@ -329,6 +330,9 @@ func (p *Producer) admit(ctx context.Context, r *Record, headers []Header) (*pro
 	}
 
 	t, err := p.topic(ctx, r.Topic)
+	if explained, ok := err.(*OpError); ok && explained.Subject == r.Topic {
+		return nil, 0, err
+	}
 	if err != nil {
 		return nil, 0, &OpError{Op: "send to", Subject: r.Topic, Err: err}
 	}

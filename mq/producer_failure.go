@@ -139,7 +139,7 @@ func (pp *producerPartition) close(cause error) {
 		pp.resumeTimer.Stop()
 	}
 	for _, b := range slices.Concat(pp.sent, pp.queue) {
-		err := error(&OpError{Op: "produce to", Subject: pp.name(), Err: cause})
+		err := error(&OpError{Op: "produce to", Subject: pp.name(), Detail: pp.missingTopicAdvice(), Err: cause})
 		if b.maybeWritten || b.state == batchInFlight {
 			err = unknownOutcome(err)
 		}

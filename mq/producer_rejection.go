@@ -1,6 +1,7 @@
 package mq
 
 import (
+	"cmp"
 	"maps"
 	"math"
 	"slices"
@@ -186,7 +187,11 @@ func (pp *producerPartition) rejectLocked(i int, r producerResult) {
 }
 
 func (pp *producerPartition) errorOf(r producerResult) error {
-	return &OpError{Op: "produce to", Subject: pp.name(), Detail: r.message, Err: r.code}
+	return &OpError{Op: "produce to", Subject: pp.name(), Detail: cmp.Or(r.message, pp.missingTopicAdvice()), Err: r.code}
+}
+
+func (pp *producerPartition) missingTopicAdvice() string {
+	return pp.p.missingTopicAdvice(pp.p.c.cluster.View(), pp.topic.name)
 }
 
 // isSequenceError reports whether the code is about the producer's sequence or epoch.

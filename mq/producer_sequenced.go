@@ -63,7 +63,11 @@ func (c *Client) SendSequenced(ctx context.Context, r *Record, producerID int64,
 	if maybeWritten {
 		err = unknownOutcome(err)
 	}
-	return &OpError{Op: "send to", Subject: tp.String(), Err: err}
+	failure := &OpError{Op: "send to", Subject: tp.String(), Err: err}
+	if isMissingIn(c.cluster.View(), tp.Topic) {
+		failure.Detail = howToCreateTopic
+	}
+	return failure
 }
 
 func sequencedBatch(r *Record, producerID int64, sequence int32) ([]byte, error) {

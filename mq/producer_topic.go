@@ -2,6 +2,7 @@ package mq
 
 import (
 	"context"
+	"fmt"
 	"iter"
 	"slices"
 	"sync/atomic"
@@ -36,6 +37,9 @@ func (m producerTopics) With(name string, t *producerTopic) producerTopics {
 func (m producerTopics) Without(name string) producerTopics {
 	return producerTopics{hashtrie.Without(m.byName, name)}
 }
+
+// topicNames lists the topics to which the producer has sent, for an error.
+func (p *Producer) topicNames() string { return fmt.Sprint(slices.Sorted(p.topics.Load().Keys())) }
 
 // producerTopic holds a topic's partitions.
 type producerTopic struct {
@@ -106,11 +110,33 @@ func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, erro
 				return nil, ErrClosed
 			}
 			if ctx.Err() != nil && v.Topics.Get(name) != nil {
-				return nil, context.Cause(ctx) // the caller's error, or UnknownTopicTimeout
+				cause := context.Cause(ctx) // the caller's error, or UnknownTopicTimeout
+				return nil, &OpError{Op: "send to", Subject: name, Detail: p.missingTopicAdvice(v, name), Err: cause}
 			}
 			return nil, err
 		}
 	}
+}
+
+// howToCreateTopic is the Detail of an error about a missing topic.
+const howToCreateTopic = "the topic does not exist: create it with Client.CreateTopic"
+
+// isMissingIn reports whether the brokers have said that a topic does not exist.
+func isMissingIn(v *transport.View, topic string) bool {
+	tv := v.Topics.Get(topic)
+	return tv != nil && Error(tv.ErrorCode) == ErrUnknownTopicOrPartition && len(tv.Partitions) == 0
+}
+
+// missingTopicAdvice says how to create a topic that is missing in v. For any other topic it returns "".
+func (p *Producer) missingTopicAdvice(v *transport.View, topic string) string {
+	if !isMissingIn(v, topic) {
+		return ""
+	}
+	if !p.cfg.AutoCreateTopics {
+		return howToCreateTopic + ", or set ProducerConfig.AutoCreateTopics"
+	}
+	return howToCreateTopic + "; AutoCreateTopics works only if the brokers set auto.create.topics.enable " +
+		"(Config.AutoCreateTopicsEnable, or mqtest.KafkaDefaults in a test)"
 }
 
 // awaitPartition refreshes the metadata until the topic has the given partition, and returns all its partitions.
@@ -210,11 +236,11 @@ func (t *producerTopic) noteMissingLocked(tv *transport.Topic) time.Duration {
 
 // dropLocked fails the records of a deleted topic, to free the buffer for other topics. The producer's mutex is held.
 func (p *Producer) dropLocked(t *producerTopic) {
-	t.untrack()
 	p.topics.Store(new(p.topics.Load().Without(t.name)))
 	for _, pp := range *t.partitions.Load() {
 		pp.close(ErrUnknownTopicOrPartition)
 	}
+	t.untrack() // last, since the errors of the records go by the topic's metadata
 }
 
 // metadataChanged gives each partition its leader's sink. It holds the producer's mutex, so that an older view cannot
