@@ -110,6 +110,7 @@ type Client struct {
 	stopAccepting context.CancelFunc    // ends untilShutdown
 	loops         loopSet               // the running calls that Shutdown waits for
 	embedded      embeddedCluster       // nil unless Open has started a cluster
+	inMemory      bool                  // embedded is in memory, so no work outlasts the client
 	sessions      sessionSource         // nil unless ConnectZookeeper works
 	checkServers  func() error          // Serving of the servers in this process; nil without any
 	nodeErr       atomic.Pointer[error] // see Err

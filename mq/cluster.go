@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"log/slog"
+	"strings"
 	"sync"
 
 	"github.com/vivarium-go/vivarium/internal/base/starthook"
@@ -126,7 +127,15 @@ func (c *Cluster) ConnectWith(ctx context.Context, cfg ClientConfig) (*Client, e
 		return c.node.ConnectWith(ctx, cfg)
 	}
 	secure, login := c.cluster.Credentials()
-	return connectForLifetime(ctx, c.ctx, cfg, ClientConfig{Seeds: c.Addrs(), Network: c.Network(), TLS: secure, SASL: (*SASLLogin)(login), Logger: c.logger})
+	defaults := ClientConfig{Seeds: c.Addrs(), Network: c.Network(), TLS: secure, SASL: (*SASLLogin)(login), Logger: c.logger}
+
+	// A test's client may be a host of its own on the network in memory. Its sessions must meet the same faults.
+	ensemble := c.ZookeeperConfig()
+	memory, inMemory := ensemble.Network.(*zk.MemoryNetwork)
+	if inMemory && Network(memory) == c.Network() && cfg.Network != nil && len(cfg.Seeds) == 0 {
+		ensemble.Network = cfg.Network
+	}
+	return connectForLifetime(ctx, c.ctx, cfg, defaults, ensemble)
 }
 
 // lifeKey is the context key of the token that newLifetimeContext stores.
@@ -138,8 +147,9 @@ func newLifetimeContext(token string) (context.Context, context.CancelFunc) {
 	return context.WithCancel(context.WithValue(context.Background(), lifeKey{}, token))
 }
 
-// connectForLifetime returns a client that is closed when life, a context from newLifetimeContext, ends.
-func connectForLifetime(ctx, life context.Context, cfg, defaults ClientConfig) (*Client, error) {
+// connectForLifetime returns a client that is closed when life, a context from newLifetimeContext, ends. ensemble is
+// for its ConnectZookeeper, and has no Servers if they are in another process.
+func connectForLifetime(ctx, life context.Context, cfg, defaults ClientConfig, ensemble zk.ClientConfig) (*Client, error) {
 	if len(cfg.Seeds) == 0 { // the brokers' credentials must not go to seeds that the caller names
 		cfg.Seeds = defaults.Seeds
 		setDefault(&cfg.TLS, defaults.TLS)
@@ -163,6 +173,12 @@ func connectForLifetime(ctx, life context.Context, cfg, defaults ClientConfig) (
 			_ = client.Close()
 		}
 		return nil, err
+	}
+
+	// Without servers, or with addresses that only a custom Network understands, ConnectZookeeper is unsupported.
+	sessions, err := openSessions(ctx, zk.ClientConfig{Servers: ensemble.Servers, Network: ensemble.Network, Logger: cfg.Logger})
+	if err == nil {
+		client.sessions = sessions
 	}
 	client.endWith(life)
 	return client, nil
@@ -272,4 +288,14 @@ func (c *Cluster) RemoveBroker(ctx context.Context, id int32) error {
 	defer client.Close()
 	defer c.Broker(id) // drops the stopped broker from c.brokers
 	return c.cluster.Remove(ctx, id, func() error { return client.DrainBroker(ctx, id) })
+}
+
+// applicationRoot is the chroot of Client.ConnectZookeeper. Programs have their znodes there, so it cannot change.
+const applicationRoot = "/application"
+
+// openSessions returns the source of Client.ConnectZookeeper, for the servers of cfg.
+func openSessions(ctx context.Context, cfg zk.ClientConfig) (*zk.Connector, error) {
+	addr := "zk://" + strings.Join(cfg.Servers, ",") + applicationRoot
+	cfg.Servers = nil
+	return zk.OpenWith(ctx, addr, cfg)
 }

@@ -138,7 +138,8 @@ func (n *Node) Connect(ctx context.Context) (*Client, error) {
 // ConnectWith is Connect with a configuration, whose unset fields are filled in as by Cluster.ConnectWith.
 func (n *Node) ConnectWith(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	network, secure, login := n.node.Access()
-	client, err := connectForLifetime(ctx, n.ctx, cfg, ClientConfig{Seeds: n.node.Seeds(), Network: network, TLS: secure, SASL: (*SASLLogin)(login), Logger: n.logger})
+	defaults := ClientConfig{Seeds: n.node.Seeds(), Network: network, TLS: secure, SASL: (*SASLLogin)(login), Logger: n.logger}
+	client, err := connectForLifetime(ctx, n.ctx, cfg, defaults, n.ZookeeperConfig())
 	if err != nil {
 		return nil, err
 	}

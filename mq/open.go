@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
+	"time"
 
 	"github.com/vivarium-go/vivarium/internal/address"
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
@@ -12,32 +12,41 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Open returns a client of the bus at an address. Stop it with [Client.Shutdown].
+// Open returns a client of the broker or cluster at an address. Stop it with [Client.Shutdown].
 //
 //	mem:                                   a new broker in this process, in memory
 //	file:DIR                               a broker in this process, with its data in DIR
 //	node:DIR?hosts=a,b,c&secret-file=FILE  this machine's node of a cluster, in this process
-//	kafka://a:9092,b:9092                  any Kafka cluster, ours or Apache's
+//	kafka://a:9092,b:9092                  any Kafka cluster, vivarium's or Apache's
 //
-// A broker in this process ends with the client, and only a node opens ports. A missing DIR is created. A directory of
-// [StartCluster] or "vivarium up" opens with all its brokers. A relative DIR or FILE is resolved once, by this call.
+// A broker in this process stops with the client, and only a node opens ports. A missing DIR is created. A directory
+// that [StartCluster] or "vivarium up" has written opens with all its brokers. A relative DIR or FILE is resolved once,
+// by this call.
 //
-// A node's ports admit only those who have the secret, and they may do everything; "vivarium secret" makes one. Without
-// hosts the node is alone on loopback, and keeps a secret in DIR/secret unless it is given one. A directory of file:
-// opens on the first host, and the others copy it. Open waits for the other nodes as [StartNode] does. The options are:
+// Under mem: the records are on the heap, and stay for seven days whether or not they were read. The broker logs a
+// warning when they pass 256 MiB, and at each doubling. A program that runs for long sets the only option:
+//
+//	retention=10m     how long a topic keeps its records, unless it has its own retention.ms; a second or more
+//
+// A [JobQueue] keeps its unfinished jobs whatever the retention. Nothing outlasts Shutdown; see [Client.WaitIdle].
+//
+// A shared secret secures a node's ports, and a client that has it may do everything; "vivarium secret" makes one.
+// Without hosts the node runs alone on loopback, and keeps a secret in DIR/secret unless it is given one. To move from
+// file: to nodes, keep the directory on the first host: the other nodes copy its data. Open waits for the other nodes
+// as [StartNode] does. The options are:
 //
 //	hosts=A,B,C       all nodes, in the same order on each, as in NodeConfig.Hosts
 //	secret-file=FILE  one secret on each line: the first signs, and all are accepted
 //	id=N              this node's place in hosts, from 1; default: the entry with this machine's host name
 //	listen=IP         default: all interfaces, unless the entry is an IP address or localhost
 //	port=PORT         without hosts, the port for Kafka's clients in place of 9092
-//	unlisted=client   a machine that is none of the hosts runs no node, and is their client; its DIR must have no data
+//	unlisted=client   a machine that is not in hosts runs no node, and connects as a client; its DIR must have no data
 //	network=custom    listen and dial on the ClientConfig.Network of [OpenWith] instead of TCP
 //
 // A secured cluster's address is like kafka://user:password@a:9093?tls=true. In the login, write ? as %3F and % as %25.
 // No error or log line shows the password. The options are:
 //
-//	secret-file=FILE  use TLS, with the secret of such nodes
+//	secret-file=FILE  use TLS, with the shared secret of a cluster of nodes
 //	tls=true          use TLS, and trust the operating system's authorities
 //	ca=FILE           use TLS, and trust these authorities
 //	cert=FILE         use TLS, with this certificate for the client
@@ -74,7 +83,7 @@ func OpenWith(ctx context.Context, addr string, cfg ClientConfig) (*Client, erro
 	if parsed.Node != nil {
 		return openNode(ctx, parsed, cfg)
 	}
-	return openEmbedded(ctx, parsed.Dir, cfg)
+	return openEmbedded(ctx, parsed, cfg)
 }
 
 // Embedded returns the cluster that [Open] has started for this client, for its health and metrics, the console and
@@ -87,21 +96,23 @@ func (c *Client) Embedded() *Cluster {
 	return cluster
 }
 
-// ConnectZookeeper starts a new session with the ensemble of the bus that [Open] has started, for locks and leaders.
-// Pass the method to the lasting recipes:
+// ConnectZookeeper starts a new session with the ZooKeeper servers of the brokers in this process, for locks and leader
+// elections. Pass the method to the recipes that go on from one session to the next:
 //
-//	selector := recipes.NewLeaderSelector(bus.ConnectZookeeper, "/scheduler")
+//	selector := recipes.NewLeaderSelector(client.ConnectZookeeper, "/scheduler")
 //
-// The session's root is the znode /application, so it sees none of the brokers' znodes. Shutdown ends the sessions that
-// are still open after the handlers, as [zk.Connector.Shutdown] does; the recipes then return zk.ErrClosed.
+// The session's root is the znode /application, so it sees none of the brokers' znodes. Shutdown lets the handlers
+// finish, and then ends the sessions that are still open, as [zk.Connector.Shutdown] does; the recipes then return
+// zk.ErrClosed.
 //
-// It also works on an unlisted host with unlisted=client. Any other client returns errors.ErrUnsupported. [zk.Open]
-// reaches the same znodes at zk://a,b,c/application?secret-file=FILE.
+// It works under every address of [Open] but kafka://, and for the clients of a [Node], of package mqtest, and of a
+// [Cluster] that has an Ensemble. Any other client returns errors.ErrUnsupported. [zk.Open] reaches the same znodes at
+// zk://a,b,c/application?secret-file=FILE.
 func (c *Client) ConnectZookeeper(ctx context.Context) (*zk.Client, error) {
 	sessions, ok := c.sessions.(*zk.Connector)
 	if !ok {
 		err := fmt.Errorf("%w: %w", errors.ErrUnsupported, zk.ErrUnimplemented) // ErrUnimplemented stops the recipes' retries
-		return nil, &OpError{Op: "connect to ZooKeeper", Detail: "the bus is not in this process, so use zk.Open, or the nodes' address with unlisted=client", Err: err}
+		return nil, &OpError{Op: "connect to ZooKeeper", Detail: "the ZooKeeper servers are not in this process, so use zk.Open, or the nodes' address with unlisted=client", Err: err}
 	}
 
 	session, err := sessions.Connect(ctx)
@@ -140,12 +151,17 @@ func openRemote(ctx context.Context, addr address.Address, cfg ClientConfig) (_ 
 	return Connect(ctx, cfg)
 }
 
-// openEmbedded starts the cluster in dir, or in memory if dir is empty, and returns a client that owns it.
-func openEmbedded(ctx context.Context, dir string, cfg ClientConfig) (*Client, error) {
+// openEmbedded starts the cluster of a mem: or file: address, and returns a client that owns it.
+func openEmbedded(ctx context.Context, addr address.Address, cfg ClientConfig) (*Client, error) {
+	dir := addr.Dir
 	clusterConfig := ClusterConfig{Brokers: 1, Servers: 1, DataDir: dir, Logger: cfg.Logger}.internal()
 	clusterConfig.Broker.AutoCreateTopicsEnable = true // as on Apache Kafka, for a producer that asks
-	clusterConfig.ExtendedTypes = true                 // for the sessions of ConnectZookeeper
 	clusterConfig.ExpireSessions = dir != ""           // no port is open, so nobody can resume one
+	clusterConfig.MemoryAddress = dir == ""
+	if addr.Retention > 0 {
+		clusterConfig.Broker.LogRetention = addr.Retention
+		clusterConfig.Broker.LogRetentionCheckInterval = min(max(addr.Retention/10, time.Second), 5*time.Minute)
+	}
 	if dir != "" {
 		size, err := datadir.StoredSize(dir)
 		if err != nil {
@@ -158,27 +174,26 @@ func openEmbedded(ctx context.Context, dir string, cfg ClientConfig) (*Client, e
 	if err != nil {
 		return nil, err
 	}
-	return connectAsOwner(ctx, cluster, cfg)
+
+	client, err := connectAsOwner(ctx, cluster, cfg)
+	if err != nil {
+		return nil, err
+	}
+	client.inMemory = dir == ""
+	return client, nil
 }
 
 // connectAsOwner returns a client whose Close or Shutdown also stops the cluster. After an error it closes the cluster.
 func connectAsOwner(ctx context.Context, cluster *Cluster, cfg ClientConfig) (*Client, error) {
-	ensemble := cluster.ZookeeperConfig()
-	sessions, err := openSessions(ctx, zk.ClientConfig{Servers: ensemble.Servers, Network: ensemble.Network, Logger: cfg.Logger})
-	if err != nil {
-		return nil, errors.Join(err, cluster.Close())
-	}
-
 	hasRemoteSettings := cfg.Network != nil || cfg.TLS != nil || cfg.SASL != nil
 	cfg.Network = nil
 	cfg.TLS = nil
 	cfg.SASL = nil
 	client, err := cluster.ConnectWith(ctx, cfg)
 	if err != nil {
-		return nil, errors.Join(err, sessions.Close(), cluster.Close())
+		return nil, errors.Join(err, cluster.Close())
 	}
 	client.embedded = cluster
-	client.sessions = sessions
 	if cluster.node == nil { // a node's client has the node's check
 		client.checkServers = cluster.checkCaughtUp
 	}
@@ -187,17 +202,7 @@ func connectAsOwner(ctx context.Context, cluster *Cluster, cfg ClientConfig) (*C
 		if cluster.node != nil { // openNode has dealt with the Network
 			unused = "ClientConfig.TLS and SASL"
 		}
-		client.alerts.Warn(unused + " are not used, since the bus is in this process")
+		client.alerts.Warn(unused + " are not used, since the broker is in this process")
 	}
 	return client, nil
-}
-
-// applicationRoot is the chroot of Client.ConnectZookeeper. Programs have their znodes there, so it cannot change.
-const applicationRoot = "/application"
-
-// openSessions returns the source of Client.ConnectZookeeper, for the servers of cfg.
-func openSessions(ctx context.Context, cfg zk.ClientConfig) (*zk.Connector, error) {
-	addr := "zk://" + strings.Join(cfg.Servers, ",") + applicationRoot
-	cfg.Servers = nil
-	return zk.OpenWith(ctx, addr, cfg)
 }

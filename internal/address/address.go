@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/internal/security/secret"
@@ -35,6 +36,8 @@ type Address struct {
 	Dir string
 	// meant is the address that was probably meant, if Dir looks mistyped; see CheckSpelling.
 	meant string
+	// Retention is the option of a mem: address, or 0.
+	Retention time.Duration
 	// Node is set for a node: address.
 	Node *Node
 	// SecretFile may be set with Node or with Seeds.
@@ -73,9 +76,7 @@ func (s Syntax) Parse(text string) (a Address, err error) {
 	case secret.AppearsIn(text):
 		err = errors.New("the address has a secret in it: save that in a file, and write secret-file=FILE")
 	case scheme == "mem:":
-		if rest != "" && rest != "//" {
-			err = errors.New("nothing may follow mem:, since each call opens a server of its own")
-		}
+		err = a.readMemory(rest, s == MQ)
 	case scheme == "file:":
 		a.Dir, err = parseDir(scheme, rest)
 	case scheme == "node:":
@@ -96,6 +97,29 @@ func (s Syntax) Parse(text string) (a Address, err error) {
 		a.meant = probablyMeant(scheme, rest)
 	}
 	return a, nil
+}
+
+// readMemory reads what follows "mem:". Only a broker has options.
+func (a *Address) readMemory(text string, isBroker bool) error {
+	name, options, _ := strings.Cut(strings.TrimPrefix(text, "//"), "?")
+	if !isBroker && (name != "" || options != "") {
+		return errors.New("nothing may follow mem:, since each call opens a server of its own")
+	}
+	if name != "" {
+		return errors.New("nothing may follow mem: but ?retention=DURATION, since each call opens a broker of its own")
+	}
+
+	_, err := readOptions(options, func(name, value string) (err error) {
+		if name != "retention" {
+			return errors.New("is not retention, the only option of mem:")
+		}
+		a.Retention, err = time.ParseDuration(value)
+		if err != nil || a.Retention < time.Second {
+			return errors.New("is not a duration of a second or more, such as 30s, 10m or 48h")
+		}
+		return nil
+	})
+	return err
 }
 
 // parseDir reads what follows "file:" or "node:". That is a path as it stands, or the rest of a URL file:///PATH.

@@ -4,6 +4,7 @@ import (
 	"math/rand/v2"
 	"net/url"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -12,6 +13,7 @@ func TestForms(t *testing.T) {
 	for text, want := range map[string]Address{
 		"mem:":                     {},
 		"\ufeffMEM://\r\n":         {},
+		"mem:?retention=10m":       {Retention: 10 * time.Minute},
 		"file:data":                {Dir: "data"},
 		"file:/a b/100%":           {Dir: "/a b/100%"},
 		"file:///a%20b":            {Dir: "/a b"},
@@ -39,6 +41,9 @@ func TestErrorsShowTheFormsAndNoPassword(t *testing.T) {
 		"u:hunter2@a:9092":             "no known form",
 		"u:1hunter2":                   "no known form",
 		"mem:name":                     "nothing may follow",
+		"mem:?retention=10":            "such as 30s",
+		"mem:?retention=-1h":           "a second or more",
+		"mem:?password=hunter2":        "the only option",
 		"file:":                        "directory is missing",
 		"file:~/data":                  "$HOME",
 		"file://u:hunter2@a/data":      "would name a host",

@@ -11,6 +11,11 @@ import (
 	"github.com/vivarium-go/vivarium/internal/security/secret"
 )
 
+func TestZookeeperInMemoryHasNoOptions(t *testing.T) {
+	_, err := ZK.Parse("mem:?retention=10m")
+	require.ErrorContains(t, err, "nothing may follow mem:")
+}
+
 func TestNodeAndZookeeperForms(t *testing.T) {
 	for text, want := range map[string]Address{
 		"node:d":                {Dir: "d", Node: &Node{ID: 1, Hosts: []Host{{Name: "127.0.0.1"}}}},

@@ -133,7 +133,8 @@ func (c *Cluster) useEnsemble(ctx context.Context, znodes io.Reader) error {
 		}
 		ens, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{
 			Servers: c.cfg.Servers, Network: c.network, DataDir: c.serverRoot, FS: c.cfg.FS, Seed: c.cfg.Seed, Logger: c.cfg.Logger,
-			Backup: znodes, Server: zk.Config{ExtendedTypes: c.cfg.ExtendedTypes}, ExpireSessions: c.cfg.ExpireSessions,
+			Backup: znodes, ExpireSessions: c.cfg.ExpireSessions,
+			Server: zk.Config{ExtendedTypes: true}, // for the sessions of mq.Client.ConnectZookeeper
 		})
 		if err != nil {
 			return ensembleError{err, c.cfg.DataDir, c.serverRoot}

@@ -120,6 +120,10 @@ func (c *Config) PartitionSettings(img *metadata.Image, topic *metadata.Topic, r
 	s.Log.SegmentMillis = zeroIfUnlimited(t.number("segment.ms"))
 	t.setBatchLimits(&s.Log)
 	t.setCleanup(&s)
+	if c.Owner.RollsForRetention && s.Retains && s.Log.RetentionMillis > 0 {
+		age := max(s.Log.RetentionMillis/4, 1)
+		s.Log.SegmentMillis = min(age, cmp.Or(s.Log.SegmentMillis, age))
+	}
 
 	s.Log.FlushMessages = max(t.number("flush.messages"), 1)
 	s.Durable = s.Log.FlushMessages == 1

@@ -44,6 +44,7 @@ func (s *Scheduler) retainGrown() {
 		for _, p := range logs {
 			s.retainOne(p)
 		}
+		s.watchMemory()
 	}
 }
 

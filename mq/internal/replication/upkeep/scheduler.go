@@ -92,6 +92,7 @@ type Scheduler struct {
 
 	compactor compactor
 	eraser    eraser
+	memory    memoryWatch
 }
 
 // New returns a Scheduler that works from Start until ctx ends.
@@ -152,7 +153,11 @@ func (s *Scheduler) run() {
 	for {
 		select {
 		case <-checkpoint.C:
+			anyUsed := !s.toCheckpoint.Empty()
 			s.checkpoint()
+			if anyUsed {
+				s.watchMemory()
+			}
 			s.cfg.AfterCheckpoint()
 			s.cfg.Pace.Reset(checkpoint, beat.Within(CheckpointPeriod))
 		case <-retention.Due():
