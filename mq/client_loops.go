@@ -15,8 +15,9 @@ import (
 // loop is a running call that passes work to the program's code: Receive, Messages, Handle, Records or a transaction.
 // Client.Shutdown waits for it.
 type loop struct {
-	name      string // for the error of Shutdown
-	goroutine uint64 // the id of the calling goroutine; a Shutdown from there would wait for itself
+	name      string      // for the error of Shutdown
+	source    clientChild // the Queue or Consumer that the loop reads; nil for Producer.Transact
+	goroutine uint64      // the id of the calling goroutine; a Shutdown from there would wait for itself
 
 	// intakeCtx ends when the loop must take no more work, and handlerCtx when its running handlers must give up. Both
 	// end with the caller's context.
@@ -35,8 +36,8 @@ type loopSet struct {
 }
 
 // begin adds a loop, which the caller must pass to end. After stop, the new loop's intake has ended already.
-func (s *loopSet) begin(ctx context.Context, name string) *loop {
-	l := &loop{name: name, goroutine: goid.Current(), done: make(chan struct{})}
+func (s *loopSet) begin(ctx context.Context, name string, source clientChild) *loop {
+	l := &loop{name: name, source: source, goroutine: goid.Current(), done: make(chan struct{})}
 	l.handlerCtx, l.cancelHandlers = context.WithCancel(loglimit.NewContext(ctx, s.log))
 	l.intakeCtx, l.stopIntake = context.WithCancel(l.handlerCtx)
 
@@ -72,6 +73,19 @@ func (s *loopSet) stop() []*loop {
 	return slices.Collect(maps.Keys(s.running))
 }
 
+// sources returns the set of queues and consumers that the running loops read.
+func (s *loopSet) sources() map[clientChild]bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	sources := map[clientChild]bool{}
+	for l := range s.running {
+		if l.source != nil {
+			sources[l.source] = true
+		}
+	}
+	return sources
+}
+
 // hasCaller reports whether the calling goroutine is inside one of the loops.
 func (s *loopSet) hasCaller() bool {
 	id := goid.Current()
@@ -102,7 +116,7 @@ func awaitClosed(ctx context.Context, done <-chan struct{}) bool {
 }
 
 // Stopping returns a channel that is closed when Shutdown begins, so that the program's own loops can end too. It is
-// also closed when the client's node ends by itself; see [Client.Err].
+// also closed when the client's node stops on its own; see [Client.Err].
 func (c *Client) Stopping() <-chan struct{} { return c.untilShutdown.Done() }
 
 // stopping reports whether Shutdown has begun.

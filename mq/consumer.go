@@ -310,7 +310,7 @@ func (c *Consumer) Rewind(r *Record) error {
 		pp.rewinds = 0
 	}
 	pp.rewinds++
-	pp.backoffUntil = time.Now().Add(c.client.longBackoff(pp.rewinds))
+	pp.pauseForRetryLocked(r.Offset, time.Now().Add(c.client.longBackoff(pp.rewinds)))
 	return nil
 }
 

@@ -60,7 +60,7 @@ func (c *Consumer) Handle(ctx context.Context, cfg HandleConfig, handle func(ctx
 	}
 	c.commitReminder.dismiss()
 
-	running := c.client.loops.begin(ctx, "the handler of "+c.name()) // Client.Shutdown stops and awaits registered loops
+	running := c.client.loops.begin(ctx, "the handler of "+c.name(), c) // Client.Shutdown stops and awaits registered loops
 	defer c.client.loops.end(running)
 	return c.client.ignoreClosedInShutdown(c.handleAndCommit(running, cfg, handle))
 }
@@ -277,7 +277,7 @@ func (h *recordHandler) scheduleRetry(state retryState) {
 	if err := c.seekBackLocked(state.tp, state.offset); err != nil {
 		return // the partition is being revoked, and its next owner gets the record
 	}
-	c.mu.partitions[state.tp].backoffUntil = state.retryAt
+	c.mu.partitions[state.tp].pauseForRetryLocked(state.offset, state.retryAt)
 }
 
 // logIfPersistent logs a record whose failures hold up its partition for long, at most once a minute. It goes by the

@@ -56,6 +56,7 @@ type consumerPartition struct {
 	needsSeek            bool // there is no valid offset, and ResetNone leaves the choice to the caller
 	needsTruncationCheck bool // a new leader may lack records that were fetched (KIP-320)
 	backoffUntil         time.Time
+	retry                pendingRetry // tells a backoff for a failed record from one for a failed request
 
 	// Committing (consumer_commit.go). When AutoOffsetReset applies, commitNextReset is set until the leader has
 	// resolved the offset. The offset then waits in uncommittedReset until a commit succeeds.
@@ -74,6 +75,18 @@ type consumerPartition struct {
 	rewinds           int           // consecutive calls of Rewind for that offset
 	failureStreak     retry.Lasting // for how long requests have failed
 	behindTransaction retry.Lasting // for how long an open transaction has hidden records
+}
+
+// pendingRetry is the last record that the program has failed to handle, and when it is due again.
+type pendingRetry struct {
+	offset int64
+	at     time.Time
+}
+
+// pauseForRetryLocked delays the fetch of a record that the program has failed to handle.
+func (pp *consumerPartition) pauseForRetryLocked(offset int64, until time.Time) {
+	pp.backoffUntil = until
+	pp.retry = pendingRetry{offset, until}
 }
 
 // seekLocked implements Seek. A partition that is being revoked still moves back, although the result is

@@ -77,7 +77,7 @@ func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 				yield(nil, cmp.Or(c.client.Err(), ErrClosed))
 				return
 			}
-			running := c.client.loops.begin(ctx, "the loop of "+c.name())
+			running := c.client.loops.begin(ctx, "the loop of "+c.name(), c)
 			defer c.client.loops.end(running)
 			intake = running.intakeCtx // also ends when Client.Shutdown stops the loops
 		}

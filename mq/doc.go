@@ -191,7 +191,7 @@ package mq
 //
 //	opening     open*.go
 //	servers     broker.go cluster.go node.go fronts.go config*.go
-//	shutdown    shutdown.go
+//	shutdown    shutdown.go idle*.go
 //	relays      relay*.go
 //	queues      queue*.go
 //	records     producer*.go consumer*.go transaction*.go dead_letters.go

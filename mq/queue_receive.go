@@ -243,7 +243,7 @@ func (q *Queue) startReceiver(ctx context.Context, handlers int) (*receiver, err
 
 // newReceiver returns a receiver that has no members yet. The caller has added it to q.wg, and must call endOnce.
 func newReceiver(ctx context.Context, q *Queue) *receiver {
-	running := q.c.loops.begin(ctx, "receiving from queue "+q.cfg.Name) // registers the receiver for the client's Shutdown
+	running := q.c.loops.begin(ctx, "receiving from queue "+q.cfg.Name, q) // registers the receiver for the client's Shutdown
 	r := &receiver{q: q, callerCtx: ctx, verdictsEnded: make(chan struct{}), clientStarted: q.c.running().Now().Add(-time.Since(q.c.started))}
 	r.wakeHandlers.L = &r.mu
 	r.ctx, r.cancel = context.WithCancel(running.handlerCtx)

@@ -18,29 +18,33 @@ import (
 // closingTimeMax bounds the part of its time that Shutdown keeps for the steps after the handlers.
 const closingTimeMax = 2 * time.Second
 
-// Shutdown stops all that was made from the client, in this order:
+// Shutdown stops everything that was made from the client, in this order:
 //
 //  1. Loops take no more work. Running handlers and transactions finish, and may still use the whole client. Their
 //     verdicts are stored. Subscriptions then handle the messages that they have received, and the sessions of
 //     [Client.ConnectZookeeper] end.
 //  2. Producers write what they have buffered.
-//  3. If that has succeeded, consumers with Handle or AutoCommitInterval commit, and all leave their groups.
+//  3. If step 2 has succeeded, consumers with Handle or AutoCommitInterval commit. All consumers leave their groups.
 //  4. The client closes, and then the cluster that [Open] has started. A node hands its partitions over, and then
 //     stops its ZooKeeper server.
 //
-// [Queue.Receive], [Consumer.Handle], [Producer.Process] and periodic.Run return nil, also if they are called late.
-// Give them a context that the stop signal does not end, or the signal cancels the handlers.
+// Shutdown does not work off a backlog: call [Client.WaitIdle] first for that. Under mem: the backlog is lost with the
+// broker, so Shutdown logs a warning that counts what the loops which were running have left undone.
 //
-// A running loop over a group's [Consumer.Records] ends without an error after the current body, and one over
-// [Queue.Messages] when its messages are settled. A loop that begins later gets ErrClosed. A consumer without a group,
-// such as a table's, serves the handlers until step 4, and then yields ErrClosed.
+// [Queue.Receive], [Consumer.Handle], [Producer.Process] and periodic.Run return nil, even if they are called after
+// Shutdown has begun. Give them a context that the stop signal does not end, or the signal cancels the handlers.
+//
+// A running loop over a group's [Consumer.Records] ends without an error after the current body. A loop over
+// [Queue.Messages] ends when its messages are settled. A loop that begins later gets ErrClosed. A consumer without a
+// group, such as a table's, serves the handlers until step 4, and then yields ErrClosed.
 //
 // Shutdown returns by ctx's deadline. If handlers still run when a tenth of the time is left, or 2 s if that is less,
-// it cancels their contexts and goes on; their messages come again. The error names all that was cut short, and wraps
-// the context's error. When ctx ends, the rest closes abruptly in the background, and [Client.Close] waits for that.
+// it cancels their contexts and goes on; their messages are redelivered. The error names everything that was cut short,
+// and wraps the context's error. When ctx ends, the rest closes abruptly in the background, and [Client.Close] waits
+// until it has.
 //
-// When all nodes stop, the last one has no majority, and can store no progress. It gives step 3 up after 2 s, and logs
-// that those records and messages come again. That is no error.
+// When all nodes stop, the last one has no majority, and cannot store progress. It abandons step 3 after 2 s, and logs
+// that the latest records and messages will be redelivered. Shutdown returns no error for that.
 //
 // A second call waits for the first. From one of the client's handlers or callbacks Shutdown fails at once.
 func (c *Client) Shutdown(ctx context.Context) error {
@@ -49,6 +53,10 @@ func (c *Client) Shutdown(ctx context.Context) error {
 	}
 
 	s := shutdown{client: c}
+	var sources map[clientChild]bool
+	if c.inMemory {
+		sources = c.runningSources() // before the loops are told to stop
+	}
 	if c.beginShutdown() {
 		s.finishHandlers(ctx, c.loops.stop(), childrenOf[*Relay](c))
 		s.releaseSessions(ctx, c.sessions)
@@ -57,6 +65,9 @@ func (c *Client) Shutdown(ctx context.Context) error {
 			for _, consumer := range childrenOf[*Consumer](c) {
 				consumer.forgetProgress()
 			}
+		}
+		if c.inMemory {
+			c.warnOfDiscardedWork(ctx, sources)
 		}
 		if ctx.Err() != nil {
 			c.cancel() // the time is up, so the remaining steps must not wait for brokers
@@ -212,8 +223,7 @@ func (s *shutdown) flush(ctx context.Context, producers []*Producer) bool {
 		if ctx.Err() != nil && p.buffered.used.Load() == 0 {
 			continue // the time is up, but this producer loses nothing
 		}
-		name := fmt.Sprint("writing to ", slices.Sorted(p.topics.Load().Keys()))
-		tasks = append(tasks, shutdownTask{name, func() error { return p.flushAll(ctx) }})
+		tasks = append(tasks, shutdownTask{"writing to " + p.topicNames(), func() error { return p.flushAll(ctx) }})
 	}
 	return s.run(ctx, tasks...)
 }
@@ -238,7 +248,7 @@ func (s *shutdown) stopReceivingWhilePossible(ctx context.Context) {
 	watch.Wait()
 
 	if len(s.errs) > earlierErrs && ctx.Err() == nil && c.embedded != nil && c.embedded.lacksMajority() {
-		c.cfg.Logger.Warn("the other nodes have stopped, so the latest progress is not stored: its records and messages come again",
+		c.cfg.Logger.Warn("the other nodes have stopped, so the latest progress is not stored: its records and messages will be redelivered",
 			"err", oneLine(s.errs[earlierErrs:]...))
 		s.errs = s.errs[:earlierErrs]
 	}

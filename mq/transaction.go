@@ -78,7 +78,7 @@ func (p *Producer) Transact(ctx context.Context, fn func(tx *Transaction) error)
 		return &OpError{Op: "begin a transaction of", Subject: p.cfg.TransactionalID, Err: err}
 	}
 
-	running := p.beginLoop(ctx)
+	running := p.beginLoop(ctx, nil)
 	defer p.c.loops.end(running)
 	_, err := p.transact(running.handlerCtx, fn)
 	return err
@@ -96,7 +96,7 @@ func (p *Producer) Transact(ctx context.Context, fn func(tx *Transaction) error)
 // The consumer needs a Group, no AutoCommitInterval, and ReadCommitted where its topics are written in transactions;
 // without that, the first record of a transaction causes a warning. Process must be the consumer's only loop.
 func (p *Producer) Process(ctx context.Context, c *Consumer, fn func(tx *Transaction, r *Record) error) error {
-	running := p.beginLoop(ctx)
+	running := p.beginLoop(ctx, c)
 	defer p.c.loops.end(running)
 
 	err := p.process(running.handlerCtx, c, fn)
@@ -107,8 +107,8 @@ func (p *Producer) Process(ctx context.Context, c *Consumer, fn func(tx *Transac
 }
 
 // beginLoop registers a call that runs the program's code, so that Client.Shutdown waits for it.
-func (p *Producer) beginLoop(ctx context.Context) *loop {
-	return p.c.loops.begin(ctx, "a transaction of "+p.cfg.TransactionalID)
+func (p *Producer) beginLoop(ctx context.Context, source clientChild) *loop {
+	return p.c.loops.begin(ctx, "a transaction of "+p.cfg.TransactionalID, source)
 }
 
 // process runs one transaction after another, and backs off after a transient failure.

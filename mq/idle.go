@@ -1,0 +1,168 @@
+package mq
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+)
+
+// One count that finds no work does not show that a client is idle. The count visits the queues and groups in turn, and
+// a handler may send to one that it has already visited. So WaitIdle needs two counts:
+//
+//  1. The first finds no work.
+//  2. Whatever the finished handlers have sent becomes readable: producers flush, and committed transactions get their
+//     markers.
+//  3. The second finds no work, and shows that nothing has arrived or been delivered since the first.
+
+const (
+	// receiverStartWait is how long WaitIdle expects a call of Receive on a Queue that has no receiver.
+	receiverStartWait = time.Second
+	// WaitIdle pauses between counts for a tenth of the time that it has waited, within these bounds.
+	idlePollMin, idlePollMax = time.Millisecond, time.Second
+)
+
+// WaitIdle returns when the client's queues and group consumers have handled all that is ready for them, including what
+// their handlers send meanwhile. It flushes the client's producers, and stops nothing. Call it before [Client.Shutdown]
+// if no work may be left, as under mem:, or in a test before the assertions.
+//
+// WaitIdle goes by the open Queues and the open Consumers with a Group, so `go q.Receive(…)` or `go c.Handle(…)`
+// directly before the call counts:
+//
+//   - A queue is idle when none of its messages is ready or being handled, by this client or another. A Queue that only
+//     sends is left out: if it has such messages, WaitIdle first waits up to a second for a receiver to start on it.
+//   - A consumer is idle when it has handled its partitions to their ends. It counts even if no loop reads it, so close
+//     a consumer that you no longer read.
+//
+// WaitIdle does not wait for delayed messages, for retries that are not due, for a paused queue, for the records and
+// messages behind any of those, or for other clients' open transactions. Nor does it wait for relays, or for consumers
+// without a Group. Under AcksLeader or AcksNone it can miss a record that is not replicated yet.
+//
+// If ctx ends first, as it may while others keep sending, the error wraps ctx's error and says what is left. From one of
+// the client's handlers or callbacks WaitIdle fails at once. Other errors: ErrClosed once Shutdown or Close has begun;
+// errors.ErrUnsupported if the client receives from a queue on Apache Kafka; an ACL's refusal.
+func (c *Client) WaitIdle(ctx context.Context) error {
+	const op = "wait until idle"
+	if c.calledFromHandler() {
+		return &OpError{Op: op, Err: errors.New("called from a handler, for which it would wait")}
+	}
+
+	began := c.running().Now()
+	var previous *backlog
+	left := "" // what has kept the client from being idle, at the latest count
+	for {
+		waited := c.running().Since(began)
+		receiversMayStart := waited < receiverStartWait
+		current, err := c.flushAndCount(ctx, receiversMayStart)
+		if c.stopping() || c.isClosed() {
+			return &OpError{Op: op, Detail: left, Err: ErrClosed}
+		}
+
+		switch {
+		case err == nil && current.idleSince(previous):
+			return nil
+		case err == nil:
+			left = current.describeLeft()
+		case ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded): // a request may get only a part of ctx's time
+			setDefault(&left, err.Error())
+		case transport.Temporary(err) || receiversMayStart: // the error may be that of a Queue that only sends
+			left = err.Error()
+		default:
+			return &OpError{Op: op, Err: err}
+		}
+
+		pause := min(max(waited/10, idlePollMin), idlePollMax)
+		if err := c.sleep(ctx, pause); err != nil {
+			return &OpError{Op: op, Detail: left, Err: err}
+		}
+		previous = current
+	}
+}
+
+// flushAndCount is one round of WaitIdle. It returns nil with an error.
+func (c *Client) flushAndCount(ctx context.Context, receiversMayStart bool) (*backlog, error) {
+	for _, p := range childrenOf[*Producer](c) {
+		err := p.Flush(ctx)
+		if err != nil && !errors.Is(err, ErrClosed) {
+			return nil, &OpError{Op: "flush", Subject: p.topicNames(), Err: err}
+		}
+	}
+
+	running := c.runningSources()
+	queues := slices.DeleteFunc(childrenOf[*Queue](c), func(q *Queue) bool { return !running[q] && !receiversMayStart })
+	consumers := slices.DeleteFunc(childrenOf[*Consumer](c), func(consumer *Consumer) bool { return consumer.group == nil })
+	b, err := c.countBacklog(ctx, queues, consumers, running)
+	if err != nil {
+		return nil, err
+	}
+	if b.mayAwaitMarkers && !b.hasWork() {
+		b.markersDue, err = c.transactionsAreEnding(ctx)
+		if err != nil {
+			return nil, err
+		}
+	}
+	return b, nil
+}
+
+// transactionsAreEnding reports whether the markers of a committed or aborted transaction are still being written.
+// Transact returns before they are, and until then the transaction's records look like those of an open one.
+func (c *Client) transactionsAreEnding(ctx context.Context) (bool, error) {
+	for broker := range c.cluster.View().Brokers {
+		req := kmsg.NewPtrListTransactionsRequest()
+		req.StateFilters = []string{"PrepareCommit", "PrepareAbort"}
+		resp, err := c.RoundTrip(ctx, broker, req)
+		if errors.Is(err, ErrVersion) { // Apache Kafka before 3.0 cannot tell, so open transactions are awaited too
+			return true, nil
+		}
+		if err != nil {
+			return false, err
+		}
+		listed := resp.(*kmsg.ListTransactionsResponse)
+		if len(listed.TransactionStates) > 0 || listed.ErrorCode != 0 {
+			return true, codeError(listed.ErrorCode)
+		}
+	}
+	return false, nil
+}
+
+// runningSources returns the queues and the groups' consumers on which a loop is running.
+func (c *Client) runningSources() map[clientChild]bool {
+	running := c.loops.sources()
+	for _, consumer := range childrenOf[*Consumer](c) {
+		consumer.mu.Lock()
+		if consumer.txn.enlisted { // the loop of Producer.Transact does not know its consumers
+			running[consumer] = true
+		}
+		consumer.mu.Unlock()
+	}
+	return running
+}
+
+// warnOfDiscardedWork logs what the given queues and consumers leave undone. Shutdown calls it for a broker in memory,
+// when their loops have ended.
+func (c *Client) warnOfDiscardedWork(ctx context.Context, sources map[clientChild]bool) {
+	var queues []*Queue
+	var consumers []*Consumer
+	for source := range sources {
+		switch source := source.(type) {
+		case *Queue:
+			queues = append(queues, source)
+		case *Consumer:
+			if source != nil && source.group != nil { // Producer.Process may have been given anything
+				consumers = append(consumers, source)
+			}
+		}
+	}
+
+	ctx, cancel := c.running().WithTimeout(ctx, closeTimeout)
+	defer cancel()
+	b, _ := c.countBacklog(ctx, queues, consumers, sources) // after a failure, the warning covers what was counted
+	if count, left := b.unfinished(); count > 0 {
+		c.cfg.Logger.Warn("Shutdown discards unfinished work, because the broker is in memory", "count", count, "left", left,
+			"cure", "call Client.WaitIdle before Shutdown; to keep delayed, retrying or paused work, open a file: address")
+	}
+}

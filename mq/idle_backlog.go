@@ -1,0 +1,333 @@
+package mq
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+)
+
+// This file counts the work that a client's queues and group consumers have yet to do, for WaitIdle and Shutdown. It
+// reads the brokers' counts and offsets, and the consumers' positions.
+
+// backlog is the result of one count.
+type backlog struct {
+	sources  map[string]sourceBacklog // by description, such as "queue mail"
+	progress map[progressKey]progress
+	// mayAwaitMarkers is set if some records may be hidden behind a transaction, and markersDue if a transaction that has
+	// ended still lacks its markers.
+	mayAwaitMarkers, markersDue bool
+}
+
+// sourceBacklog counts the messages of a queue, or a group's records in one topic.
+type sourceBacklog struct {
+	ready, running int64
+	later          int64 // delayed, paused, waiting for a retry or a transaction, or behind such work
+	dying          int64 // handled, but their dead letters are not written yet
+	noLoop         bool  // nothing in this client reads the source
+}
+
+func (s sourceBacklog) hasWork() bool { return s.ready+s.running+s.dying > 0 }
+
+// progressKey names a queue, or a partition of a group.
+type progressKey struct {
+	name string
+	tp   TopicPartition // zero for a queue
+}
+
+// progress is equal in two counts that find no work only if no handler has run between them.
+type progress struct {
+	deliveries, retrying, blocked int64     // of a queue
+	position, end, highWatermark  int64     // of a partition
+	retryAt                       time.Time // of the record at position
+}
+
+func (b *backlog) hasWork() bool {
+	for _, s := range b.sources {
+		if s.hasWork() {
+			return true
+		}
+	}
+	return b.markersDue
+}
+
+// idleSince reports whether no handler has run or had work since an earlier count, which may be nil.
+func (b *backlog) idleSince(earlier *backlog) bool {
+	if earlier == nil || earlier.hasWork() || b.hasWork() {
+		return false
+	}
+	return maps.Equal(earlier.progress, b.progress)
+}
+
+// describeLeft says what keeps the client from being idle.
+func (b *backlog) describeLeft() string {
+	var parts []string
+	for name, s := range b.sources {
+		if !s.hasWork() {
+			continue
+		}
+		part := fmt.Sprintf("%s has %d ready and %d running", name, s.ready, s.running+s.dying)
+		if s.noLoop {
+			part += ", and nothing in this client reads it"
+		}
+		parts = append(parts, part)
+	}
+	if len(parts) == 0 {
+		return "nothing was left at the last count, but new work may still be arriving"
+	}
+	return joinFirst(parts)
+}
+
+// unfinished returns how many messages and records are not handled yet, whether or not they are ready, and where.
+func (b *backlog) unfinished() (total int64, where string) {
+	var parts []string
+	for name, s := range b.sources {
+		n := s.ready + s.running + s.later
+		if n == 0 {
+			continue
+		}
+		part := fmt.Sprintf("%s has %d", name, n)
+		if s.later > 0 {
+			part += fmt.Sprintf(", of which %d are not ready", s.later)
+		}
+		total += n
+		parts = append(parts, part)
+	}
+	return total, joinFirst(parts)
+}
+
+// joinFirst sorts parts and joins the first few, since a client may have thousands of queues.
+func joinFirst(parts []string) string {
+	const shownMax = 10
+	slices.Sort(parts)
+	if len(parts) > shownMax {
+		parts = append(parts[:shownMax], fmt.Sprintf("and %d more", len(parts)-shownMax))
+	}
+	return strings.Join(parts, "; ")
+}
+
+// countBacklog counts the work of some queues, and of some consumers that have a group. running has those on which a
+// loop runs. With an error it returns what it has counted so far.
+func (c *Client) countBacklog(ctx context.Context, queues []*Queue, consumers []*Consumer, running map[clientChild]bool) (*backlog, error) {
+	b := &backlog{sources: map[string]sourceBacklog{}, progress: map[progressKey]progress{}}
+	if err := c.countQueueBacklogs(ctx, b, queues, running); err != nil {
+		return b, err
+	}
+
+	groups := map[string][]*Consumer{}
+	for _, consumer := range consumers {
+		groups[consumer.cfg.Group] = append(groups[consumer.cfg.Group], consumer)
+	}
+	for group, members := range groups {
+		g := groupCount{client: c, group: group, members: members, running: running}
+		if err := g.addTo(ctx, b); err != nil {
+			return b, err
+		}
+	}
+	return b, nil
+}
+
+func (c *Client) countQueueBacklogs(ctx context.Context, b *backlog, queues []*Queue, running map[clientChild]bool) error {
+	if len(queues) == 0 {
+		return nil
+	}
+	byName := map[string]*Queue{}
+	for _, q := range queues {
+		if !running[byName[q.cfg.Name]] { // a receiver's configuration counts, and not that of a sender of the same name
+			byName[q.cfg.Name] = q
+		}
+	}
+	var asked []queueadmin.Queue
+	for _, q := range byName {
+		asked = append(asked, q.asConfigured())
+	}
+
+	const what = "counting the messages of queues"
+	const readOnly = true
+	return c.manage(ctx, what, readOnly, func(ctx context.Context, cluster *queueadmin.Cluster) error {
+		infos, err := cluster.Count(ctx, asked...)
+		if err != nil {
+			return manageError(what, err)
+		}
+		for _, info := range infos {
+			if info.Error != nil {
+				return fmt.Errorf("queue %s: %w", info.Name, manageError(what, info.Error))
+			}
+			b.addQueue(info, running[byName[info.Name]])
+		}
+		return nil
+	})
+}
+
+func (b *backlog) addQueue(info *queueadmin.Info, hasLoop bool) {
+	s := sourceBacklog{running: info.Locked, later: info.Retrying + info.Blocked + info.Delayed, dying: info.Dying, noLoop: !hasLoop}
+	if info.Paused {
+		s.later += info.Ready
+	} else {
+		s.ready = info.Ready
+	}
+	b.sources["queue "+info.Name] = s
+	b.progress[progressKey{name: info.Name}] = progress{deliveries: info.Handled + info.Failed, retrying: info.Retrying, blocked: info.Blocked}
+	b.mayAwaitMarkers = b.mayAwaitMarkers || info.Blocked > 0
+}
+
+// groupCount counts the work of a client's consumers in one group. It takes them together, because a rebalance may be
+// moving a partition from one to another.
+type groupCount struct {
+	client    *Client
+	group     string
+	members   []*Consumer
+	running   map[clientChild]bool
+	committed map[TopicPartition]CommittedOffset // nil until it is needed
+}
+
+// partitionReader is how far a consumer has come in a partition, or where it would start.
+type partitionReader struct {
+	consumer *Consumer
+	position int64 // may be OffsetEarliest or OffsetLatest
+	running  int64 // records before position whose loop body or transaction has not ended
+	retryAt  time.Time
+}
+
+func (g *groupCount) addTo(ctx context.Context, b *backlog) error {
+	candidates := map[TopicPartition]*Consumer{} // each partition that is or may become ours, with a member that reads it
+	for _, member := range g.members {
+		partitions, err := member.candidatePartitions(ctx)
+		if err != nil {
+			return err
+		}
+		for _, tp := range append(partitions, member.Assignment()...) {
+			candidates[tp] = member
+		}
+	}
+
+	for topic, partitions := range byTopic(slices.SortedFunc(maps.Keys(candidates), compareTopicPartitions)) {
+		logs, err := g.client.listLogBounds(ctx, topic, partitions)
+		if errors.Is(err, ErrUnknownTopicOrPartition) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		for _, index := range partitions {
+			tp := TopicPartition{topic, index}
+			reader, err := g.readerOf(ctx, tp, logs.topicID, candidates[tp])
+			if err != nil {
+				return err
+			}
+			g.addPartition(b, tp, logs, reader)
+		}
+	}
+	return nil
+}
+
+func (g *groupCount) addPartition(b *backlog, tp TopicPartition, logs logBounds, r partitionReader) {
+	highWatermark, lastStable := logs.highWatermarks[tp.Partition].Offset, logs.lastStable[tp.Partition].Offset
+	end := highWatermark
+	if r.consumer.cfg.Isolation == ReadCommitted {
+		end = lastStable
+	}
+	unread := max(end-max(r.position, logs.starts[tp.Partition].Offset), 0)
+	if r.position == OffsetLatest {
+		unread = 0
+	}
+
+	name := fmt.Sprintf("group %s on topic %s", g.group, tp.Topic)
+	s := b.sources[name]
+	s.running += r.running
+	s.noLoop = !slices.ContainsFunc(g.members, func(member *Consumer) bool { return g.running[member] })
+	if time.Now().Before(r.retryAt) {
+		s.later += unread
+	} else {
+		s.ready += unread
+	}
+	b.sources[name] = s
+	b.progress[progressKey{g.group, tp}] = progress{position: r.position, end: end, highWatermark: highWatermark, retryAt: r.retryAt}
+	b.mayAwaitMarkers = b.mayAwaitMarkers || lastStable < highWatermark
+}
+
+// readerOf returns the state of the member that has a partition. If none has it yet, it returns where candidate would
+// start.
+func (g *groupCount) readerOf(ctx context.Context, tp TopicPartition, topicID [16]byte, candidate *Consumer) (partitionReader, error) {
+	for _, member := range g.members {
+		if reader, assigned := member.readerState(tp, topicID); assigned {
+			return reader, nil
+		}
+	}
+	if start, explicit := candidate.cfg.Partitions[tp]; explicit && start != OffsetCommitted {
+		return partitionReader{consumer: candidate, position: start}, nil
+	}
+
+	if g.committed == nil {
+		committed, err := g.client.CommittedOffsets(ctx, g.group)
+		if err != nil {
+			return partitionReader{}, err
+		}
+		g.committed = map[TopicPartition]CommittedOffset{}
+		maps.Copy(g.committed, committed)
+	}
+	if o, ok := g.committed[tp]; ok {
+		return partitionReader{consumer: candidate, position: o.Offset}, nil
+	}
+
+	candidate.mu.Lock()
+	defer candidate.mu.Unlock()
+	return partitionReader{consumer: candidate, position: candidate.resetOffsetLocked(tp)}, nil
+}
+
+// readerState returns how far the consumer has come in a partition. It returns false if the consumer does not have the
+// partition, or has that of a deleted topic with the same name.
+func (c *Consumer) readerState(tp TopicPartition, topicID [16]byte) (partitionReader, bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	pp := c.mu.partitions[tp]
+	if pp == nil || differentTopics(pp.topicID, topicID) {
+		return partitionReader{}, false
+	}
+
+	r := partitionReader{consumer: c, position: pp.position.Load()}
+	if c.txn.enlisted && pp.yieldedSinceCommit() {
+		r.running = max(r.position-pp.txnRewindOffset, 1)
+	} else if c.yieldingPartition.Load() == pp { // the position moves before the loop body runs
+		r.running = 1
+	}
+	if r.position == pp.retry.offset {
+		r.retryAt = pp.retry.at
+	}
+	return r, true
+}
+
+// logBounds has the offsets of some partitions of a topic, by partition.
+type logBounds struct {
+	topicID                            [16]byte
+	starts, lastStable, highWatermarks map[int32]ListedOffset
+}
+
+// listLogBounds returns the bounds of those of the partitions that exist.
+func (c *Client) listLogBounds(ctx context.Context, topic string, partitions []int32) (logBounds, error) {
+	info, err := c.DescribeTopic(ctx, topic)
+	if err != nil {
+		return logBounds{}, err
+	}
+	existing := slices.DeleteFunc(slices.Clone(partitions), func(index int32) bool { return int(index) >= len(info.Partitions) })
+
+	b := logBounds{topicID: info.ID, starts: map[int32]ListedOffset{}, lastStable: map[int32]ListedOffset{}, highWatermarks: map[int32]ListedOffset{}}
+	err = c.eachLeader(ctx, topic, existing, func(leader int32, led []int32) error {
+		if err := c.listOffsets(ctx, leader, topic, led, OffsetEarliest, ReadUncommitted, b.starts); err != nil {
+			return err
+		}
+		if err := c.listOffsets(ctx, leader, topic, led, OffsetLatest, ReadCommitted, b.lastStable); err != nil {
+			return err
+		}
+		return c.listOffsets(ctx, leader, topic, led, OffsetLatest, ReadUncommitted, b.highWatermarks)
+	})
+	if err != nil {
+		return logBounds{}, &OpError{Op: "list offsets of", Subject: topic, Err: err}
+	}
+	return b, nil
+}
