@@ -71,7 +71,7 @@ func TestOwnNames(t *testing.T) {
 			}
 		}
 
-		walk("znode", func(name, reachedBy string) { n.checkTree(name, reachedBy == "every client") })
+		walk("znode", func(name, reachedBy string) { n.checkTree(name, reachedBy == "no login") })
 		n.grant(mq.ACL{Principal: "User:*", Resource: mq.ACLTopic, Name: "jobs", Permission: mq.ACLDeny})
 		for kind, resource := range map[string]mq.ACLResource{"topic": mq.ACLTopic, "group": mq.ACLGroup} {
 			walk(kind, func(name, reachedBy string) {
@@ -84,7 +84,7 @@ func TestOwnNames(t *testing.T) {
 				require.False(t, n.reaches("stranger", resource, name), name)
 				require.Equal(t, reachedBy == "its ACLs", n.reaches("wildcard", resource, name), name)
 				require.Equal(t, reachedBy == "its ACLs", n.reaches("prefix", resource, name), name)
-				require.Equal(t, reachedBy != "a right to every topic", n.reaches("literal", resource, name), name)
+				require.Equal(t, reachedBy != "a permission on every topic", n.reaches("literal", resource, name), name)
 			})
 		}
 	})
