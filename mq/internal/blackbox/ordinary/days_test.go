@@ -1,0 +1,81 @@
+// Package ordinary_test runs steady loads under everyday conditions, in virtual time, and reports what each costs.
+// With -v it prints the figures as one table: compare that before and after a change to timing, buffering or scheduling.
+package ordinary_test
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// row is one load under one condition. Every row requires that all its work is done, and that the processes stay
+// healthy outside their restarts.
+type row struct {
+	load      func() load // makes a new one, since a load may have state
+	condition condition
+	// atMost has the one or two figures that the row exists for, at about three times what is measured. The others are
+	// zero, and not checked.
+	atMost costs
+}
+
+var rows = []row{
+	{shortJobs, oneProcess, costs{syncs: 4.5, wait: 60 * time.Millisecond}},
+	{shortJobs, distantMachines, costs{send: 120 * time.Millisecond, network: 9000}},
+	{shortJobs, slowSyncs, costs{send: 700 * time.Millisecond}},
+	{shortJobs, rollingDeploy, costs{wait: 300 * time.Millisecond}},
+	{shortJobs, fullStop, costs{wait: 30 * time.Second}},
+	{longJobs, rollingDeploy, costs{wait: time.Minute}},
+
+	{fiftyQueues, oneProcess, costs{syncs: 11}},
+
+	{eventsWithASlowGroup, oneProcess, costs{network: 14_000, wait: 10 * time.Millisecond}},
+	{eventsWithASlowGroup, threeReplicas, costs{network: 24_000}},
+
+	{bulkImport, smallVolumes, costs{wait: 18 * time.Second, disk: 450_000}},
+	{relaxedBurst, oneSmallVolume, costs{wait: 100 * time.Millisecond}},
+
+	{deposits, slowSyncs, costs{wait: 3 * time.Second, syncs: 75}},
+
+	{leaderCacheAndLimiter, rollingDeploy, costs{wait: 500 * time.Millisecond}},
+}
+
+func TestOrdinaryDays(t *testing.T) {
+	results := make([]*figures, len(rows))
+	t.Cleanup(func() {
+		t.Log("\n" + formatTable(slices.DeleteFunc(results, func(f *figures) bool { return f == nil })))
+	})
+
+	for i, r := range rows {
+		work := r.load()
+		t.Run(fmt.Sprintf("%s, %s", work.name, r.condition.name), func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				f := runDay(t, work, r.condition)
+				results[i] = &f
+
+				require.Positive(t, f.offered)
+				require.Equal(t, f.offered, f.done, "the work that was done")
+				require.Zero(t, f.unhealthy, "the time for which a process was unhealthy; at first: %v", f.firstSickness)
+				requireAtMost(t, "the longest wait", f.wait, r.atMost.wait)
+				requireAtMost(t, "the slowest send", f.send, r.atMost.send)
+				requireAtMost(t, "network bytes for each unit of work", f.network, r.atMost.network)
+				requireAtMost(t, "disk bytes for each unit of work", f.disk, r.atMost.disk)
+				requireAtMost(t, "syncs for each unit of work", f.syncs, r.atMost.syncs)
+			})
+		})
+	}
+}
+
+// requireAtMost checks a figure, unless its bound is zero.
+func requireAtMost[T cmp.Ordered](t *testing.T, what string, got, bound T) {
+	t.Helper()
+	var unbounded T
+	if bound != unbounded && got > bound {
+		t.Fatalf("%s: %v, and the bound is %v", what, got, bound)
+	}
+}
