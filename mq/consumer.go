@@ -89,8 +89,9 @@ type ConsumerConfig struct {
 	// FetchBytesMax bounds one response, and PartitionBytesMax each partition's share of it. A single batch larger than
 	// either is still delivered. 0: 16 MiB and 1 MiB.
 	FetchBytesMax, PartitionBytesMax int
-	// PrefetchBytesMax bounds the fetched bytes that wait to be yielded: no fetch is sent while there are more. 0: 32
-	// MiB.
+	// PrefetchBytesMax bounds the fetched bytes that wait to be yielded: fetching pauses while there are more. If a slow
+	// loop keeps them above the bound, each partition without buffered records still fetches its share of as much again,
+	// but at least 32 KiB or one batch, so that it gets its turn. Those fetches pause at 64 MiB. 0: 32 MiB.
 	PrefetchBytesMax int
 	// BatchBytesMax bounds one batch after decompression. 0: 64 MiB.
 	BatchBytesMax int
@@ -192,8 +193,9 @@ type Consumer struct {
 		fetchers          map[int32]*consumerFetcher
 		chunks            []*consumerChunk   // fetched and not yet yielded, in the order of their turns
 		chunksFetched     int64              // numbers the chunks
-		spaceFreedAt      time.Time          // when dropping chunks has last made space in a full buffer
-		bufferedBytes     int                // bytes of chunks, those of the one being yielded included
+		bufferedBytes     int                // bytes of chunks in the prefetch buffer, those of the one being yielded included
+		spareBytes        int                // the same for the spare buffer (consumer_turns.go)
+		congested         bool               // a turn has run out since the prefetch buffer became full
 		errs              []error            // to be yielded
 		deniedAt          time.Time          // when an authorization error was last reported
 		loopExitPartition *consumerPartition // the partition whose last loop body was left by break or return

@@ -44,6 +44,8 @@ type consumerFetcher struct {
 	wake     chan struct{} // capacity 1: partitions may have become fetchable
 	// fetching is set while a fetch is planned or in flight. Consumer.mu guards it.
 	fetching bool
+	// forSpare says that this fetch is for the spare buffer (consumer_turns.go). Only the run goroutine uses it.
+	forSpare bool
 
 	// Requests share this context until refetchLocked cancels it.
 	ctx    context.Context
@@ -70,6 +72,13 @@ func sortByPartition(items []fetchItem) {
 // wakeFetcherLocked tells the partition's fetcher that it has work.
 func (c *Consumer) wakeFetcherLocked(pp *consumerPartition) {
 	if f := c.mu.fetchers[pp.fetchBroker()]; f != nil {
+		wake.Up(f.wake)
+	}
+}
+
+// wakeFetchersLocked wakes all fetchers. They share the buffers, so any of them may be waiting for space.
+func (c *Consumer) wakeFetchersLocked() {
+	for _, f := range c.mu.fetchers {
 		wake.Up(f.wake)
 	}
 }
@@ -115,6 +124,8 @@ func (f *consumerFetcher) run() {
 		switch {
 		case err != nil:
 			f.handleFetchError(plan.items, err)
+		case plan.bufferFull && f.forSpare:
+			f.idle(turnMin)
 		case plan.bufferFull:
 			f.idle(bufferFullWait)
 		case plan.retryAfter == 0:
@@ -202,7 +213,7 @@ func (f *consumerFetcher) plan() fetchPlan {
 			}
 		case pp.fetchOffset < 0 || pp.needsTruncationCheck: // resolveOffsets comes first
 			plan.retryAfter = time.Millisecond
-		case pp.bufferedChunks >= partitionChunksMax || c.prefetchFullLocked():
+		case !c.hasSpaceLocked(pp):
 			plan.bufferFull = true
 		default:
 			plan.items = append(plan.items, fetchItem{pp, pp.seekCount, pp.fetchOffset})
@@ -215,6 +226,7 @@ func (f *consumerFetcher) plan() fetchPlan {
 		return cmp.Or(cmp.Compare(a.pp.bufferedChunks, b.pp.bufferedChunks), cmp.Compare(a.pp.lastChunk, b.pp.lastChunk),
 			compareTopicPartitions(a.pp.tp, b.pp.tp))
 	})
+	f.forSpare = c.mu.congested
 	f.buildRequestLocked(plan, now)
 	sortByPartition(plan.items)
 	f.items = plan.items
@@ -234,10 +246,16 @@ func (f *consumerFetcher) buildRequestLocked(plan fetchPlan, now time.Time) {
 	*req = kmsg.FetchRequest{Topics: req.Topics[:0]}
 	req.Default()
 	req.MinBytes = int32(c.cfg.FetchBytesMin)
-	req.MaxBytes = int32(c.fetchBytesMaxLocked(now))
 	req.IsolationLevel = int8(c.cfg.Isolation)
 	req.SessionEpoch = -1 // no fetch session
 	req.Rack = c.rackLocked(plan.items, now)
+
+	req.MaxBytes = int32(c.cfg.FetchBytesMax)
+	partitionBytesMax := c.cfg.PartitionBytesMax
+	if f.forSpare {
+		req.MaxBytes = min(req.MaxBytes, int32(partitionBytesMax))
+		partitionBytesMax = c.spareChunkBytesLocked()
+	}
 
 	req.MaxWaitMillis = int32(c.cfg.FetchWaitMax / time.Millisecond)
 	if plan.bufferFull {
@@ -252,7 +270,7 @@ func (f *consumerFetcher) buildRequestLocked(plan fetchPlan, now time.Time) {
 		rp.Partition = it.pp.tp.Partition
 		rp.FetchOffset = it.offset
 		rp.CurrentLeaderEpoch = it.pp.leaderEpoch
-		rp.PartitionMaxBytes = int32(c.cfg.PartitionBytesMax)
+		rp.PartitionMaxBytes = int32(partitionBytesMax)
 		topic := topicRef{it.pp.tp.Topic, it.pp.topicID}
 		if len(req.Topics) == 0 || topic != lastTopic { // to keep the plan's order, a request may name a topic again
 			t := wire.Extend(&req.Topics)
@@ -380,6 +398,7 @@ func (f *consumerFetcher) handlePartitionLocked(pp *consumerPartition, part *kms
 	}
 	c.noteOpenTransactionLocked(pp, part)
 	f.queueChunkLocked(pp, part)
+	pp.lag = part.HighWatermark - pp.fetchOffset
 	return false
 }
 
@@ -443,10 +462,16 @@ func (f *consumerFetcher) queueChunkLocked(pp *consumerPartition, part *kmsg.Fet
 	pp.fetchOffset = next
 	pp.bufferedChunks++
 	chunk.size = len(chunk.bytes)
-	c.mu.bufferedBytes += chunk.size
+	chunk.spare = f.forSpare
+	if chunk.spare {
+		c.mu.spareBytes += chunk.size
+	} else {
+		c.mu.bufferedBytes += chunk.size
+	}
 	c.mu.chunks = append(c.mu.chunks, chunk)
 	c.mu.chunksFetched++
 	pp.lastChunk = c.mu.chunksFetched
+	pp.justSought = false
 	c.startBodyWatchLocked() // so that it is logged if no loop takes the chunk
 	wake.Up(f.wake)          // there may be more
 	wake.Up(c.readyToYield)

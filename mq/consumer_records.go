@@ -42,7 +42,8 @@ type consumerChunk struct {
 	pp         *consumerPartition
 	seekCount  int    // of the partition when the chunk was fetched
 	bytes      []byte // whole batches
-	size       int    // as counted in Consumer.mu.bufferedBytes
+	size       int    // as counted in Consumer.mu.bufferedBytes or spareBytes
+	spare      bool   // it counts in spareBytes
 	aborted    []abortedTxn
 	verifiedTo int64 // the checksums of the batches below this offset are verified
 	inTurn     bool  // Consumer.turn runs for it; only the iterating goroutine uses this
@@ -177,17 +178,21 @@ func (c *Consumer) takeChunkLocked() *consumerChunk {
 
 // releaseLocked frees a chunk's buffer space, and lets its partition be fetched again.
 func (c *Consumer) releaseLocked(chunk *consumerChunk) {
-	wasFull := c.prefetchFullLocked()
-	c.mu.bufferedBytes -= chunk.size
 	chunk.pp.bufferedChunks--
 	if !chunk.pp.revoked.Load() {
 		c.wakeFetcherLocked(chunk.pp)
 	}
+	if chunk.spare {
+		c.mu.spareBytes -= chunk.size
+		c.wakeFetchersLocked()
+		return
+	}
 
-	if wasFull && !c.prefetchFullLocked() { // all fetchers share the buffer, so any of them may be waiting
-		for _, f := range c.mu.fetchers {
-			wake.Up(f.wake)
-		}
+	wasFull := c.prefetchFullLocked()
+	c.mu.bufferedBytes -= chunk.size
+	if wasFull && !c.prefetchFullLocked() {
+		c.mu.congested = false
+		c.wakeFetchersLocked()
 	}
 }
 

@@ -9,14 +9,22 @@ import (
 // One chunk, which is a partition's share of a fetch, can keep a slow loop busy for an hour. So a chunk is yielded in
 // turns. When its turn is over, its partition goes behind the others that have chunks.
 //
-// Partitions without chunks cannot fetch while the prefetch buffer is full. So once in each round, partitions whose
-// turn is over drop their chunks until there is free space. They fetch those records again later.
+// A slow loop keeps the prefetch buffer full, and partitions without chunks would wait for it. So while the buffer is
+// "congested", which means that a turn has run out since it became full, each of those partitions may fetch one small
+// chunk into a spare buffer. A quick loop never uses that buffer.
 
 const (
 	// roundPeriod is divided among the waiting chunks.
 	roundPeriod = time.Second
 	// turnMin bounds the cost of turns: each decompresses its first batch again.
 	turnMin = 100 * time.Millisecond
+
+	// spareBytesMax bounds the spare buffer. Partitions with a backlog fill only half of it, since their batches may be
+	// large. The rest is for retries, and for partitions that lag by at most quietLagMax records.
+	spareBytesMax = 64 << 20
+	quietLagMax   = 100
+	// spareChunkBytesMin is the least that a partition requests for the spare buffer, however many there are.
+	spareChunkBytesMin = 32 << 10
 )
 
 // turnTimer ends a chunk's turn, so that the loop need not read the clock for each record. It runs on between two
@@ -68,33 +76,28 @@ func (c *Consumer) requeueLocked(chunk *consumerChunk) {
 	}
 	c.mu.chunks = append(others, own...)
 
-	if c.mustFreeSpaceLocked() && !pp.needsTruncationCheck { // repositioning would skip that check
-		c.repositionLocked(pp, pp.position.Load(), pp.yieldedEpoch.Load())
-		if !c.prefetchFullLocked() {
-			c.mu.spaceFreedAt = time.Now()
-		}
+	if c.prefetchFullLocked() && !c.mu.congested {
+		c.mu.congested = true
+		c.wakeFetchersLocked()
 	}
 }
 
-// mustFreeSpaceLocked reports whether a full buffer has kept a partition without chunks from fetching for a round.
-func (c *Consumer) mustFreeSpaceLocked() bool {
-	now := time.Now()
-	if !c.prefetchFullLocked() || now.Sub(c.mu.spaceFreedAt) < roundPeriod {
+// hasSpaceLocked reports whether the partition may fetch another chunk.
+func (c *Consumer) hasSpaceLocked(pp *consumerPartition) bool {
+	if !c.mu.congested {
+		return pp.bufferedChunks < partitionChunksMax && !c.prefetchFullLocked()
+	}
+	if pp.bufferedChunks > 0 {
 		return false
 	}
-	for _, pp := range c.mu.partitions {
-		if pp.bufferedChunks == 0 && !pp.suspendedLocked() && !now.Before(pp.backoffUntil) {
-			return true
-		}
+	if pp.justSought || pp.lag <= quietLagMax {
+		return c.mu.spareBytes < spareBytesMax
 	}
-	return false
+	return c.mu.spareBytes < spareBytesMax/2
 }
 
-// fetchBytesMaxLocked returns the bound for the next fetch. While chunks are being dropped, a large fetch would bring
-// only more to drop.
-func (c *Consumer) fetchBytesMaxLocked(now time.Time) int {
-	if now.Sub(c.mu.spaceFreedAt) < roundPeriod {
-		return min(c.cfg.FetchBytesMax, c.cfg.PartitionBytesMax)
-	}
-	return c.cfg.FetchBytesMax
+// spareChunkBytesLocked returns what a partition requests for the spare buffer. A larger first batch still arrives.
+func (c *Consumer) spareChunkBytesLocked() int {
+	share := min(c.cfg.PrefetchBytesMax, spareBytesMax/2) / max(len(c.mu.partitions), 1)
+	return min(max(share, spareChunkBytesMin), c.cfg.PartitionBytesMax)
 }

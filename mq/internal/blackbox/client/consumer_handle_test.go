@@ -78,6 +78,47 @@ func TestPartitionsTakeTurns(t *testing.T) {
 	}
 }
 
+// The backlog is 150 MB in batches of 1 MB, so not every partition can have one in memory.
+func TestSlowConsumerFetchesOnceAndKeepsSpaceForQuietPartitions(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		const partitions, records = 150, 200
+		require.NoError(t, t.Client.CreateTopics(t.Ctx, mq.TopicSpec{Name: "busy", Partitions: partitions}, mq.TopicSpec{Name: "quiet"}))
+		producer := harness.Must(t.Client.NewProducer(mq.ProducerConfig{Partitioner: mq.ManualPartitioner, Linger: time.Millisecond}))
+		value := make([]byte, 4900)
+		for partition := range int32(partitions) {
+			var batch []*mq.Record
+			for range records {
+				batch = append(batch, &mq.Record{Topic: "busy", Partition: partition, Value: value})
+			}
+			require.NoError(t, producer.SendSync(t.Ctx, batch...))
+		}
+
+		worker, network := t.Watched(mq.ClientConfig{})
+		consumer := harness.Must(worker.Client.NewConsumer(mq.ConsumerConfig{Topics: []string{"busy", "quiet"}}))
+		ctx, cancel := context.WithTimeout(t.Ctx, 40*time.Second)
+		defer cancel()
+		var failed *mq.Record
+		calls, quiet, retries := 0, 0, 0
+		require.NoError(t, consumer.Handle(ctx, mq.HandleConfig{}, func(_ context.Context, r *mq.Record) error {
+			testwait.Sleep(100 * time.Millisecond)
+			calls++
+			switch {
+			case calls == 100:
+				failed = r
+				require.NoError(t, producer.SendSync(t.Ctx, &mq.Record{Topic: "quiet"}))
+				return errors.New("busy")
+			case r.Topic == "quiet":
+				quiet++
+			case failed != nil && r.Partition == failed.Partition && r.Offset == failed.Offset:
+				retries++
+			}
+			return nil
+		}))
+		require.Equal(t, []int{1, 1}, []int{quiet, retries})
+		require.Less(t, network.Bytes.Load(), int64(90<<20), "the prefetch buffer, one response, and half of the spare buffer")
+	})
+}
+
 // A turn outlasts loops that are shorter than it, such as those of transactions.
 func TestPartitionsTakeTurnsAcrossLoops(t *testing.T) {
 	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
