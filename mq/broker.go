@@ -155,10 +155,13 @@ var errNotServing = broker.ErrNotServing // a name here keeps the internal packa
 // fault even if nothing is written.
 func (b *Broker) Health() error { return b.broker.Health() }
 
-// HealthDetails returns warnings that need not affect Health, one sentence each: the broker has an Authorizer, but its
-// znodes are open to other clients of the ensemble ([the page on security]); the clock of its machine differs from most
-// brokers' ([the page on faults]); ZooKeeper has forgotten topics whose records are on the disk
-// ([the page on repairs]); a limit holds a queue up, or has refused a receiver in the last minute. It does not block.
+// HealthDetails returns warnings that need not affect Health, one sentence each. It does not block. It warns if:
+//
+//   - the broker has an Authorizer, but its znodes are open to other clients of the ensemble ([the page on security]);
+//   - the clock of its machine differs from most brokers' clocks ([the page on faults]);
+//   - ZooKeeper has forgotten topics whose records are on the disk ([the page on repairs]);
+//   - a data directory's syncs have been slow for a minute;
+//   - a limit blocks a queue, or has refused a receiver in the last minute.
 //
 // [the page on security]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/security.md
 // [the page on faults]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/faults.md

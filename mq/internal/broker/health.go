@@ -39,6 +39,9 @@ func (b *Broker) HealthDetails() (details []string) {
 	if forgotten := b.replicas.DescribeForgotten(b.replicas.Forgotten()); forgotten != "" {
 		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, forgotten))
 	}
+	for _, slow := range b.replicas.SlowDisks() {
+		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, slow))
+	}
 
 	limits, _ := b.queues.DescribeLimits()
 	for _, limit := range limits {

@@ -12,7 +12,7 @@ import (
 // A broker reports a bad disk to the cluster, so that other brokers take over its partitions. At each tick of the
 // Watchdog, this file decides what to report. It knows these facts about each data directory:
 //
-//	Dir.Hung       a call to the disk has lasted for stallTicks, and has not returned yet
+//	Dir.Hung       a call to the disk has lasted for stallTicks, and no sync has finished meanwhile
 //	Dir.Condition  full, failing, stalled, or ""; a directory that has hung stays stalled until a test write is quick
 //	disk.fault     what the broker reports: the condition, prolonged for a while after it has ended
 //	Dir.Failure    the directory is offline, and its condition is ignored
@@ -45,6 +45,8 @@ type disk struct {
 	damper replicastate.Damper
 	fault  zklayout.DiskFault // "" if there is none; outlasts the directory's condition for as long as damper says
 	hung   bool               // Dir.Hung as of the last tick
+
+	slowPeriods int // how many periods in a row were slow, see slow_disks.go
 }
 
 // check ticks the directories, and reports whether a fault has begun or ended.

@@ -47,7 +47,7 @@ type testBroker struct {
 	*Watchdog
 	img                       *metadata.Image
 	good, bad                 *testReplica
-	hangs                     atomic.Bool
+	hangs, slow               atomic.Bool
 	now, resumed, disconnects int
 }
 
@@ -57,6 +57,9 @@ func withBroker(t *testing.T, fn func(t *testing.T, b *testBroker)) {
 		disk := vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
 			for op.Kind == vfs.OpSync && strings.HasPrefix(op.Name, "bad") && b.hangs.Load() {
 				time.Sleep(Tick) // virtual
+			}
+			if op.Kind == vfs.OpSync && strings.HasPrefix(op.Name, "bad") && b.slow.Load() {
+				time.Sleep(3 * Tick) // virtual
 			}
 			return nil
 		})
@@ -115,6 +118,34 @@ func TestBrokerIsSickWhileADiskStalls(t *testing.T) {
 		require.Empty(t, b.Sickness())
 		require.EqualValues(t, 1, b.Resignations())
 		require.Equal(t, 1, b.resumed)
+	})
+}
+
+func TestDiskThatStaysSlowIsReportedWithoutAResignation(t *testing.T) {
+	withBroker(t, func(t *testing.T, b *testBroker) {
+		writeFor := func(seconds int) {
+			for range seconds {
+				b.good.dir.ProbeSoon()
+				b.bad.dir.ProbeSoon()
+				b.run(Ticks(time.Second))
+			}
+		}
+		b.slow.Store(true)
+		writeFor(45)
+		b.slow.Store(false)
+		writeFor(25)
+		b.slow.Store(true)
+		writeFor(45)
+		require.Empty(t, b.SlowDisks(), "two bursts")
+
+		writeFor(25)
+		require.Len(t, b.SlowDisks(), 1)
+		require.Contains(t, b.SlowDisks()[0], "bad is on a slow disk: a sync takes 300ms")
+		require.Zero(t, b.Resignations())
+
+		b.slow.Store(false)
+		writeFor(20)
+		require.Empty(t, b.SlowDisks())
 	})
 }
 

@@ -229,6 +229,9 @@ func (h *Host) Traffic() (Traffic, map[string]Traffic) { return h.replicas.traff
 // Sickness returns why the broker leaves leadership to others, or "" if it is healthy.
 func (h *Host) Sickness() string { return h.watchdog.Sickness() }
 
+// SlowDisks describes each data directory whose syncs stay slow.
+func (h *Host) SlowDisks() []string { return h.watchdog.SlowDisks() }
+
 // Resignations returns how often the broker has begun to leave leadership to others.
 func (h *Host) Resignations() int64 { return h.watchdog.Resignations() }
 

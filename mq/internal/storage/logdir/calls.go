@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/sendfile"
 	"github.com/vivarium-go/vivarium/internal/base/stall"
@@ -60,10 +61,7 @@ func (d watchedDisk) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File
 	if err != nil {
 		return nil, err
 	}
-	watched := &watchedFile{file: f, detector: d.detectorFor(name), nonVital: &d.condition.nonVital}
-	if reserve.IsSegment(name) {
-		watched.syncFailed = d.condition.segmentSyncFailed
-	}
+	watched := &watchedFile{file: f, detector: d.detectorFor(name), condition: d.condition, isSegment: reserve.IsSegment(name)}
 	if d.shared {
 		watched.unsynced.Store(bulkBytes) // so that the first sync does not count as vital
 	}
@@ -113,11 +111,11 @@ func (d watchedDisk) SyncDir(name string) error {
 
 // watchedFile is a file of a watchedDisk.
 type watchedFile struct {
-	file       vfs.File
-	detector   *stall.Detector // the result of detectorFor
-	nonVital   *stall.Detector
-	unsynced   atomic.Int64 // bytes that the next sync may have to write
-	syncFailed func()       // may be nil
+	file      vfs.File
+	detector  *stall.Detector // the result of detectorFor
+	condition *condition
+	isSegment bool
+	unsynced  atomic.Int64 // bytes that the next sync may have to write
 }
 
 func (f *watchedFile) ReadAt(p []byte, off int64) (int, error) {
@@ -132,20 +130,33 @@ func (f *watchedFile) WriteAt(p []byte, off int64) (int, error) {
 }
 
 func (f *watchedFile) Sync() error {
+	c := f.condition
+	bytes := f.unsynced.Swap(0)
 	detector := f.detector
-	if f.unsynced.Swap(0) >= bulkBytes {
-		detector = f.nonVital
+	if bytes >= bulkBytes {
+		detector = &c.nonVital
 	}
 	defer detector.Begin().End()
-	err := f.file.Sync()
-	if err != nil && f.syncFailed != nil {
-		f.syncFailed()
+
+	began := time.Now()
+	if err := f.file.Sync(); err != nil {
+		if f.isSegment && c.segmentSyncFailed != nil {
+			c.segmentSyncFailed()
+		}
+		return err
 	}
-	return err
+	if bytes == 0 { // such a sync may return even on a frozen file system
+		return nil
+	}
+	c.syncFinished.Store(true)
+	if detector == &c.vital {
+		c.syncTimes.add(time.Since(began))
+	}
+	return nil
 }
 
 func (f *watchedFile) Truncate(size int64) error {
-	defer f.nonVital.Begin().End()
+	defer f.condition.nonVital.Begin().End()
 	return f.file.Truncate(size)
 }
 
@@ -155,7 +166,7 @@ func (f *watchedFile) Size() (int64, error) {
 }
 
 func (f *watchedFile) Close() error {
-	defer f.nonVital.Begin().End()
+	defer f.condition.nonVital.Begin().End()
 	return f.file.Close()
 }
 
@@ -164,7 +175,7 @@ func (f *watchedFile) SendfileSource() *os.File { return sendfile.Of(f.file) }
 
 func (f *watchedFile) DropCache() error {
 	if d, ok := f.file.(vfs.CacheDropper); ok {
-		defer f.nonVital.Begin().End()
+		defer f.condition.nonVital.Begin().End()
 		return d.DropCache()
 	}
 	return errors.ErrUnsupported
@@ -172,7 +183,7 @@ func (f *watchedFile) DropCache() error {
 
 func (f *watchedFile) Reserve(n int64) error {
 	if r, ok := f.file.(vfs.Reserver); ok {
-		defer f.nonVital.Begin().End()
+		defer f.condition.nonVital.Begin().End()
 		return r.Reserve(n)
 	}
 	return errors.ErrUnsupported

@@ -2,6 +2,7 @@ package logdir
 
 import (
 	"sync/atomic"
+	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/stall"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
@@ -10,13 +11,23 @@ import (
 )
 
 // A disk that hangs returns no error, so the directory counts for how many ticks its calls are outstanding. A call is
-// hung at a limit, and slow at half of it. Calls that appends, reads and test writes wait for are "vital". The others
-// may take long on a healthy disk too, and so prove nothing.
+// overdue at a limit, and slow at half of it. Calls that appends, reads and test writes wait for are "vital". The
+// others may take long on a healthy disk too, and so prove nothing.
 //
-//  1. A slow call that is not vital, or an error, makes Tick ask for a test write.
-//  2. The directory has stalled once a vital call is hung, whether that of a test write or any other.
+// Syncs share the disk's rate, so on a busy disk many of them are overdue together. Such a disk keeps finishing syncs,
+// above all the small ones of a test write (R34).
+//
+//  1. A call that takes long, or an error, makes Tick ask for a test write.
+//  2. The directory has stalled once a vital call is overdue, and no sync has finished for as long. While syncs do
+//     finish, it stalls only by a test write of testLimits, or by a vital call of callLimits.
 //  3. Test writes then repeat, and the stall ends with one during which no vital call was slow. So a slow disk does not
 //     count as recovered merely because its partitions have moved away.
+
+// These bounds, in multiples of the limit, hold even while syncs finish.
+const (
+	testLimits = 4  // a disk on which even a test write's two small syncs take this long is sick, and not just busy
+	callLimits = 15 // a single call that never returns
+)
 
 // The pauses between two test writes, in ticks: after a sign of a fault, and for Dir.TestSoon.
 const (
@@ -29,11 +40,13 @@ type condition struct {
 	root            string         // the directory's path, with slashes and one at the end
 	vital, nonVital stall.Detector // each one's Tick returns the age of its oldest outstanding call, in ticks
 
-	segmentSyncFailed func() // called before the failed sync returns
+	segmentSyncFailed func()      // called before the failed sync returns
+	syncFinished      atomic.Bool // a sync has stored bytes since the last tick
+	syncTimes         syncTimes   // of the vital syncs
 
 	// Tick derives these from the age of the oldest vital call.
 	callSlow atomic.Bool // that call has reached half the limit
-	callHung atomic.Bool // that call has reached the limit
+	callHung atomic.Bool // the condition of step 2 holds
 	stalled  atomic.Bool // a call has hung, and no quick test write has followed
 
 	// Any goroutine may ask for a test write. Tick begins it, and Test carries it out.
@@ -46,6 +59,7 @@ type condition struct {
 	fenced atomic.Bool // set by Dir.Fence: calls by path fail, since the path may now lead to other files
 
 	// Tick owns the rest.
+	ticksSinceSync int  // since a sync has finished
 	ticksSinceTest int  // since the last test write began
 	fastSinceTest  bool // no vital call has been slow since then
 }
@@ -61,7 +75,7 @@ func (c *condition) watchShared(disk vfs.FS) vfs.FS {
 	return watchedDisk{disk: disk, condition: c, shared: true}
 }
 
-// Tick advances the directory's clock. A call counts as hung after limit ticks. If Tick returns true, the caller must
+// Tick advances the directory's clock. A call is overdue after limit ticks. If Tick returns true, the caller must
 // call Test on another goroutine. Tick never waits for the disk, and only one goroutine may call it. An offline
 // directory is not tested, but needs its ticks for Hung.
 func (d *Dir) Tick(limit int) (test bool) {
@@ -70,10 +84,18 @@ func (d *Dir) Tick(limit int) (test bool) {
 	vitalAge := c.vital.Tick()
 	nonVitalAge := c.nonVital.Tick()
 	c.ticksSinceTest++
+	c.ticksSinceSync++
+	if c.syncFinished.Swap(false) {
+		c.ticksSinceSync = 0
+	}
 	c.fastSinceTest = c.fastSinceTest && vitalAge < slowAge
 	c.callSlow.Store(vitalAge >= slowAge)
-	c.callHung.Store(vitalAge >= limit)
-	if vitalAge >= limit { // step 2
+
+	silence := min(vitalAge, c.ticksSinceSync) // for how long a vital call has waited without any progress of the disk
+	testOverdue := c.testRunning.Load() && vitalAge >= limit && c.ticksSinceTest >= testLimits*limit
+	hung := silence >= limit || testOverdue || vitalAge >= callLimits*limit
+	c.callHung.Store(hung)
+	if hung { // step 2
 		c.stalled.Store(true)
 	}
 
@@ -83,15 +105,17 @@ func (d *Dir) Tick(limit int) (test bool) {
 	if c.fastSinceTest { // step 3: the last test write has ended, and was quick
 		c.stalled.Store(false)
 	}
-	if !c.testDue(nonVitalAge >= slowAge) {
+	// The test write begins early enough to finish a sync on a busy disk before the silence reaches the limit.
+	callTakesLong := silence > limit/4 || vitalAge >= limit || nonVitalAge >= slowAge
+	if !c.testDue(callTakesLong) {
 		return false
 	}
 	c.beginTest()
 	return true
 }
 
-func (c *condition) testDue(nonVitalCallSlow bool) bool {
-	urgent := c.stalled.Load() || c.lastTestFailed.Load() || c.errorSeen.Load() || nonVitalCallSlow
+func (c *condition) testDue(callTakesLong bool) bool {
+	urgent := c.stalled.Load() || c.lastTestFailed.Load() || c.errorSeen.Load() || callTakesLong
 	urgentTestDue := urgent && c.ticksSinceTest >= urgentTestTicks
 	idleTestDue := c.idleTestWanted.Load() && c.ticksSinceTest >= idleTestTicks
 	return urgentTestDue || idleTestDue
@@ -134,7 +158,7 @@ func (d *Dir) TestSoon() {
 	d.condition.testAlarm.Ring()
 }
 
-// Hung reports whether a call of the disk is overdue right now, so that another one would probably block too.
+// Hung reports whether the disk hangs right now, so that another one would probably block too.
 func (d *Dir) Hung() bool { return d.condition.callHung.Load() }
 
 // Slow reports whether a call of the disk is half way to being overdue.
@@ -151,4 +175,18 @@ func (d *Dir) Condition() zklayout.DiskFault {
 		return zklayout.DiskFull
 	}
 	return ""
+}
+
+// syncTimes sums up how long syncs have taken.
+type syncTimes struct{ count, nanoseconds atomic.Int64 }
+
+func (t *syncTimes) add(took time.Duration) {
+	t.count.Add(1)
+	t.nanoseconds.Add(int64(took))
+}
+
+// TakeMeanSyncTime returns how long the vital syncs since its last call have taken on average, or 0 if there were none.
+func (d *Dir) TakeMeanSyncTime() time.Duration {
+	t := &d.condition.syncTimes
+	return time.Duration(t.nanoseconds.Swap(0) / max(t.count.Swap(0), 1))
 }

@@ -74,6 +74,39 @@ func TestStallEndsWithAQuickTestWrite(t *testing.T) {
 	})
 }
 
+// The disk finishes the test writes, and so is only busy at first.
+func TestSingleCallThatHangsIsNoticedInTheEnd(t *testing.T) {
+	withSlowDir(t, "log", func(t *testing.T, d *slowDir) {
+		go d.sync()
+		for range callLimits * stallTicks {
+			require.Empty(t, d.run(1))
+		}
+		d.run(1)
+		for range 200 {
+			require.Equal(t, zklayout.DiskStalled, d.run(1), "quick test writes end no stall while the call hangs")
+		}
+	})
+}
+
+// Syncs overlap, so one of them finishes at every tick.
+func TestDiskWhoseSmallestSyncsAreOverdueStalls(t *testing.T) {
+	withSlowDir(t, "", func(t *testing.T, d *slowDir) {
+		runBusily := func(ticks int) zklayout.DiskFault {
+			for range ticks {
+				d.condition.syncFinished.Store(true)
+				d.run(1)
+			}
+			return d.Condition()
+		}
+		go d.sync()
+		require.Empty(t, runBusily(testLimits*stallTicks))
+		require.Equal(t, zklayout.DiskStalled, runBusily(stallTicks+2))
+		for range 200 {
+			require.Equal(t, zklayout.DiskStalled, runBusily(1))
+		}
+	})
+}
+
 func TestPauseOfTheProcessIsNoStall(t *testing.T) {
 	withSlowDir(t, "log", func(t *testing.T, d *slowDir) {
 		go d.sync()
@@ -96,7 +129,7 @@ func TestLongFirstSyncIsJudgedByATestWrite(t *testing.T) {
 			require.Equal(t, want, d.run(3*stallTicks))
 			d.run(600)
 			go func() { _ = f.Sync() }()
-			require.Equal(t, zklayout.DiskStalled, d.run(stallTicks+2), "later syncs are the file's own")
+			require.Equal(t, zklayout.DiskStalled, d.run(callLimits*stallTicks+2), "later syncs are the file's own")
 		})
 	}
 }
