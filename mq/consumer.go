@@ -89,9 +89,9 @@ type ConsumerConfig struct {
 	// FetchBytesMax bounds one response, and PartitionBytesMax each partition's share of it. A single batch larger than
 	// either is still delivered. 0: 16 MiB and 1 MiB.
 	FetchBytesMax, PartitionBytesMax int
-	// PrefetchBytesMax bounds the fetched bytes that wait to be yielded: fetching pauses while there are more. If a slow
-	// loop keeps them above the bound, each partition without buffered records still fetches its share of as much again,
-	// but at least 32 KiB or one batch, so that it gets its turn. Those fetches pause at 64 MiB. 0: 32 MiB.
+	// PrefetchBytesMax bounds the fetched bytes that wait to be yielded: fetching pauses while there are more. If a
+	// slow loop keeps them above the bound, each partition without buffered records still gets its turn: it fetches its
+	// share of as much again, and at least 32 KiB or one batch. Those fetches pause at 64 MiB. 0: 32 MiB.
 	PrefetchBytesMax int
 	// BatchBytesMax bounds one batch after decompression. 0: 64 MiB.
 	BatchBytesMax int

@@ -32,8 +32,8 @@ type load struct {
 	name string
 	// prepare creates topics and backlogs, before any process serves. It may be nil.
 	prepare func(d *day, client *mq.Client)
-	// serve starts the service in a process, at each start of that process. It returns the function by which the process
-	// accepts a unit of work.
+	// serve starts the service in a process, at each start of that process. It returns the function by which the
+	// process accepts a unit of work.
 	serve func(d *day, p *process) (accept func(unit) error)
 	// offer offers the work, usually by day.offerSteadily.
 	offer func(d *day)

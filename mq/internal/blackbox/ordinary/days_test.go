@@ -1,5 +1,6 @@
 // Package ordinary_test runs steady loads under everyday conditions, in virtual time, and reports what each costs.
-// With -v it prints the figures as one table: compare that before and after a change to timing, buffering or scheduling.
+// With -v it prints the figures as one table. Compare it before and after a change to timing, buffering or
+// scheduling.
 package ordinary_test
 
 import (
