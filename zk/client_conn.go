@@ -120,10 +120,10 @@ func (cn *clientConn) handshake(login *SASLLogin) error {
 	return cn.detectFeatures()
 }
 
-// openSession sends the connect request, and stores the session that the server grants.
-func (cn *clientConn) openSession() error {
-	c := cn.c
+// connectRequest returns the request that resumes the client's session, or starts its first one.
+func (c *Client) connectRequest() jute.ConnectRequest {
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	req := jute.ConnectRequest{
 		LastZxidSeen: c.lastZxid.Load(),
 		Timeout:      int32(min(c.cfg.SessionTimeout.Milliseconds(), 1<<31-1)),
@@ -138,25 +138,39 @@ func (cn *clientConn) openSession() error {
 	} else {
 		req.Password = make([]byte, passwordBytes)
 	}
-	c.mu.Unlock()
+	return req
+}
 
+// requestSession sends a connect request. It returns an error unless the server grants the session.
+func (cn *clientConn) requestSession(req jute.ConnectRequest) (resp jute.ConnectResponse, _ error) {
 	body, err := cn.roundTrip(jute.EndFrame(req.Append(jute.BeginFrame(nil)), 0))
 	if err != nil {
-		return fmt.Errorf("handshake: %w", err)
+		return resp, fmt.Errorf("handshake: %w", err)
 	}
+
 	d := jute.NewReader(body)
-	var resp jute.ConnectResponse
 	resp.Decode(&d)
 	switch {
 	case d.Err() != nil:
-		return fmt.Errorf("handshake: %w", d.Err())
+		return resp, fmt.Errorf("handshake: %w", d.Err())
 	case resp.Timeout <= 0 && req.SessionID != 0:
-		return ErrSessionExpired
+		return resp, ErrSessionExpired
 	case resp.Timeout <= 0:
-		return errors.New("handshake: the server refuses a new session")
+		return resp, errors.New("handshake: the server refuses a new session")
 	case len(resp.Password) != passwordBytes:
-		return fmt.Errorf("handshake: a password of %d bytes", len(resp.Password))
+		return resp, fmt.Errorf("handshake: a password of %d bytes", len(resp.Password))
 	}
+	return resp, nil
+}
+
+// openSession sends the connect request, and stores the session that the server grants.
+func (cn *clientConn) openSession() error {
+	c := cn.c
+	resp, err := cn.requestSession(c.connectRequest())
+	if err != nil {
+		return err
+	}
+
 	cn.readOnly = resp.ReadOnly
 	cn.timeout = time.Duration(resp.Timeout) * time.Millisecond
 	cn.lastRead.Store(cn.age()) // the response may have been slow
@@ -184,7 +198,7 @@ func (cn *clientConn) authenticate() error {
 		h.Decode(&d)
 		switch {
 		case d.Err() != nil || h.Xid != jute.XidAuth:
-			return errors.New("auth: not the reply to it")
+			return errors.New("auth: the server's response is malformed, or belongs to another request")
 		case h.Err != jute.CodeOK:
 			return fmt.Errorf("scheme %q: %w", a.Scheme, ErrAuthFailed)
 		}

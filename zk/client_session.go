@@ -152,6 +152,7 @@ func (c *Client) run(ctx context.Context) {
 	backoff := retry.Backoff{First: pauseMin, Max: pauseMax}
 	stopWarning := retry.WhileWaiting(c.warnOfOutage)
 	defer func() { stopWarning() }()
+	probe := newExpiryProbe(c)
 	failed := 0 // servers that have failed in this round
 	rounds := 0 // failed rounds in a row
 	for next := 0; ctx.Err() == nil; next++ {
@@ -165,6 +166,7 @@ func (c *Client) run(ctx context.Context) {
 		cn, err := c.connect(ctx, server)
 		if err != nil {
 			failed++
+			err = probe.explain(ctx, server, err)
 			c.noteFailure(server, err)
 			if state := stateAfter(err); state.Final() {
 				stopWarning()
@@ -176,6 +178,7 @@ func (c *Client) run(ctx context.Context) {
 		stopWarning()
 		err = c.serve(ctx, cn)
 		stopWarning = retry.WhileWaiting(c.warnOfOutage)
+		probe = newExpiryProbe(c)
 		c.noteFailure(server, err)
 		if time.Since(cn.openedAt) >= pauseMax {
 			failed, rounds = 0, 0
@@ -538,15 +541,16 @@ func (c *Client) Close() error {
 	case <-r.ready:
 		err = r.finalErr()
 	case <-t.C:
-		err = &OpError{Op: "close", Err: fmt.Errorf("%w: no server answered; the session ends after %v", ErrOperationTimeout, c.SessionTimeout())}
+		err = &OpError{Op: "close", Err: fmt.Errorf("%w: no server responded; the session ends after %v", ErrOperationTimeout, c.SessionTimeout())}
 	}
 	c.cancel()
 	c.waitEnded()
 	return err
 }
 
-// Abandon ends the client but not the session, as the death of its process would: ephemerals live until the session's
-// timeout, or are taken over through ClientConfig.Session. It waits for running callbacks at most a second.
+// Abandon stops the client without closing its session, as a crash of its process would. The ephemerals stay until the
+// session expires, unless another client resumes the session through ClientConfig.Session. Abandon waits at most a
+// second for running callbacks.
 func (c *Client) Abandon() {
 	c.mu.Lock()
 	if c.mu.refuseErr == nil {

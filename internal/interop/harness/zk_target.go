@@ -20,6 +20,8 @@ type ZKTarget struct {
 	Network zk.Network // nil: TCP
 	Kill    func(i int)
 	Restart func(t testing.TB, i int) // returns when the server serves
+	// Wipe deletes the data of a killed server. It is nil except for Apache's servers.
+	Wipe func(t testing.TB, i int)
 }
 
 // Connect gives a client in a chroot of the test's own, which exists.

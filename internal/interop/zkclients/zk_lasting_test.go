@@ -90,6 +90,65 @@ func TestLastingRecipesOnApache(t *testing.T) {
 	}
 }
 
+// A standalone server is down for longer than the session timeout, and returns first with its data and then without.
+func TestLastingRecipesOnEmptiedApache(t *testing.T) {
+	tg := harness.StartApacheZK(t, 1)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	r := newLastingReplica(ctx, t, tg, nil, "/map")
+	limiter := recipes.NewRateLimiter(r.session, "/limit", time.Millisecond)
+
+	tokens := make(chan int64, 100)
+	var leader errgroup.Group
+	leader.Go(func() error {
+		connect := func(ctx context.Context) (*zk.Client, error) {
+			return zk.Connect(ctx, zk.ClientConfig{Servers: tg.Servers})
+		}
+		return recipes.NewLeaderSelector(connect, "/leader").Run(ctx, func(leading context.Context, _ *zk.Client, g *recipes.Grant) error {
+			tokens <- g.Token()
+			<-leading.Done()
+			return nil
+		})
+	})
+	nextToken := func() int64 {
+		select {
+		case token := <-tokens:
+			return token
+		case <-ctx.Done():
+			require.FailNow(t, "there is no leader")
+			return 0
+		}
+	}
+	for range 200 { // the emptied server must not reach the clients' zxids by itself
+		require.NoError(t, limiter.Wait(ctx))
+	}
+	r.put(ctx, t, "/map/old")
+	first, token := r.client(ctx, t), nextToken()
+
+	tg.Kill(0)
+	outage, endOutage := context.WithTimeout(ctx, 2*first.SessionTimeout())
+	defer endOutage()
+	require.ErrorIs(t, limiter.Wait(outage), context.DeadlineExceeded)
+	tg.Restart(t, 0)
+	require.Same(t, first, r.client(ctx, t))
+	require.Equal(t, token, nextToken())
+
+	tg.Kill(0)
+	tg.Wipe(t, 0)
+	tg.Restart(t, 0)
+	require.NoError(t, limiter.Wait(ctx))
+	require.ErrorIs(t, first.Err(), zk.ErrSessionExpired)
+	harness.WaitFor(t, "a leader on the emptied server", func() bool {
+		_, err := recipes.NewElection(r.client(ctx, t), "/leader").Leader(ctx)
+		return err == nil
+	})
+	r.put(ctx, t, "/map/new")
+	require.Equal(t, []string{"new"}, r.reported("/map"))
+
+	cancel()
+	require.ErrorIs(t, leader.Wait(), context.Canceled)
+}
+
 // lastingReplica is a process with a SharedSession and a lasting cache.
 type lastingReplica struct {
 	session *recipes.SharedSession
