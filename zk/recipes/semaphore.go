@@ -5,21 +5,20 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
-	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Semaphore is a number of permits that clients of the ensemble share. Waiters are served in the order of arrival; only
-// the first in line watches the permits.
+// Semaphore is a number of permits that the clients of an ensemble share. Waiters are served in the order of arrival,
+// and only the first waiter watches the permits.
 //
 // Its znode has two children: "locks" is the wait queue, and "leases" has a znode for each permit that is held. The
-// first waiter creates its lease and leaves the queue in one transaction. A try creates its lease first, and deletes it
-// again if that was one too many.
+// first waiter creates its lease and leaves the queue in one transaction. TryAcquire creates its lease first, and
+// deletes it again if there are too many.
 type Semaphore struct {
-	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
+	// ACL is the ACL of the znodes that the semaphore creates. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
-	// Data is kept in the znode of a lease, to show who holds it.
+	// Data is stored in the znode of a lease, to show who holds it.
 	Data []byte
 	// ContainerParents makes the path and the missing znodes above it containers; see Mutex.ContainerParents.
 	ContainerParents bool
@@ -28,14 +27,14 @@ type Semaphore struct {
 	permits int
 	waiters *waitQueue
 	leases  *waitQueue
-	changed watches     // of the leases
-	checked atomic.Bool // permits was found equal to the number in the semaphore's znode
+	changed watches // of the leases
 }
 
 const kindLease = "lease-"
 
-// NewSemaphore makes a Semaphore at path with a number of permits, on which all
-// its users have to agree: it is kept in the data of path.
+// NewSemaphore returns a Semaphore at path with a number of permits. Users of one path may have different numbers, as
+// during a deploy. Each caller gets a permit when fewer than its own number are held, so the holders never exceed the
+// largest number in use.
 func NewSemaphore(c *zk.Client, path string, permits int) *Semaphore {
 	s := &Semaphore{
 		path: path, permits: permits,
@@ -46,7 +45,8 @@ func NewSemaphore(c *zk.Client, path string, permits int) *Semaphore {
 	return s
 }
 
-// ensure makes the semaphore's own znode, which holds the number of permits. It is an ensureFunc.
+// ensure creates the semaphore's own znode. It is an ensureFunc. The znode's data is the number of permits, which is
+// never changed or read here: clients up to release 9 refuse to work unless it equals their own number.
 func (s *Semaphore) ensure(ctx context.Context, c *zk.Client, path string, acl []zk.ACL) error {
 	mode := zk.Persistent
 	if s.ContainerParents {
@@ -55,21 +55,21 @@ func (s *Semaphore) ensure(ctx context.Context, c *zk.Client, path string, acl [
 	return ensureNode(ctx, c, path, []byte(strconv.Itoa(s.permits)), mode, acl, parentsBy(&s.ContainerParents))
 }
 
-// Acquire waits until it has a permit. If it fails it has none.
+// Acquire waits until it has a permit. After an error the caller holds no permit.
 func (s *Semaphore) Acquire(ctx context.Context) (*Grant, error) {
 	g, err := s.acquire(ctx)
 	return g, wrapError("acquire", s.path, err)
 }
 
-// TryAcquire is Acquire, but returns ErrTaken unless a permit is left over beside those that are held, and one for each
-// caller that waits. Tries do not wait for each other.
+// TryAcquire is like Acquire, but returns ErrTaken instead of waiting. It does not overtake waiting callers, so it
+// succeeds only if more permits are free than callers are waiting. Calls of TryAcquire do not wait for each other.
 func (s *Semaphore) TryAcquire(ctx context.Context) (*Grant, error) {
 	g, err := s.tryAcquire(ctx)
 	return g, wrapError("acquire", s.path, err)
 }
 
 func (s *Semaphore) acquire(ctx context.Context) (*Grant, error) {
-	if err := s.checkPermits(ctx); err != nil {
+	if err := s.validate(); err != nil {
 		return nil, err
 	}
 
@@ -104,33 +104,11 @@ func (s *Semaphore) acquireOnce(ctx context.Context) (*Grant, error) {
 	return g, nil
 }
 
-// checkPermits returns an error unless the number of permits is positive, and equals the number in the semaphore's
-// znode.
-func (s *Semaphore) checkPermits(ctx context.Context) error {
+func (s *Semaphore) validate() error {
 	if s.permits < 1 {
-		return fmt.Errorf("%w: %d permits", zk.ErrBadArguments, s.permits)
+		return fmt.Errorf("%w: the number of permits is %d, and must be positive", zk.ErrBadArguments, s.permits)
 	}
-	if s.checked.Load() {
-		return nil
-	}
-
-	c, want := s.waiters.c, strconv.Itoa(s.permits)
-	for {
-		data, _, err := c.Get(ctx, s.path)
-		switch {
-		case errors.Is(err, zk.ErrNoNode):
-			if err := s.ensure(ctx, c, s.path, s.ACL); err != nil {
-				return err
-			}
-			continue
-		case err != nil:
-			return err
-		case string(data) != want:
-			return fmt.Errorf("%w: %d permits, while others have %q", zk.ErrBadArguments, s.permits, data)
-		}
-		s.checked.Store(true)
-		return nil
-	}
+	return zk.ValidatePath(s.path)
 }
 
 // take waits for a free permit, and returns the new lease. turn is the caller's entry at the head of the wait queue.

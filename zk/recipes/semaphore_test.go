@@ -44,15 +44,47 @@ func TestSemaphore(t *testing.T) {
 	})
 }
 
-// Everybody has to agree on the number of permits.
+// A deploy raises the number of permits from 2 to 3, and is rolled back.
 func TestSemaphorePermitsDiffer(t *testing.T) {
 	bubble(t, func(w *world) {
-		w.acquire(w.Connect()).get(t)
-		_, err := recipes.NewSemaphore(w.Connect(), "/s", 3).Acquire(w.ctx)
-		require.ErrorIs(t, err, zk.ErrBadArguments)
-		require.ErrorContains(t, err, `3 permits, while others have "2"`)
-		_, err = recipes.NewSemaphore(w.Connect(), "/t", 0).Acquire(w.ctx)
-		require.ErrorIs(t, err, zk.ErrBadArguments)
+		c := w.Connect()
+		two, three := recipes.NewSemaphore(c, "/s", 2), recipes.NewSemaphore(w.Connect(), "/s", 3)
+		a, b := w.acquire(c).get(t), w.acquire(c).get(t)
+		_, err := two.TryAcquire(w.ctx)
+		require.ErrorIs(t, err, recipes.ErrTaken)
+		third, err := three.TryAcquire(w.ctx)
+		require.NoError(t, err)
+		fourth := background(func() (*recipes.Grant, error) { return three.Acquire(w.ctx) })
+		require.True(t, fourth.pending())
+		require.NoError(t, third.Release(w.ctx))
+		fourth.get(t)
+
+		rolledBack := w.acquire(c)
+		require.NoError(t, a.Release(w.ctx))
+		require.True(t, rolledBack.pending(), "two permits are still held")
+		require.NoError(t, b.Release(w.ctx))
+		rolledBack.get(t)
+
+		data, _, err := c.Get(w.ctx, "/s")
+		require.NoError(t, err)
+		require.Equal(t, "2", string(data), "clients up to release 9 require their own number here")
+	})
+}
+
+func TestSemaphoreRefusesBadInput(t *testing.T) {
+	bubble(t, func(w *world) {
+		c := w.Connect()
+		for want, s := range map[string]*recipes.Semaphore{
+			"permits is 0":      recipes.NewSemaphore(c, "/s", 0),
+			"is empty":          recipes.NewSemaphore(c, "", 1),
+			"ends with a slash": recipes.NewSemaphore(c, "/s/", 1),
+		} {
+			for _, acquire := range []func(context.Context) (*recipes.Grant, error){s.Acquire, s.TryAcquire} {
+				_, err := acquire(w.ctx)
+				require.ErrorIs(t, err, zk.ErrBadArguments)
+				require.ErrorContains(t, err, want)
+			}
+		}
 	})
 }
 

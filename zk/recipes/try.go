@@ -123,7 +123,7 @@ func (l *waitQueue) firstBlocker(ctx context.Context, earlier []entry, q acquire
 
 // tryAcquire takes a permit without joining the wait queue, where tries would have to wait for each other.
 func (s *Semaphore) tryAcquire(ctx context.Context) (*Grant, error) {
-	if err := s.checkPermits(ctx); err != nil {
+	if err := s.validate(); err != nil {
 		return nil, err
 	}
 
