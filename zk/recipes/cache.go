@@ -1,6 +1,7 @@
 package recipes
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"iter"
@@ -24,22 +25,19 @@ import (
 // Watches report one znode at a time, so the copy can show half of a Multi. Keep values that must change together, such
 // as a certificate and its key, in one znode.
 type Cache struct {
-	// OnEvent is told of every change of the copy, when it has been made, on the cache's own goroutine, which waits for
-	// it. It may read the Cache and call the client, but not Sync or Close. Set it before Start.
+	// OnEvent is called after every change of the copy, on the cache's own goroutine, so it delays later changes. It
+	// may read the Cache and call the client, but must not call Sync or Close. Set it before Start.
 	OnEvent func(CacheEvent)
 
 	session *SharedSession            // nil unless the cache lasts beyond a session
 	client  atomic.Pointer[zk.Client] // nil until a lasting cache has its first
 	path    string
 	inbox   inbox
-	cancel  context.CancelFunc
-	ready   chan struct{} // closed when the first copy is complete
-	done    chan struct{} // closed when run has ended
 
-	// updateLoop owns these.
-	initialized bool            // ready is closed
-	hidden      map[string]bool // znodes that the client may not read
-	syncing     []chan struct{} // requests of Sync that were taken from the inbox, and are not fulfilled yet
+	// The goroutine of the current run owns these.
+	watched bool            // a watch was set in this run
+	hidden  map[string]bool // znodes that the client may not read
+	syncing []chan struct{} // requests of Sync that were taken from the inbox, and are not fulfilled yet
 
 	staleReads staleReads // times the warnings about reads of a stale copy
 
@@ -49,13 +47,26 @@ type Cache struct {
 		children map[string]map[string]struct{} // names, by the path of the parent
 		online   context.Context                // lasts as long as the connection of the last full scan; nil while the copy is not known to be complete
 		err      error
+
+		run     *cacheRun // the current one; before Start, the one that Start will begin
+		started bool      // Start is running, or has succeeded
+		closed  bool
 	}
 }
+
+// cacheRun is one run of the goroutine that updates a Cache. Only a Start that fails is followed by another run.
+type cacheRun struct {
+	cancel context.CancelFunc // nil until the run begins
+	ready  chan struct{}      // closed when the first copy is complete
+	done   chan struct{}      // closed when the goroutine has ended
+}
+
+func newCacheRun() *cacheRun { return &cacheRun{ready: make(chan struct{}), done: make(chan struct{})} }
 
 // CacheNode is a znode in a Cache.
 type CacheNode struct {
 	Path string
-	Data []byte // shared: not to be changed
+	Data []byte // shared with other readers, so do not modify it
 	Stat zk.Stat
 }
 
@@ -68,11 +79,11 @@ const (
 	CacheUpdated
 	CacheDeleted
 
-	// CacheInitialized comes once: the copy is complete.
+	// CacheInitialized is reported once, when the copy is first complete.
 	CacheInitialized
 )
 
-// String is the type in a word.
+// String returns the type as one word.
 func (t CacheEventType) String() string {
 	if names := [...]string{"created", "updated", "deleted", "initialized"}; t >= 0 && int(t) < len(names) {
 		return names[t]
@@ -80,22 +91,23 @@ func (t CacheEventType) String() string {
 	return fmt.Sprintf("cache event type %d", int(t))
 }
 
-// CacheEvent is a change of a Cache. Those of one znode come in the order of its
-// changes; several changes may come as one, and a child's before its parent's.
+// CacheEvent is a change of a Cache. The events of one znode are in the order of its changes. Several changes may be
+// reported as one event, and a child's event may precede its parent's.
 type CacheEvent struct {
 	Type CacheEventType
-	Node CacheNode // CacheDeleted: as it was last
+	Node CacheNode // for CacheDeleted, the znode's last state in the copy
 }
 
-// NewCache makes a Cache of path, which need not exist. It ends with the client's session.
+// NewCache returns a Cache of path, which need not exist. The cache ends with the client's session.
 func NewCache(c *zk.Client, path string) *Cache {
 	k := newCache(path)
 	k.client.Store(c)
 	return k
 }
 
-// NewLastingCache makes a Cache that goes on when a session expires. It keeps its copy meanwhile, as Stale. In the next
-// session it reads the subtree again, and reports the net differences, deletions too. It ends with the SharedSession.
+// NewLastingCache returns a Cache that continues after a session has expired. Meanwhile it keeps its copy, and Stale is
+// true. In the next session it reads the subtree again, and reports the net differences, including deletions. The cache
+// ends with the SharedSession.
 func NewLastingCache(session *SharedSession, path string) *Cache {
 	k := newCache(path)
 	k.session = session
@@ -103,42 +115,76 @@ func NewLastingCache(session *SharedSession, path string) *Cache {
 }
 
 func newCache(path string) *Cache {
-	k := &Cache{path: path, ready: make(chan struct{}), done: make(chan struct{}), hidden: make(map[string]bool)}
+	k := &Cache{path: path, hidden: make(map[string]bool)}
+	k.mu.run = newCacheRun()
 	k.inbox.wake = make(chan struct{}, 1)
 	k.mu.nodes = make(map[string]CacheNode)
 	k.mu.children = make(map[string]map[string]struct{})
 	return k
 }
 
-// Start starts the goroutine that updates the copy, and returns when the copy is complete for the first time. Call it
-// once. After an error the copy is not updated.
+// Start starts the goroutine that updates the copy, and returns when the copy is complete for the first time. After an
+// error the copy is not updated, and Start may be called again. After a success, further calls return ErrTaken, or the
+// error of Err once the cache has ended. After Close, Start returns ErrReleased.
 func (k *Cache) Start(ctx context.Context) error {
-	if k.session == nil { // a lasting cache sets the watch in each session
-		if err := k.addWatch(ctx); err != nil {
-			k.inbox.close()
-			return wrapError("cache", k.path, err)
-		}
+	return wrapError("cache", k.path, k.start(ctx))
+}
+
+func (k *Cache) start(ctx context.Context) error {
+	if k.client.Load() == nil && k.session == nil {
+		return fmt.Errorf("%w: the Cache has neither a client nor a SharedSession", zk.ErrBadArguments)
 	}
-	lifetime, cancel := context.WithCancel(context.Background())
-	k.cancel = cancel
-	k.inbox.requestRescan()
-	go k.run(lifetime)
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	r, err := k.beginRun()
+	if err != nil {
+		return err
+	}
+
 	select {
-	case <-k.ready:
+	case <-r.ready:
 		return nil
-	case <-k.done:
-		return wrapError("cache", k.path, k.Err())
+	case <-r.done:
+		err = k.Err()
 	case <-ctx.Done():
-		k.Close()
-		return wrapError("cache", k.path, ctx.Err())
+		r.cancel()
+		<-r.done
+		err = ctx.Err()
 	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.mu.started = false
+	return err
+}
+
+// beginRun starts the goroutine, unless the cache has been started or closed.
+func (k *Cache) beginRun() (*cacheRun, error) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.mu.closed {
+		return nil, ErrReleased
+	}
+	if k.mu.started {
+		return nil, cmp.Or(k.mu.err, errStarted)
+	}
+
+	if k.mu.run.cancel != nil { // an earlier Start has failed, and its run has ended
+		k.mu.run = newCacheRun()
+		k.mu.err = nil
+	}
+	k.mu.started = true
+	lifetime, cancel := context.WithCancel(context.Background())
+	k.mu.run.cancel = cancel
+	go k.run(lifetime, k.mu.run)
+	return k.mu.run, nil
 }
 
 // run updates the copy for as long as it can, and then records why it has stopped.
-func (k *Cache) run(ctx context.Context) {
-	defer close(k.done)
+func (k *Cache) run(ctx context.Context, r *cacheRun) {
+	defer close(r.done)
 	// This error remains if updateLoop never returns, as after a test's FailNow in OnEvent.
-	err := fmt.Errorf("%w: %s: OnEvent has ended its goroutine", ErrLost, k.path)
+	err := fmt.Errorf("%w: %s: OnEvent has exited its goroutine", ErrLost, k.path)
 	defer func() {
 		k.staleReads.begin()
 		k.unwatch()
@@ -148,52 +194,71 @@ func (k *Cache) run(ctx context.Context) {
 		k.mu.err = err
 	}()
 
-	cause := k.update(ctx)
+	k.inbox.setClosed(false)
+	cause := k.update(ctx, sync.OnceFunc(func() {
+		k.notify(CacheInitialized, CacheNode{})
+		close(r.ready)
+	}))
 	err = fmt.Errorf("%w: %s: %w", ErrLost, k.path, cause)
 	if ctx.Err() != nil {
 		err = ErrReleased
 	}
 }
 
-// Sync waits until the copy shows every write that was complete before the call, such as the caller's own, or something
-// newer. OnEvent has been told by then. It costs a round trip to the leader, which concurrent callers share. Without a
-// connection it waits as long as ctx allows. If the cache ends first, it returns Err.
+// Sync waits until the copy shows every write that was complete before the call, such as the caller's own, or a newer
+// state. OnEvent has been called for those writes by then. Sync costs a round trip to the leader, which concurrent
+// callers share. Without a connection it waits as long as ctx allows. If the cache ends first, Sync returns Err.
+//
+// While a callback of the client blocks, and so if a callback calls Sync, no event reaches the cache. Sync then waits
+// for a second, and reads the whole subtree again.
 func (k *Cache) Sync(ctx context.Context) error {
 	select {
 	case <-k.inbox.requestSync():
 		return nil
-	case <-k.done:
-		return wrapError("sync the cache of", k.path, k.Err())
+	case <-k.Done():
+		// Err is nil again if another goroutine has just repeated a failed Start.
+		return wrapError("sync the cache of", k.path, cmp.Or(k.Err(), ErrReleased))
 	case <-ctx.Done():
 		return wrapError("sync the cache of", k.path, ctx.Err())
 	}
 }
 
-// Close stops the updates; the copy stays as it is. Other watches that this client has on exactly the Cache's path get
-// an EventWatchRemoved; those of recipes are armed again.
+// Close stops the updates, and leaves the copy as it is. Other watches that this client has on exactly the Cache's path
+// get an EventWatchRemoved. Recipes set their watches again.
 func (k *Cache) Close() {
-	k.inbox.close()
-	if k.cancel == nil {
-		return // it was not started
+	k.mu.Lock()
+	r := k.mu.run
+	if r.cancel != nil {
+		r.cancel()
+	} else if !k.mu.closed { // there is no goroutine to end the run
+		k.mu.err = ErrReleased
+		close(r.done)
 	}
-	k.cancel()
-	<-k.done
+	k.mu.closed = true
+	k.mu.Unlock()
+	<-r.done
 }
 
-// Done is closed when the copy is no longer updated: its client or SharedSession has ended, or Close was called. Err
-// says which.
-func (k *Cache) Done() <-chan struct{} { return k.done }
+// Done returns a channel that is closed when the copy is no longer updated: its client or SharedSession has ended,
+// Start has failed, or Close was called. Err says which. When Start is called again after a failure, Done returns a new
+// channel.
+func (k *Cache) Done() <-chan struct{} {
+	k.mu.RLock()
+	defer k.mu.RUnlock()
+	return k.mu.run.done
+}
 
-// Err is nil until Done is closed, and then ErrLost with its cause, or ErrReleased after a Close.
+// Err returns nil until Done is closed. Then it returns ErrLost with its cause, or ErrReleased after Close and after a
+// Start whose context has ended.
 func (k *Cache) Err() error {
 	k.mu.RLock()
 	defer k.mu.RUnlock()
 	return k.mu.err
 }
 
-// Stale reports whether the copy may lag by more than an event's delay. That is so during the first load, without a
-// connection, during the rescan after a reconnect, and after the cache has ended. Reads of a copy that has had no
-// connection or no session for 5 s are logged, once a minute.
+// Stale reports whether the copy may lag by more than an event's delay. The copy is stale during the first load,
+// without a connection, while the cache reads the subtree again, and after the cache has ended. Reads of a copy that
+// has had no connection or no session for 5 s are logged, once a minute.
 func (k *Cache) Stale() bool {
 	k.mu.RLock()
 	defer k.mu.RUnlock()
@@ -217,14 +282,14 @@ func (k *Cache) Children(path string) []string {
 	return slices.Sorted(maps.Keys(k.mu.children[path]))
 }
 
-// Len is how many znodes the copy has.
+// Len returns the number of znodes in the copy.
 func (k *Cache) Len() int {
 	k.mu.RLock()
 	defer k.mu.RUnlock()
 	return len(k.mu.nodes)
 }
 
-// All gives the copy at this moment, in the order of paths.
+// All returns a snapshot of the copy, sorted by path.
 func (k *Cache) All() iter.Seq[CacheNode] {
 	k.warnIfStale()
 	k.mu.RLock()
@@ -322,8 +387,9 @@ func (b *inbox) take() pendingChanges {
 	return changes
 }
 
-func (b *inbox) close() {
+// setClosed makes the inbox ignore events between runs, since a watch may outlast its run.
+func (b *inbox) setClosed(closed bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.mu.closed = true
+	b.mu.closed = closed
 }

@@ -1,6 +1,7 @@
 package recipes
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"math"
@@ -19,17 +20,20 @@ import (
 // most, a reply 64 MiB.
 const cacheBatch = 32
 
-// update keeps the copy current, in one session or in one after another, and returns why it can do so no longer.
-func (k *Cache) update(ctx context.Context) error {
+// callbackWait is how long a sync waits for the client's queue of callbacks, before and after the leader's response.
+const callbackWait = 500 * time.Millisecond
+
+// update keeps the copy current, in one session or in one after another, and returns why it can do so no longer. It
+// calls onComplete whenever the copy is complete.
+func (k *Cache) update(ctx context.Context, onComplete func()) error {
 	if k.session == nil {
-		return k.updateLoop(ctx)
+		return k.updateLoop(ctx, onComplete)
 	}
 	return k.session.repeat(ctx, func(c *zk.Client) error {
 		if previous := k.client.Swap(c); previous != nil {
 			k.inbox.requestSync() // the new session's server may be behind the copy
 		}
-		k.inbox.requestWatch()
-		return k.updateLoop(ctx)
+		return k.updateLoop(ctx, onComplete)
 	})
 }
 
@@ -37,8 +41,9 @@ func (k *Cache) update(ctx context.Context) error {
 //
 // The watch is armed before anything is read, and an event only says which znode
 // to read. A session's reads never go back in time, so applying them in order misses no change.
-func (k *Cache) updateLoop(ctx context.Context) error {
+func (k *Cache) updateLoop(ctx context.Context, onComplete func()) error {
 	c := k.client.Load()
+	k.inbox.requestWatch()
 	for {
 		select {
 		case <-k.inbox.wake:
@@ -51,10 +56,8 @@ func (k *Cache) updateLoop(ctx context.Context) error {
 			return err
 		}
 
-		if !k.initialized && k.isComplete() {
-			k.initialized = true
-			k.notify(CacheInitialized, CacheNode{})
-			close(k.ready)
+		if k.isComplete() {
+			onComplete()
 		}
 	}
 }
@@ -81,21 +84,29 @@ func (k *Cache) catchUp(ctx context.Context) error {
 	return nil
 }
 
-// awaitEvents returns when the watch has been told of everything that was committed before the call. Client.Sync would
-// not do: its response overtakes events that wait behind a slow callback.
+// awaitEvents returns when the inbox covers everything that was committed before the call. Client.Sync alone would not
+// do: its response overtakes events that wait behind a slow callback. So the sync passes through the queue of
+// callbacks. If that queue is blocked, perhaps by the very caller of Cache.Sync, a rescan replaces the events.
 func (k *Cache) awaitEvents(ctx context.Context) error {
+	c := k.client.Load()
 	done := make(chan error, 1)
-	k.client.Load().Go(ctx, zk.SyncOp(k.path), func(res zk.OpResult) { done <- res.Err })
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
+	c.Go(ctx, zk.SyncOp(k.path), func(res zk.OpResult) { done <- res.Err })
+	for responded := false; ; responded = true {
+		select {
+		case err := <-done:
+			return err
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(callbackWait):
+		}
+		if responded {
+			k.inbox.requestRescan()
+			return nil
+		}
+		if err := c.Sync(ctx, k.path); err != nil { // tells a slow ensemble from a blocked queue
+			return err
+		}
 	}
-}
-
-func (k *Cache) addWatch(ctx context.Context) error {
-	return k.client.Load().AddWatch(ctx, k.path, zk.WatchRecursive, k.inbox.onWatchEvent)
 }
 
 // isComplete reports whether a scan has read the whole subtree. A read-only server's copy counts, though it is stale.
@@ -106,9 +117,10 @@ func (k *Cache) isComplete() bool {
 // applyChanges updates the parts of the copy that have changed.
 func (k *Cache) applyChanges(ctx context.Context, changes *pendingChanges) error {
 	if changes.watchRemoved { // the session is new, or other code has called RemoveWatches on the same client
-		if err := k.addWatch(ctx); err != nil {
+		if err := k.client.Load().AddWatch(ctx, k.path, zk.WatchRecursive, k.inbox.onWatchEvent); err != nil {
 			return err
 		}
+		k.watched = true
 		changes.watchRemoved = false
 	}
 
@@ -136,14 +148,15 @@ func (k *Cache) rescan(ctx context.Context) error {
 
 // unwatch tries for a second to remove the watch.
 func (k *Cache) unwatch() {
-	k.inbox.close()
-	c := k.client.Load()
-	if c == nil {
+	k.inbox.setClosed(true)
+	if !k.watched {
 		return
 	}
+
+	k.watched = false
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	_ = c.RemoveWatches(ctx, k.path, zk.AnyWatches) // it ends with the session at the latest
+	_ = k.client.Load().RemoveWatches(ctx, k.path, zk.AnyWatches) // it ends with the session at the latest
 }
 
 // scan reads the whole subtree, level by level, and drops what is not there any
@@ -230,18 +243,21 @@ func (k *Cache) apply(path string, r zk.OpResult) error {
 	k.mu.RUnlock()
 	fresh := CacheNode{path, r.Data, r.Stat}
 	k.recordAccess(path, r.Err)
+	const keepNone = math.MaxInt64
 	switch {
 	case k.isHidden(path) || errors.Is(r.Err, zk.ErrNoNode):
-		const keepNone = math.MaxInt64
 		k.dropAll(path, keepNone)
 	case r.Err != nil:
 		return r.Err
 	case !had:
 		k.put(CacheCreated, fresh)
-	case old.Stat.Czxid != fresh.Stat.Czxid: // the znode was deleted and recreated, so its old descendants are gone
+	case fresh.Stat.Czxid < old.Stat.Czxid: // the ensemble has lost its data, so zxids say nothing about the descendants
+		k.dropAll(path, keepNone)
+		k.put(CacheCreated, fresh)
+	case fresh.Stat.Czxid > old.Stat.Czxid: // the znode was deleted and recreated, so its old descendants are gone
 		k.dropAll(path, fresh.Stat.Czxid)
 		k.put(CacheCreated, fresh)
-	case old.Stat.Mzxid != fresh.Stat.Mzxid:
+	case old.Stat.Mzxid != fresh.Stat.Mzxid || !bytes.Equal(old.Data, fresh.Data): // after a loss of data, zxids repeat
 		k.put(CacheUpdated, fresh)
 	default: // the data is the same, so the new Stat causes no event
 		k.mu.Lock()

@@ -1,6 +1,7 @@
 package recipes
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,7 +17,7 @@ import (
 // created again with its last data. If another session owns the path, PersistentEphemeral waits until that znode is
 // gone.
 type PersistentEphemeral struct {
-	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
+	// ACL is the ACL of the znodes that the recipe creates. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
 
 	path       string
@@ -26,15 +27,15 @@ type PersistentEphemeral struct {
 
 	mu struct {
 		sync.Mutex
-		data   []byte
-		grant  *Grant             // the last one; nil: none yet
-		cancel context.CancelFunc // ends recreateLoop; nil before Start
-		err    error
+		started bool // Start is running, or has succeeded
+		data    []byte
+		grant   *Grant             // the last one; nil: none yet
+		cancel  context.CancelFunc // ends recreateLoop; nil before Start
+		err     error
 	}
 }
 
-// NewPersistentEphemeral makes a PersistentEphemeral at path. The data may be
-// reused when it returns.
+// NewPersistentEphemeral returns a PersistentEphemeral at path. It copies data.
 func NewPersistentEphemeral(c *zk.Client, path string, data []byte) *PersistentEphemeral {
 	p := &PersistentEphemeral{path: path, ephemerals: namedEphemerals{c: c}, done: make(chan struct{}), writing: make(chan struct{}, 1)}
 	p.mu.data = append([]byte(nil), data...)
@@ -45,23 +46,35 @@ func NewPersistentEphemeral(c *zk.Client, path string, data []byte) *PersistentE
 // called again after a failure. After a success, further calls return ErrTaken, or the error of Err once the recipe
 // has ended.
 func (p *PersistentEphemeral) Start(ctx context.Context) error {
+	return wrapError("create", p.path, p.start(ctx))
+}
+
+func (p *PersistentEphemeral) start(ctx context.Context) (err error) {
 	p.mu.Lock()
-	data, err := p.mu.data, p.mu.err
+	data, endErr, started := p.mu.data, p.mu.err, p.mu.started
+	p.mu.started = true
 	p.mu.Unlock()
-	if err != nil {
-		return wrapError("create", p.path, err)
+	if started {
+		return cmp.Or(endErr, errStarted)
 	}
+	defer func() {
+		if err != nil {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			p.mu.started = false
+		}
+	}()
 
 	g, err := p.ephemerals.create(ctx, p.path, data, p.ACL)
 	if err != nil {
-		return wrapError("create", p.path, err)
+		return err
 	}
 	if err := p.setGrant(ctx, g, data); err != nil {
 		p.mu.Lock()
 		p.mu.grant = nil
 		p.mu.Unlock()
 		_ = g.Release(ctx) // after a failure, Release continues in the background
-		return wrapError("create", p.path, err)
+		return err
 	}
 
 	run, cancel := context.WithCancel(context.Background())
@@ -151,9 +164,8 @@ func (p *PersistentEphemeral) write(ctx context.Context) error {
 	return g.SetData(ctx, data)
 }
 
-// SetData changes the data, now and for every time that the znode is made again.
-// Of several calls at once the last to begin counts. After an error the data may
-// come later.
+// SetData changes the data of the znode, and of every later creation of it. Among concurrent calls, the one that began
+// last wins. After an error the data may still be written later.
 func (p *PersistentEphemeral) SetData(ctx context.Context, data []byte) error {
 	p.mu.Lock()
 	p.mu.data = append([]byte(nil), data...)
@@ -169,20 +181,19 @@ func (p *PersistentEphemeral) SetData(ctx context.Context, data []byte) error {
 	return wrapError("set", p.path, err)
 }
 
-// Grant is what is held now, nil before Start. When its Done is closed another
-// one may follow.
+// Grant returns the grant of the current znode, or nil before Start. When that grant ends because the znode was
+// deleted, a new grant follows.
 func (p *PersistentEphemeral) Grant() *Grant {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.mu.grant
 }
 
-// Done is closed when the znode is kept no more: the session has ended, or Stop
+// Done returns a channel that is closed when the znode is no longer maintained, because the session has ended or Stop
 // was called. Err says which.
 func (p *PersistentEphemeral) Done() <-chan struct{} { return p.done }
 
-// Err is nil until Done is closed, and then ErrLost with its cause, or
-// ErrReleased.
+// Err returns nil until Done is closed, and then ErrLost with its cause, or ErrReleased after Stop.
 func (p *PersistentEphemeral) Err() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -68,7 +68,7 @@ func Example_replicatedMap() {
 	// conflict: true
 }
 
-// Each replica makes one limiter, and every handler waits for it.
+// Every handler in every replica waits for a limiter at the same path.
 func ExampleRateLimiter() {
 	ctx := context.Background()
 	ensemble, err := zk.Open(ctx, "mem:")

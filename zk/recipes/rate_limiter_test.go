@@ -2,6 +2,8 @@ package recipes_test
 
 import (
 	"context"
+	"fmt"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"testing"
@@ -12,6 +14,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/recipes"
 	"github.com/vivarium-go/vivarium/zk/zktest"
@@ -98,6 +101,163 @@ func TestCallersThatGiveUpCostNoSlots(t *testing.T) {
 		soon, cancel := context.WithTimeout(w.ctx, 250*time.Millisecond)
 		defer cancel()
 		require.NoError(t, recipes.NewRateLimiter(w.shared(), "/limit", 100*time.Millisecond).Wait(soon))
+	})
+}
+
+// Replicas get five times as many requests as the rate allows, and make a limiter for each.
+func TestOverloadedLimiterPassesMostOfItsRate(t *testing.T) {
+	const interval, slots, overload = time.Second, 100, 5
+	cancelAfter := func(parent context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+		ctx, cancel := context.WithCancel(parent)
+		time.AfterFunc(d, cancel)
+		return ctx, cancel
+	}
+	for name, load := range map[string]struct {
+		replicas  int
+		patience  time.Duration
+		giveUp    func(context.Context, time.Duration) (context.Context, context.CancelFunc)
+		passesMin int
+	}{
+		"short deadlines":           {3, 100 * time.Millisecond, context.WithTimeout, 80},
+		"long deadlines":            {1, 2 * time.Second, context.WithTimeout, 95},
+		"cancellations":             {3, 100 * time.Millisecond, cancelAfter, 70},
+		"many replicas that cancel": {10, time.Second, cancelAfter, 70},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(w *world) {
+				w.delayService()
+				run, stop := context.WithTimeout(w.ctx, slots*interval)
+				defer stop()
+				var all passes
+				var requests sync.WaitGroup
+				for seed := range uint64(load.replicas) {
+					s := w.shared()
+					rng := rand.New(rand.NewPCG(seed, 0))
+					requests.Go(func() {
+						for run.Err() == nil {
+							requests.Go(func() {
+								ctx, cancel := load.giveUp(run, load.patience)
+								defer cancel()
+								_ = all.wait(ctx, recipes.NewRateLimiter(s, "/limit", interval))
+							})
+							time.Sleep(time.Duration(rng.ExpFloat64() * float64(interval) * float64(load.replicas) / overload))
+						}
+					})
+				}
+				requests.Wait()
+				require.GreaterOrEqual(t, len(all.times), load.passesMin)
+				require.Equal(t, 1, all.mostWithin(interval-time.Millisecond))
+
+				soon, cancel := context.WithTimeout(w.ctx, interval+100*time.Millisecond)
+				defer cancel()
+				require.NoError(t, recipes.NewRateLimiter(w.shared(), "/limit", interval).Wait(soon), "the callers have left a backlog")
+			})
+		})
+	}
+}
+
+// Each caller is a new process, and the leader's clock differs from the callers'.
+func TestNoSlotIsReservedBeyondTheDeadline(t *testing.T) {
+	for _, offset := range []time.Duration{-time.Hour, time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			network, machine := zk.NewMemoryNetwork(), clock.NewMachine()
+			machine.Set(offset)
+			memnet.Attach(memnet.Of(network), clock.Machines{1: machine})
+			e, err := zk.StartEnsemble(t.Context(), zk.EnsembleConfig{Servers: 1, Network: network})
+			require.NoError(t, err)
+			defer e.Close()
+			waitFor := func(patience time.Duration) error {
+				s := recipes.NewSharedSession(e.Connect)
+				defer s.Close()
+				ctx, cancel := context.WithTimeout(t.Context(), patience)
+				defer cancel()
+				return recipes.NewRateLimiter(s, "/limit", time.Minute).Wait(ctx)
+			}
+
+			began := time.Now()
+			require.NoError(t, waitFor(time.Second))
+			for range 2 {
+				require.ErrorIs(t, waitFor(29*time.Second), context.DeadlineExceeded)
+			}
+			require.Equal(t, 58*time.Second, time.Since(began), "a caller waits until its deadline")
+			require.NoError(t, waitFor(3*time.Second))
+			require.Equal(t, time.Minute, time.Since(began))
+		})
+	}
+}
+
+func TestOccasionalCallerPassesBesideABacklog(t *testing.T) {
+	bubble(t, func(w *world) {
+		w.delayService()
+		busy := recipes.NewRateLimiter(w.shared(), "/limit", time.Second)
+		for range 100 {
+			background(func() (any, error) { return nil, busy.Wait(w.ctx) })
+		}
+
+		occasional := recipes.NewRateLimiter(w.shared(), "/limit", time.Second)
+		for range 10 {
+			time.Sleep(3100 * time.Millisecond)
+			ctx, cancel := context.WithTimeout(w.ctx, 2100*time.Millisecond)
+			require.NoError(t, occasional.Wait(ctx))
+			cancel()
+		}
+	})
+}
+
+func TestEachCallUsesUpItsOwnInterval(t *testing.T) {
+	bubble(t, func(w *world) {
+		s := w.shared()
+		began := time.Now()
+		var calls []*result[time.Duration]
+		for _, ms := range []time.Duration{500, 10, 30, 200, 10} {
+			calls = append(calls, background(func() (time.Duration, error) {
+				err := recipes.NewRateLimiter(s, "/limit", ms*time.Millisecond).Wait(w.ctx)
+				return time.Since(began), err
+			}))
+		}
+		first := calls[0].get(t)
+		for i, ms := range []time.Duration{0, 500, 510, 540, 740} {
+			require.Equal(t, ms*time.Millisecond, calls[i].get(t)-first)
+		}
+	})
+}
+
+func TestEmptyWaitQueuesAreFreed(t *testing.T) {
+	bubble(t, func(w *world) {
+		s := w.shared()
+		callEachPath := func() {
+			for customer := range 20 {
+				ctx, cancel := context.WithTimeout(w.ctx, 100*time.Millisecond)
+				_ = recipes.NewRateLimiter(s, fmt.Sprint("/limits/", customer), time.Hour).Wait(ctx)
+				cancel()
+			}
+		}
+		for range 2 { // the first calls pass, and the second ones give up
+			callEachPath()
+			synctest.Wait()
+			require.Zero(t, s.SlotQueues())
+		}
+
+		w.cutServiceOff()
+		callEachPath()
+		require.NotZero(t, s.SlotQueues())
+		time.Sleep(time.Minute)
+		require.Zero(t, s.SlotQueues())
+	})
+}
+
+func TestIntervalWithoutAUnitIsLoggedOnce(t *testing.T) {
+	bubble(t, func(w *world) {
+		var log testlog.Buffer
+		s := w.shared()
+		s.Logger = log.Logger()
+		require.NoError(t, recipes.NewRateLimiter(s, "/limit", time.Microsecond).Wait(w.ctx))
+		require.Empty(t, log.String())
+
+		for range 3 {
+			require.NoError(t, recipes.NewRateLimiter(s, "/limit", 10).Wait(w.ctx))
+		}
+		require.Regexp(t, "^.*WARN.*path=/limit interval=10ns.*time.Second/10 .*\n$", log.String())
 	})
 }
 

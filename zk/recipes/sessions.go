@@ -3,27 +3,26 @@ package recipes
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// RunSessions runs fn with a client and, whenever that client's session expires,
-// again with a new one. fn makes its recipes anew each time: what was held is
-// lost with the session. Its context ends with the session, the cause being
-// zk.ErrSessionExpired.
+// RunSessions runs fn with a client, and runs it again with a new client whenever the session expires. fn must create
+// its recipes each time, because locks and ephemerals are lost with the session. The context of fn ends with the
+// session, and its cause is then zk.ErrSessionExpired.
 //
-// It returns when ctx ends, when connect fails, or when fn returns while its
-// session lives, with their errors. The client is closed then. So RunSessions also ends if fn
-// returns because of a lost connection that the session survives. LeaderSelector and Registrar go on in that case.
+// RunSessions closes the client and returns when ctx ends, when connect fails, or when fn returns while its session is
+// alive. It returns their errors. So RunSessions also ends if fn returns because of a lost connection that the session
+// survives. LeaderSelector and Registrar continue in that case.
 //
-// When fn has failed, RunSessions asks a server whether the session lives. If
-// fn's error tells of a lost grant or connection, or is context.Canceled, it waits
-// for a server as long as ctx allows; otherwise for one session timeout. If fn
-// returns nil, it runs again only if its client had already heard of an expiry.
+// When fn has failed, RunSessions asks a server whether the session is alive. If the error of fn is a lost grant, a
+// lost connection or context.Canceled, RunSessions waits for a server as long as ctx allows, and otherwise for one
+// session timeout. If fn returns nil, it runs again only if its client had already learned of an expiry.
 func RunSessions(ctx context.Context, connect func(context.Context) (*zk.Client, error), fn func(context.Context, *zk.Client) error) error {
 	for {
-		c, err := connect(ctx)
+		c, err := callConnect(ctx, connect)
 		if err != nil {
 			return err
 		}
@@ -35,6 +34,18 @@ func RunSessions(ctx context.Context, connect func(context.Context) (*zk.Client,
 			return err
 		}
 	}
+}
+
+// callConnect calls a program's connect function. It returns a client or an error, whatever the function returns.
+func callConnect(ctx context.Context, connect func(context.Context) (*zk.Client, error)) (*zk.Client, error) {
+	if connect == nil {
+		return nil, fmt.Errorf("recipes: %w: the connect function is nil", zk.ErrBadArguments)
+	}
+	c, err := connect(ctx)
+	if c == nil && err == nil {
+		return nil, fmt.Errorf("recipes: %w: connect has returned neither a client nor an error", zk.ErrBadArguments)
+	}
+	return c, err
 }
 
 // runSession runs fn and closes the client, also when fn panics or ends its goroutine:

@@ -47,7 +47,7 @@ func (k *sessionRunner) run(ctx context.Context, begin func(*zk.Client) (round f
 	defer stopLog()
 
 	return k.repeat(ctx, func(ctx context.Context) error {
-		c, err := k.connect(ctx)
+		c, err := callConnect(ctx, k.connect)
 		if err != nil {
 			return err
 		}

@@ -4,28 +4,32 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
+	"runtime/debug"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
-	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// SharedSession gives a whole program one client, and a new one when that client's session has expired.
+// SharedSession gives a whole program one client, and replaces that client when its session has expired.
 //
-// Nothing carries over to the new client: no ephemeral, watch, lock or call. A call that has failed on the old client
-// is not repeated. [NewLastingCache], [NewLastingService] and [RateLimiter] go on from one client to the next.
+// No ephemeral, watch or lock carries over to the new client, and a call that has failed on the old client is not
+// repeated. [NewLastingCache], [NewLastingService] and [RateLimiter] continue on the new client by themselves.
 type SharedSession struct {
-	// Logger gets the errors of connect after which it is called again. Nil: slog.Default.
+	// Logger receives the errors of connect that are retried, and the warnings of NewRateLimiter. Nil: slog.Default.
 	Logger *slog.Logger
 
 	connect    func(context.Context) (*zk.Client, error)
 	lifetime   context.Context // ends at Close
 	cancel     context.CancelFunc
 	connecting sync.WaitGroup
+
+	slotQueues  slotQueues // the callers of RateLimiter.Wait
+	unitWarning sync.Once
 
 	mu struct {
 		sync.Mutex
@@ -41,21 +45,34 @@ type connectAttempt struct {
 	err  error // set before done is closed
 }
 
-// NewSharedSession makes a SharedSession that calls connect for each session, first when a client is needed. connect
-// may be the method Connect of a zk.Connector, or ConnectZookeeper of an mq.Client. Close it.
+// NewSharedSession returns a SharedSession that calls connect for each session, the first time when a client is needed.
+// connect may be the method Connect of a zk.Connector, or ConnectZookeeper of an mq.Client. The caller must close the
+// SharedSession.
 func NewSharedSession(connect func(context.Context) (*zk.Client, error)) *SharedSession {
 	s := &SharedSession{connect: connect}
 	s.lifetime, s.cancel = context.WithCancel(context.Background())
 	return s
 }
 
-// Client returns the current client, and waits while that has no connection. It is cheap: call it for each piece of
-// work, and do not keep the result. The client is shared, so do not close it, and do not pass this method to
-// LeaderSelector, Registrar or RunSessions, which would.
+// validate returns an error unless NewSharedSession has made s. s may be nil.
+func (s *SharedSession) validate() error {
+	if s == nil || s.lifetime == nil {
+		return fmt.Errorf("%w: the SharedSession is nil, or was not made by NewSharedSession", zk.ErrBadArguments)
+	}
+	return nil
+}
+
+// Client returns the current client, and waits while that client has no connection. It is cheap, and may be called
+// from a callback: call it for each piece of work, and do not keep the result. The client is shared, so do not close
+// it. Do not pass this method to LeaderSelector, Registrar or RunSessions either, because they close their clients.
 //
-// Client fails when ctx ends, or with an error that a retry cannot cure: a bad configuration, a refused credential, or
+// Client fails when ctx ends, or with an error that a retry cannot fix: a bad configuration, a refused credential, or
 // zk.ErrClosed from connect or after Close.
 func (s *SharedSession) Client(ctx context.Context) (*zk.Client, error) {
+	if err := s.validate(); err != nil {
+		return nil, err
+	}
+
 	for ctx.Err() == nil {
 		c, attempt, err := s.current()
 		if err != nil {
@@ -99,30 +116,33 @@ func (s *SharedSession) current() (*zk.Client, *connectAttempt, error) {
 }
 
 // awaitConnection waits until c has a connection. It returns false if c or ctx ends first.
+//
+// It waits with a read, whose result does not matter. Client.WatchState would not do: if the caller is a callback, the
+// change of state is queued behind it.
 func awaitConnection(ctx context.Context, c *zk.Client) bool {
-	if c.State() == zk.StateConnected {
-		return true
-	}
-
-	changed := make(chan struct{}, 1)
-	stop := c.WatchState(func(zk.State) { wake.Up(changed) })
-	defer stop()
 	for c.State() == zk.StateConnecting {
-		select {
-		case <-changed:
-		case <-c.Done():
-		case <-ctx.Done():
+		_, err := c.Exists(ctx, "/")
+		if errors.Is(err, zk.ErrClosed) { // the client refuses requests, but its state may not be final yet
+			select {
+			case <-c.Done():
+			case <-ctx.Done():
+			}
+		}
+		if ctx.Err() != nil {
 			return false
 		}
 	}
 	return !c.State().Final()
 }
 
-// replaceClient runs an attempt.
+// replaceClient runs an attempt. If connect panics or exits its goroutine, the waiting callers get an error.
 func (s *SharedSession) replaceClient(attempt *connectAttempt) {
 	var c *zk.Client
-	attempt.err = errors.New("recipes: connect has ended its goroutine") // as a test's FailNow does
+	attempt.err = errors.New("recipes: connect has exited its goroutine") // as a test's FailNow does
 	defer func() {
+		if value := recover(); value != nil {
+			attempt.err = fmt.Errorf("recipes: connect has panicked: %v\n%s", value, debug.Stack())
+		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.mu.client = cmp.Or(c, s.mu.client) // Close must reach the last client, for which a zk.Connector may wait
@@ -137,7 +157,7 @@ func (s *SharedSession) connectWithRetries() (*zk.Client, error) {
 	defer stopLog()
 
 	for failures := 1; s.lifetime.Err() == nil; failures++ {
-		c, err := s.connect(s.lifetime)
+		c, err := callConnect(s.lifetime, s.connect)
 		if err == nil {
 			err = c.Err()
 		}
@@ -178,9 +198,13 @@ func (s *SharedSession) repeat(ctx context.Context, fn func(*zk.Client) error) e
 	}
 }
 
-// Close closes the current client, which releases what it holds, and returns that call's error. The recipes on the
-// SharedSession end with zk.ErrClosed. Closing again does nothing.
+// Close closes the current client, which releases its locks, and returns the error of that client's Close. The recipes
+// on the SharedSession end with zk.ErrClosed. Closing again does nothing.
 func (s *SharedSession) Close() error {
+	if err := s.validate(); err != nil {
+		return err
+	}
+
 	s.mu.Lock()
 	s.cancel() // under the lock, so that no attempt begins during the wait
 	s.mu.Unlock()

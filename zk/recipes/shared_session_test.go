@@ -58,6 +58,107 @@ func TestSharedSessionReplacesAnEndedClient(t *testing.T) {
 	})
 }
 
+// A watch's callback makes a call while the connection is broken. Until the call returns, no other callback runs.
+func TestCallsFromACallbackOutlastAnOutage(t *testing.T) {
+	calls := map[string]func(context.Context, *recipes.SharedSession, *recipes.Cache) error{
+		"Client": func(ctx context.Context, s *recipes.SharedSession, _ *recipes.Cache) error {
+			_, err := s.Client(ctx)
+			return err
+		},
+		"Wait": func(ctx context.Context, s *recipes.SharedSession, _ *recipes.Cache) error {
+			return recipes.NewRateLimiter(s, "/limit", time.Second).Wait(ctx)
+		},
+		"Start": func(ctx context.Context, s *recipes.SharedSession, _ *recipes.Cache) error {
+			return recipes.NewLastingCache(s, "/other").Start(ctx)
+		},
+		"Sync": func(ctx context.Context, _ *recipes.SharedSession, cache *recipes.Cache) error {
+			if err := cache.Sync(ctx); err != nil {
+				return err
+			}
+			if n, _ := cache.Node("/c"); string(n.Data) != "during" {
+				return fmt.Errorf("the cache has %q after Sync", n.Data)
+			}
+			return nil
+		},
+	}
+	for name, call := range calls {
+		for _, outage := range []time.Duration{time.Second, time.Minute} { // the session survives the first
+			t.Run(fmt.Sprint(name, "/", outage), func(t *testing.T) {
+				bubble(t, func(w *world) {
+					s := recipes.NewSharedSession(func(ctx context.Context) (*zk.Client, error) {
+						return zk.Connect(ctx, zk.ClientConfig{Servers: w.Addrs(), Network: w.Memory.Host(serviceHost)})
+					})
+					defer s.Close()
+					cache := recipes.NewLastingCache(s, "/c")
+					require.NoError(t, cache.Start(w.ctx))
+					first := w.clientOf(s)
+					broken, returned := make(chan struct{}), make(chan error, 1)
+					_, err := first.Exists(w.ctx, "/flag", zk.Watch(func(zk.Event) {
+						<-broken
+						returned <- call(w.ctx, s, cache)
+					}))
+					require.ErrorIs(t, err, zk.ErrNoNode)
+					w.Put("/flag", "")
+					synctest.Wait()
+
+					w.cutServiceOff()
+					for _, id := range w.IDs() {
+						w.Memory.Reset(serviceHost, zktest.Host(id))
+					}
+					w.Put("/c", "during")
+					time.Sleep(outage)
+					require.Equal(t, zk.StateConnecting, first.State())
+					close(broken)
+					synctest.Wait()
+					w.Heal()
+					require.NoError(t, <-returned)
+
+					w.Put("/c", "after")
+					time.Sleep(10 * time.Second)
+					n, _ := cache.Node("/c")
+					require.Equal(t, "after", string(n.Data))
+				})
+			})
+		}
+	}
+}
+
+// The new ensemble gives the old zxids to other writes.
+func TestLastingCacheFollowsAnEmptiedEnsemble(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, network := t.Context(), zk.NewMemoryNetwork()
+		start := func(data string, paths ...string) *zk.Ensemble {
+			e, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1, Network: network})
+			require.NoError(t, err)
+			c, err := e.Connect(ctx)
+			require.NoError(t, err)
+			defer c.Close()
+			for _, path := range paths {
+				_, err := c.Create(ctx, path, []byte(data), zk.Persistent)
+				require.NoError(t, err)
+			}
+			return e
+		}
+		old := start("old", "/c", "/c/gone", "/c/earlier")
+		s := recipes.NewSharedSession(func(ctx context.Context) (*zk.Client, error) {
+			return zk.Connect(ctx, zk.ClientConfig{Servers: old.Addrs(), Network: network.Host(serviceHost)})
+		})
+		defer s.Close()
+		cache := recipes.NewLastingCache(s, "/c")
+		var events []string
+		cache.OnEvent = func(e recipes.CacheEvent) { events = append(events, fmt.Sprint(e.Type, " ", e.Node.Path)) }
+		require.NoError(t, cache.Start(ctx))
+		events = nil
+
+		network.Partition(serviceHost, zktest.Host(1))
+		require.NoError(t, old.Close())
+		defer start("new", "/c", "/c/earlier").Close()
+		network.Heal()
+		require.NoError(t, cache.Sync(ctx))
+		require.Equal(t, []string{"updated /c", "deleted /c/earlier", "created /c/earlier", "deleted /c/gone"}, events)
+	})
+}
+
 func TestSharedSessionConnectsOnceForImpatientCallers(t *testing.T) {
 	bubble(t, func(w *world) {
 		var calls atomic.Int64
@@ -184,13 +285,19 @@ func TestLastingCacheReportsNetDifferences(t *testing.T) {
 }
 
 func TestCacheSyncShowsEarlierWrites(t *testing.T) {
+	for _, callbackTime := range []time.Duration{300 * time.Millisecond, time.Second, 5 * time.Second} {
+		t.Run(fmt.Sprint(callbackTime), func(t *testing.T) { testCacheSyncBehind(t, callbackTime) })
+	}
+}
+
+func testCacheSyncBehind(t *testing.T, callbackTime time.Duration) {
 	bubble(t, func(w *world) {
 		w.Put("/c", "")
 		follower := w.Leader()%3 + 1
 		w.Memory.Delay(zktest.Host(w.Leader()), zktest.Host(follower), 20*time.Millisecond)
 		own, other := w.ConnectTo(follower), w.ConnectTo(w.Leader())
 		// A slow callback makes responses overtake the cache's events.
-		require.NoError(t, own.AddWatch(w.ctx, "/c", zk.WatchRecursive, func(zk.Event) { time.Sleep(time.Second) }))
+		require.NoError(t, own.AddWatch(w.ctx, "/c", zk.WatchRecursive, func(zk.Event) { time.Sleep(callbackTime) }))
 		cache := recipes.NewCache(own, "/c")
 		require.NoError(t, cache.Start(w.ctx))
 		defer cache.Close()
@@ -202,6 +309,7 @@ func TestCacheSyncShowsEarlierWrites(t *testing.T) {
 			n, _ := cache.Node("/c")
 			require.Equal(t, fmt.Sprint(i), string(n.Data))
 		}
+		time.Sleep(4 * callbackTime) // the callbacks return before the bubble ends
 	})
 }
 

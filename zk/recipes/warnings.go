@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -19,7 +20,7 @@ func (n *namedEphemerals) warnOfOwner(path string, owner int64) (stop func()) {
 	return retry.WhileWaiting(func(waited time.Duration) {
 		cmp.Or(n.log, n.c.Logger()).Warn("recipes: waiting for an id that another session holds",
 			"path", path, "session", fmt.Sprintf("%#x", uint64(owner)), "for", waited,
-			"cure", "give each process its own id; that of a killed process is free when its session expires")
+			"cure", "give each process its own id; the id of a killed process is free when its session expires")
 	})
 }
 
@@ -34,6 +35,16 @@ func warnOfHolder(c *zk.Client, path string) (stop func()) {
 		logged = true
 		c.Logger().Warn("recipes: waiting for a lock or a permit that is still held", "path", path, "for", waited,
 			"cure", "look for a holder that hangs or has not called Release; the znodes below the path name its session")
+	})
+}
+
+// warnOfUnit logs that a RateLimiter's interval looks like a number without its unit. It logs once, since a program may
+// make a limiter for each call.
+func (s *SharedSession) warnOfUnit(path string, interval time.Duration) {
+	s.unitWarning.Do(func() {
+		cmp.Or(s.Logger, slog.Default()).Warn("recipes: the interval of a RateLimiter is below a microsecond, so it limits nothing",
+			"path", path, "interval", interval,
+			"cure", fmt.Sprintf("a time.Duration counts nanoseconds, so write a unit: time.Second/%[1]d allows %[1]d calls a second", interval))
 	})
 }
 
