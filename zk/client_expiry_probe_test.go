@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
@@ -66,7 +67,7 @@ func TestSessionExpiresOnAnEnsembleThatWentBack(t *testing.T) {
 				})
 				defer c.Abandon()
 
-				time.Sleep(within + 3*pauseMax)
+				testwait.Sleep(within + 3*pauseMax)
 				require.ErrorIs(t, c.Err(), ErrSessionExpired)
 			})
 		})
@@ -83,9 +84,9 @@ func TestSessionSurvivesServersThatOnlyHangUp(t *testing.T) {
 		})
 		defer c.Abandon()
 
-		time.Sleep(fakeTimeout)
+		testwait.Sleep(fakeTimeout)
 		require.Zero(t, probes.Load(), "an election causes no probe")
-		time.Sleep(20 * fakeTimeout)
+		testwait.Sleep(20 * fakeTimeout)
 		require.Equal(t, StateConnecting, c.State())
 		require.InDelta(t, 3*19, probes.Load(), 3, "each server is probed once in a session timeout")
 	})

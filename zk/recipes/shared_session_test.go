@@ -297,7 +297,11 @@ func testCacheSyncBehind(t *testing.T, callbackTime time.Duration) {
 		w.Memory.Delay(zktest.Host(w.Leader()), zktest.Host(follower), 20*time.Millisecond)
 		own, other := w.ConnectTo(follower), w.ConnectTo(w.Leader())
 		// A slow callback makes responses overtake the cache's events.
-		require.NoError(t, own.AddWatch(w.ctx, "/c", zk.WatchRecursive, func(zk.Event) { time.Sleep(callbackTime) }))
+		require.NoError(t, own.AddWatch(w.ctx, "/c", zk.WatchRecursive, func(e zk.Event) {
+			if e.Type == zk.EventDataChanged {
+				time.Sleep(callbackTime)
+			}
+		}))
 		cache := recipes.NewCache(own, "/c")
 		require.NoError(t, cache.Start(w.ctx))
 		defer cache.Close()

@@ -88,7 +88,9 @@ func StartApacheZKOf(t testing.TB, n int, classes, more string, options ...strin
 		require.NoError(t, servers[i].Start())
 		WaitServing(t, servers[i].Addr)
 	}
-	tg.Wipe = func(t testing.TB, i int) { require.NoError(t, os.RemoveAll(filepath.Join(servers[i].Dir, "version-2"))) }
+	tg.Wipe = func(t testing.TB, i int) {
+		require.NoError(t, os.RemoveAll(filepath.Join(servers[i].Dir, "version-2")))
+	}
 	for _, s := range servers {
 		WaitServing(t, s.Addr)
 	}
