@@ -43,6 +43,7 @@ var rows = []row{
 	{deposits, slowSyncs, costs{wait: 3 * time.Second, syncs: 75}},
 
 	{leaderCacheAndLimiter, rollingDeploy, costs{wait: 500 * time.Millisecond}},
+	{overloadedLimiter, rollingDeploy, costs{syncs: 3.5}},
 }
 
 func TestOrdinaryDays(t *testing.T) {
