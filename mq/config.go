@@ -184,7 +184,8 @@ type Config struct {
 	// Groups whose names end in ".redrive" hold the progress of Queue.Redrive, and have 32,767 instead.
 	OffsetMetadataBytesMax int
 	// OffsetsRetention (offsets.retention.minutes) is how long a committed offset is kept while no member of its group
-	// subscribes to the topic. After a start, groups have a day to come back, or this time if it is less. 0: 7 days.
+	// subscribes to the topic. After a start, groups have a day to come back, or this time if it is less. Offsets of
+	// groups whose names end in ".process" (Table.Process) or ".redrive" (Queue.Redrive) never expire. 0: 7 days.
 	OffsetsRetention time.Duration
 	// TxnTopicNumPartitions (transaction.state.log.num.partitions) of __transaction_state when it is created. 0: 4.
 	TxnTopicNumPartitions int32

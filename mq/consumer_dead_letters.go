@@ -7,12 +7,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// deadLetterWriter copies the records that Consumer.Handle gives up to the topic HandleConfig.DeadLetters. The copies
-// have the same headers as the dead letters of a Queue, which say where a record came from and why it failed.
+// deadLetterWriter copies the records that have failed their last attempt to the topic HandleConfig.DeadLetters. The
+// copies have the same headers as the dead letters of a Queue, which say where a record came from and why it failed.
 type deadLetterWriter struct {
 	producer     *Producer
 	topic        string
 	group        string // of the consumer
+	ofTable      bool   // the group is that of Table.Process
 	topicCreated onceOK
 }
 
@@ -37,11 +38,88 @@ func (w *deadLetterWriter) write(ctx context.Context, r *Record, deliveries int,
 
 // createTopic creates the dead-letter topic if it is missing, with a size limit that fits the source topic's records.
 func (w *deadLetterWriter) createTopic(ctx context.Context, source string) error {
+	configs := w.producer.c.letterConfigs(ctx, source)
+	if w.ofTable {
+		return w.createTableTopic(ctx, source, configs)
+	}
+	return w.createUnowned(ctx, configs)
+}
+
+// createUnowned is createTopic for dead letters of which the brokers' queues know nothing.
+func (w *deadLetterWriter) createUnowned(ctx context.Context, configs map[string]string) error {
 	client := w.producer.c
-	if err := client.ensureTopic(ctx, w.topic, client.letterConfigs(ctx, source)); err != nil {
+	if err := client.ensureTopic(ctx, w.topic, configs); err != nil {
 		return err
 	}
 	client.disownTopic(ctx, w.topic) // if a queue has created the topic, deleting that queue must not delete these letters
+	return nil
+}
+
+// createTableTopic is createTopic for Table.Process. A dead input is a change that the table still lacks, so it is kept
+// like the dead letter of a JobQueue: without retention, counted, and until it is redriven or dropped. A client that
+// lacks the rights for that logs a warning, and writes the dead letter anyway.
+func (w *deadLetterWriter) createTableTopic(ctx context.Context, source string, configs map[string]string) error {
+	client := w.producer.c
+	for _, key := range retentionKeys {
+		configs[key] = unlimitedRetention
+	}
+
+	create := w.createManaged
+	err := client.retry(ctx, func() error { return w.register(ctx, source) })
+	if err != nil {
+		create = w.createUnowned
+	}
+	if err != nil && ctx.Err() == nil && !errors.Is(err, errors.ErrUnsupported) {
+		client.warnOnce(mistake("group "+w.group), "has dead letters that no metric counts, because its configuration cannot be set",
+			"topic", w.topic, "err", err, "cure", "grant DescribeConfigs and AlterConfigs on the group")
+	}
+	if err := create(ctx, configs); err != nil {
+		return err
+	}
+
+	err = client.retry(ctx, func() error { return client.turnRetentionOff(ctx, w.topic, "dead letters", "Table.Process") })
+	if err != nil && ctx.Err() == nil {
+		client.warnOnce(mistake("topic "+w.topic), "may lose dead letters: this client cannot check or turn off its retention", "err", err)
+	}
+	return ctx.Err()
+}
+
+// register names the source and the dead-letter topic in the group's configuration. vivarium's brokers then list the
+// group among the queues (share.ProcessInput). Other brokers cause errors.ErrUnsupported.
+func (w *deadLetterWriter) register(ctx context.Context, source string) error {
+	client := w.producer.c
+	conn, err := client.cluster.AnyConn(ctx)
+	if err != nil {
+		return err
+	}
+	if !conn.IsVivarium() {
+		return final(errors.ErrUnsupported)
+	}
+
+	entries, err := client.DescribeGroupConfigs(ctx, w.group)
+	if err != nil {
+		return err
+	}
+	configs := byName(entries)
+	if configs[share.KeyLettersFrom].Name == "" { // the brokers are of a release without this key
+		return final(errors.ErrUnsupported)
+	}
+	if configs[share.KeyDeadLetters].Value == w.topic && configs[share.KeyLettersFrom].Value == source {
+		return nil
+	}
+	return client.AlterGroupConfigs(ctx, w.group,
+		ConfigChange{Name: share.KeyDeadLetters, Value: w.topic}, ConfigChange{Name: share.KeyLettersFrom, Value: source})
+}
+
+// createManaged creates the topic of a registered group as a JobQueue does, so that redriven and dropped letters are
+// deleted.
+func (w *deadLetterWriter) createManaged(ctx context.Context, configs map[string]string) error {
+	client := w.producer.c
+	configs[share.KeyTakesLetters] = "true"
+	if err := client.ensureOwnedTopic(ctx, w.topic, configs); err != nil {
+		return err
+	}
+	client.allowDeletingLetters(ctx, w.topic)
 	return nil
 }
 

@@ -7,8 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
@@ -80,11 +78,6 @@ func (q *Queue) warnOfMissingFeatures(missing []string) {
 	}
 }
 
-// retentionKeys are the settings of a topic by which brokers delete records that nobody has handled.
-var retentionKeys = []string{"retention.ms", "retention.bytes"}
-
-const unlimitedRetention = "-1"
-
 // ensureTopic creates one of the queue's topics if it is missing. For a job queue it also turns retention off, so that
 // jobs are safe before the first receiver has run. It may add to configs.
 func (q *Queue) ensureTopic(ctx context.Context, topic string, configs map[string]string) error {
@@ -99,37 +92,10 @@ func (q *Queue) ensureTopic(ctx context.Context, topic string, configs map[strin
 		return err
 	}
 
-	err := q.c.retry(ctx, func() error { return q.c.turnRetentionOff(ctx, topic) })
+	err := q.c.retry(ctx, func() error { return q.c.turnRetentionOff(ctx, topic, "jobs", "a JobQueue") })
 	if errors.Is(err, ErrTopicAuthorizationFailed) || errors.Is(err, ErrPolicyViolation) {
 		q.c.warnOnce(mistake("topic "+topic), "may lose jobs: this client may not check or turn off its retention", "err", err)
 		return nil
 	}
 	return err
-}
-
-// turnRetentionOff lifts the limits that a topic has from the brokers' defaults, and warns of those that are its own.
-func (c *Client) turnRetentionOff(ctx context.Context, topic string) error {
-	configs, err := c.topicConfigs(ctx, topic, retentionKeys...)
-	if err != nil {
-		return err
-	}
-
-	var changes []ConfigChange
-	for _, key := range retentionKeys {
-		entry := configs[key]
-		if entry.Value == unlimitedRetention {
-			continue
-		}
-		if entry.Source == configSource(kmsg.ConfigSourceDynamicTopicConfig) {
-			c.warnOnce(mistake("topic "+topic), "may lose jobs: it has a retention of its own", key, entry.Value)
-			continue
-		}
-		changes = append(changes, ConfigChange{Name: key, Value: unlimitedRetention})
-	}
-
-	if len(changes) == 0 {
-		return nil
-	}
-	c.warnOnce(mistake("the retention of topic "+topic), "is being turned off, since a JobQueue uses the topic")
-	return c.AlterTopicConfigs(ctx, topic, changes...)
 }

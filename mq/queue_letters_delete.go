@@ -15,15 +15,6 @@ import (
 // deletion. Several queues may share the topic, and DeleteRecords removes only a prefix of the log, so the deletion
 // stops at the first record that is not this queue's.
 
-// allowDeletingLetters turns share.KeyDeleteLetters on, unless somebody has set it.
-func (q *Queue) allowDeletingLetters(ctx context.Context) {
-	configs, err := q.c.topicConfigs(ctx, q.cfg.DeadLetters, share.KeyDeleteLetters)
-	if err == nil && configs[share.KeyDeleteLetters].Value == "" {
-		// Earlier releases refuse the key, and a worker may lack the right. The next declaration tries again.
-		_ = q.c.AlterTopicConfigs(ctx, q.cfg.DeadLetters, ConfigChange{Name: share.KeyDeleteLetters, Value: "true"})
-	}
-}
-
 // deleteLetters deletes the queue's dead letters below end, if their topic has share.KeyDeleteLetters. It only logs a
 // failure, because the letters are dealt with, and the next redrive or drop deletes them too.
 func (q *Queue) deleteLetters(ctx context.Context, tp TopicPartition, end int64) {
@@ -68,15 +59,31 @@ func (q *Queue) deletableEnd(ctx context.Context, tp TopicPartition, end int64) 
 		return 0, err
 	}
 	defer c.Close()
-	for r, err := range c.Records(ctx) {
-		switch {
-		case err != nil:
-			return 0, err
-		case headerText(r, share.LetterGroup) != q.cfg.Name:
-			return min(r.Offset, end), nil
-		case r.Offset >= end-1:
+	for ctx.Err() == nil {
+		lowered, found, err := q.findDeletableEnd(ctx, c, end)
+		if err != nil || found {
+			return lowered, err
+		}
+		if at, _ := c.Position(tp); at >= end { // the last offsets hold transaction markers
 			return end, nil
 		}
 	}
 	return 0, ctx.Err()
+}
+
+// findDeletableEnd reads on for redrivePoll, and reports whether a record has decided the result of deletableEnd.
+func (q *Queue) findDeletableEnd(ctx context.Context, c *Consumer, end int64) (_ int64, found bool, _ error) {
+	poll, cancel := context.WithTimeout(ctx, redrivePoll)
+	defer cancel()
+	for r, err := range c.Records(poll) {
+		switch {
+		case err != nil:
+			return 0, false, err
+		case headerText(r, share.LetterGroup) != q.cfg.Name:
+			return min(r.Offset, end), true, nil
+		case r.Offset >= end-1:
+			return end, true, nil
+		}
+	}
+	return 0, false, nil
 }

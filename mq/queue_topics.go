@@ -148,7 +148,7 @@ func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
 		return fmt.Errorf("QueueConfig.DeadLetters: %w", err)
 	}
 	if vivarium && q.cfg.jobQueue && q.cfg.DeleteFinished {
-		q.allowDeletingLetters(ctx) // lets the queue delete the dead letters that it has sent again or dropped
+		q.c.allowDeletingLetters(ctx, name) // lets the queue delete the dead letters that it has sent again or dropped
 	}
 
 	// A topic that existed already may lack the setting.

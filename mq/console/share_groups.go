@@ -108,6 +108,12 @@ func (s *sample) readQueues(ctx context.Context, client *mq.Client, before *samp
 		}
 	})
 
+	for _, g := range s.groups {
+		if !g.isShareGroup() && strings.HasSuffix(g.id, share.ProcessSuffix) {
+			s.takeRedriveGroup(g)
+		}
+	}
+
 	var countable []*group
 	for _, g := range queues {
 		redrive := s.takeRedriveGroup(g)

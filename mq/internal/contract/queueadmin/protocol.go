@@ -79,6 +79,11 @@ func (op Op) NeedsLongJobs() bool {
 	return slices.Contains([]Op{FindDelayed, Find, PurgeChosenDelayed, Cancel}, op)
 }
 
+// ChangesMessages reports whether an operation changes what one queue delivers, which other readers do not notice.
+func (op Op) ChangesMessages() bool {
+	return slices.Contains([]Op{PurgeDelayed, Purge, RetryNow, PurgeChosenDelayed, Cancel}, op)
+}
+
 // queueLimit returns how many queues a request for the operation may name.
 func (op Op) queueLimit() (most int, known bool) {
 	switch op {

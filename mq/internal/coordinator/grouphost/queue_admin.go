@@ -21,6 +21,8 @@ import (
 //   - It is declared: its group's configuration names its topics (share.KeyTopics).
 //   - It is undeclared, like the group of a Kafka share consumer. Its members and its stored progress show its topics.
 //   - It has only a topic: messages were sent to it, but no group reads them yet.
+//
+// The consumer group of Table.Process is described as a queue too, for the sake of its dead letters.
 
 const (
 	// storeWait bounds how long describeQueues waits for the stored progress of undeclared queues.
@@ -35,6 +37,10 @@ func (g *Host) Manage(ctx context.Context, r *queueadmin.Request, rights backend
 	outcome := func(err *queueadmin.Error) []queueadmin.Result {
 		return []queueadmin.Result{{Name: q.Name, Error: err}}
 	}
+	if r.Op.ChangesMessages() && !q.Deleting && processInput(g.cfg.Image(), string(q.Name)) != "" {
+		return outcome(queueadmin.Refusal(kerr.InvalidRequest, share.OnlyLettersText))
+	}
+
 	switch r.Op {
 	case queueadmin.Describe:
 		return g.describeQueues(ctx, r.Queues)
@@ -61,6 +67,24 @@ func (g *Host) Manage(ctx context.Context, r *queueadmin.Request, rights backend
 		return results
 	}
 	return g.cfg.Queues.Manage(ctx, r, rights)
+}
+
+// processInput returns the input topic if a group is that of Table.Process, and its dead-letter topic exists.
+func processInput(img *metadata.Image, group string) string {
+	config := img.GroupConfig(group)
+	input := share.ProcessInput(group, func(key string) string { return config[key] })
+	if input == "" || img.Topics.Get(config[share.KeyDeadLetters]) == nil {
+		return ""
+	}
+	return input
+}
+
+// declaredTopics returns the list of a queue's topics of priority 0 that its configuration has.
+func declaredTopics(img *metadata.Image, name string) string {
+	if topics := img.GroupConfig(name)[share.KeyTopics]; topics != "" {
+		return topics
+	}
+	return processInput(img, name)
 }
 
 // hasGroups reports whether any group can exist.
@@ -135,7 +159,7 @@ func levelTopics(img *metadata.Image, base string) (topics []string) {
 func (g *Host) listQueues(img *metadata.Image, topicOnly []string) (queues []queueadmin.Queue, listing queueadmin.Result) {
 	_, size, _ := img.Topic(topicname.Offsets)
 	listing.Sizes = map[string]int32{topicname.Offsets: int32(size)}
-	names := slices.DeleteFunc(img.ConfiguredGroups(), func(name string) bool { return img.GroupConfig(name)[share.KeyTopics] == "" })
+	names := slices.DeleteFunc(img.ConfiguredGroups(), func(name string) bool { return declaredTopics(img, name) == "" })
 	for _, s := range g.Shards() {
 		var all []consumergroup.Listed
 		code := s.Do(func(groups *consumergroup.Groups, _ int64) { all = groups.List() })
@@ -161,7 +185,7 @@ func (g *Host) listQueues(img *metadata.Image, topicOnly []string) (queues []que
 func (g *Host) describeQueue(ctx context.Context, img *metadata.Image, q *queueadmin.Queue, members []consumergroup.MemberDescription) queueadmin.Result {
 	name := string(q.Name)
 	settings := g.cfg.Broker.ShareSettings(img, name)
-	declared := img.GroupConfig(name)[share.KeyTopics]
+	declared := declaredTopics(img, name)
 	d := &queueadmin.Definition{Exists: declared != "", DeadLetters: cmp.Or(settings.DeadLetters, q.DeadLetters), Paused: settings.Paused}
 	d.CoordinatorLimits = g.cfg.Queues.LimitsOf(name)
 	r := queueadmin.Result{Name: q.Name, Definition: d}

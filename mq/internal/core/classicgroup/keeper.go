@@ -43,15 +43,15 @@ func (g *Groups) subscribed(e *entry) (map[string]bool, bool) {
 }
 
 // expired returns the partitions whose offsets are past their retention at a date. e holds the offsets and the classic
-// group of one name. A name that ends in Config.KeptSuffix keeps its offsets for ever. For a Keeper, as for a classic
-// group (KIP-211):
+// group of one name. A name that ends in one of Config.KeptSuffixes keeps its offsets for ever. For a Keeper, as for a
+// classic group (KIP-211):
 //
 //	the group                      the retention counts
 //	subscribes to the topic        not at all
 //	has members, for other topics  from the commit
 //	is empty                       from the commit or the last member's departure, whichever is later
 func (g *Groups) expired(e *entry, date int64) []TopicPartition {
-	if g.cfg.KeptSuffix != "" && strings.HasSuffix(e.name, g.cfg.KeptSuffix) {
+	if slices.ContainsFunc(g.cfg.KeptSuffixes, func(suffix string) bool { return strings.HasSuffix(e.name, suffix) }) {
 		return nil
 	}
 	k := g.nonClassicGroup(e.name)

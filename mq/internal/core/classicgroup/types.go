@@ -50,8 +50,8 @@ type Config struct {
 	// OffsetsGrace in milliseconds is how long after loading a group may still claim offsets that are past their
 	// retention. It must not exceed OffsetsRetention.
 	OffsetsGrace int64
-	// KeptSuffix, unless it is empty, ends the names of the groups whose offsets never expire.
-	KeptSuffix string
+	// KeptSuffixes end the names of the groups whose offsets never expire.
+	KeptSuffixes []string
 	// ExpiryCheckInterval is how often offsets and groups are checked for expiry, in milliseconds. 0: 10 minutes.
 	ExpiryCheckInterval int64
 	// HasEnded reports whether the process with this stored client host is known to have ended. It may be nil.

@@ -59,7 +59,8 @@ func (s *Service) newManagedQueue(img *metadata.Image, q *queueadmin.Queue, resu
 	set := s.cfg.Cluster.Settings(img, string(q.Name))
 	// Until the queue has had a receiver, the caller's own filter (Assumed) stands in for that receiver's.
 	notSetUp := config[share.KeyReset] == "" // every receiver sets this key at its start
-	if q.Assumed != nil && notSetUp {        // take the settings that the first receiver will store
+	ofTable := share.ProcessInput(string(q.Name), func(key string) string { return config[key] }) != ""
+	if q.Assumed != nil && notSetUp && !ofTable { // take the settings that the first receiver will store
 		set.Start = share.Earliest
 		set.Committed = true
 		set.Filter = *q.Assumed
@@ -165,7 +166,8 @@ func (s *Service) eachPart(img *metadata.Image, op queueadmin.Op, queues []*mana
 		topics, settings := q.Topics, q.settings
 		if op == queueadmin.CountDead {
 			topics = []string{q.DeadLetters}
-			settings = []*share.Settings{{}} // the queue's settings do not apply to that topic
+			// The queue's settings do not apply to that topic. Table.Process writes dead letters in transactions.
+			settings = []*share.Settings{{Committed: true}}
 		}
 		for i, topic := range topics {
 			var logs []*ledPartition
