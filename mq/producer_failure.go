@@ -27,7 +27,7 @@ func (pp *producerPartition) failSentLocked(i int, err error) {
 // failBatchLocked fails a batch that the caller removes from the partition's lists.
 func (pp *producerPartition) failBatchLocked(b *producerBatch, err error) {
 	if pp.p.transactor != nil {
-		pp.p.transactor.noteBatchFailed(b.sequenced, err)
+		pp.p.transactor.noteBatchFailed(b, err)
 	}
 	pp.p.lastFailure.Store(new(err))
 	b.err = err

@@ -99,6 +99,8 @@ func (pp *producerPartition) handleResponseLocked(i int, r producerResult) {
 		pp.splitLocked(i, limit, nil)
 	case len(r.invalidRecords) > 0 && !b.maybeWritten && notWritten(r.code):
 		pp.rejectRecordsLocked(i, r)
+	case refusesRecord(r.code) && len(b.entries) > 1 && !b.maybeWritten && pp.p.isolatesRefusals():
+		pp.splitLocked(i, b.builder.Size()/2, nil) // the broker has not named the record
 	default:
 		pp.rejectLocked(i, r)
 	}

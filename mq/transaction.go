@@ -50,6 +50,8 @@ type Transaction struct {
 		handling           *Record                     // the record that is being processed, if the program's OnHandle hook has seen it
 		hookedRecords      []hookedRecord              // for the program's OnSend hook, which learns the transaction's outcome
 		held               heldSends                   // what the handlers of Handle have sent
+		written            [][]heldRecord              // what each call of Handle has passed on to the producer
+		refusals           []refusal                   // of the records in written
 	}
 }
 
@@ -354,6 +356,11 @@ func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (t
 			tx.stopIntake()
 			tx.abort(ctx)
 			err = errNoReturn
+		}
+		if err == nil {
+			tx.reportPositions()
+		} else {
+			tx.blameInputs()
 		}
 		for _, r := range tx.mu.hookedRecords { // no Send runs any more
 			r.call.endSend(r.Record, err)

@@ -456,11 +456,17 @@ func (t *transactor) notePartition(pp *producerPartition) {
 
 // noteBatchFailed fails the transaction because records will not be written. If they had sequence numbers, nothing can
 // follow them under this epoch. The partition's mutex is held.
-func (t *transactor) noteBatchFailed(sequenced bool, err error) {
-	if sequenced {
+func (t *transactor) noteBatchFailed(b *producerBatch, err error) {
+	if b.sequenced {
 		t.needNewEpoch()
 	}
-	if tx := t.current(); tx != nil {
-		tx.fail(err)
+	tx := t.current()
+	if tx == nil {
+		return
 	}
+
+	if len(b.entries) == 1 && refusesRecord(err) {
+		tx.noteRefusedRecord(b.entries[0].record, err)
+	}
+	tx.fail(err)
 }

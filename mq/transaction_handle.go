@@ -6,14 +6,17 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // Transaction.Handle gives a transaction the retries and dead letters of Consumer.Handle (consumer_handle.go).
 //
 // Brokers can abort only a whole transaction. So that one record's failure does not undo the others, the transaction
 // holds what handlers send in memory, and drops a failed handler's part. It writes the rest when the loop has ended.
-// The coordinator thus learns of the transaction just before its commit: a slow handler neither holds up the readers of
-// its output, nor runs into TransactionTimeout.
+// The coordinator thus learns of the transaction just before its commit: a slow handler neither blocks the readers of
+// its output, nor runs into TransactionTimeout. transaction_refusal.go handles a record that a broker then refuses.
 
 // heldBytesMax ends the loop of Transaction.Handle, so that writing what it holds takes a bounded time.
 const heldBytesMax = 8 << 20
@@ -22,34 +25,27 @@ const heldBytesMax = 8 << 20
 type heldSends struct {
 	records []heldRecord
 	bytes   int
-	err     error // of the running handler's first failed Send or SendIn
+	err     error     // of the running handler's first failed Send or SendIn
+	from    *delivery // the running one
 }
 
-// heldRecord is a record with copies of its bytes, since the caller may reuse those once Send has returned.
+// heldRecord is a deep copy of a record, since the caller may reuse the Record and its bytes once Send has returned.
 type heldRecord struct {
-	outgoing
-	key, value []byte
+	copy        Record
+	original    *Record // gets the copy's partition and offset when the transaction ends
+	partitioner Partitioner
+	from        *delivery
 }
 
-func newHeldRecord(out outgoing) heldRecord {
-	out.headers = slices.Clone(out.headers)
-	for i, h := range out.headers {
-		out.headers[i].Value = bytes.Clone(h.Value)
+func newHeldRecord(out outgoing, from *delivery) heldRecord {
+	r := *out.record
+	r.Key = bytes.Clone(r.Key)
+	r.Value = bytes.Clone(r.Value)
+	r.Headers = slices.Clone(out.headers)
+	for i, h := range r.Headers {
+		r.Headers[i].Value = bytes.Clone(h.Value)
 	}
-	return heldRecord{out, bytes.Clone(out.record.Key), bytes.Clone(out.record.Value)}
-}
-
-// writeTo writes the copies in the caller's Record, in which the producer fills in the partition and the offset.
-func (h heldRecord) writeTo(tx *Transaction) error {
-	r := h.record
-	key, value := r.Key, r.Value
-	r.Key = h.key
-	r.Value = h.value
-	defer func() {
-		r.Key = key
-		r.Value = value
-	}()
-	return tx.write(h.outgoing)
+	return heldRecord{r, out.record, out.partitioner, from}
 }
 
 // savepoint is the extent of a transaction's sends before a handler runs.
@@ -63,7 +59,10 @@ type savepoint struct{ records, bytes, hookedRecords int }
 // has returned, so their time does not count toward TransactionTimeout. A dead letter is part of the transaction,
 // unless it exceeds ProducerConfig.BatchBytesMax; then it is written at once, and may be repeated.
 //
-// Handle returns the first error that Records yields, or that of a record which is given up and cannot be
+// If a broker refuses a handler's output as too large or invalid, the transaction is aborted, and Transact returns that
+// error. The next call of Handle counts the refusal as a failure of that handler's record.
+//
+// Handle returns the first error that Records yields, or that of a record which has no attempts left and cannot be
 // dead-lettered. The consumer stays at that record, and the transaction can still commit the earlier ones.
 func (tx *Transaction) Handle(c *Consumer, cfg HandleConfig, handle func(ctx context.Context, r *Record) error) error {
 	if err := c.checkHandle(cfg, handle); err != nil {
@@ -78,12 +77,14 @@ func (tx *Transaction) Handle(c *Consumer, cfg HandleConfig, handle func(ctx con
 	tx.holding.Store(true)
 	defer tx.writeHeld()
 	var failure error
+	refusalsBefore := len(h.refusals)
 	tx.records(c, func(r *Record, err error) (more bool) {
 		if r != nil {
 			err = h.handleInTxn(r)
 		}
 		failure = err
-		return err == nil && tx.savepoint().bytes < heldBytesMax
+		tookRefusal := len(h.refusals) < refusalsBefore // commit that now, before another refusal can abort it
+		return err == nil && !tookRefusal && tx.savepoint().bytes < heldBytesMax
 	})
 	return failure
 }
@@ -94,6 +95,9 @@ type txnHandler struct {
 	tx        *Transaction
 	letters   *deadLetterWriter // has the transaction's producer, so it cannot write by itself
 	succeeded bool              // the last call of the program's handler
+
+	refusals map[inputID]refusal // by the inputs that have yet to be yielded again
+	before   failureHistory      // at the start of tx
 }
 
 // prepareHandler returns the state of a consumer that is enlisted in the transaction, set up for this call of Handle.
@@ -102,10 +106,15 @@ func (tx *Transaction) prepareHandler(c *Consumer, cfg HandleConfig, handle func
 	if h == nil {
 		h = &txnHandler{recordHandler: recordHandler{consumer: c, retries: map[TopicPartition]retryState{}}}
 		h.deadLetters = h
+		h.refusals = map[inputID]refusal{}
 		c.txnHandler = h
 	}
+	if h.tx != tx {
+		h.before = h.copyHistory()
+	}
 	if h.letters == nil || h.letters.topic != cfg.DeadLetters {
-		h.letters = &deadLetterWriter{topic: cfg.DeadLetters, group: c.cfg.Group}
+		ofTable := strings.HasSuffix(c.cfg.Group, share.ProcessSuffix)
+		h.letters = &deadLetterWriter{topic: cfg.DeadLetters, group: c.cfg.Group, ofTable: ofTable}
 	}
 	h.letters.producer = tx.transactor.p
 	h.tx = tx
@@ -129,6 +138,12 @@ func (tx *Transaction) prepareHandler(c *Consumer, cfg HandleConfig, handle func
 // handleInTxn delivers a record once. It returns an error only if Handle must stop at the record.
 func (h *txnHandler) handleInTxn(r *Record) error {
 	state := h.takeRetryState(r)
+	attempt := &delivery{handler: h, state: state}
+	h.tx.setDelivery(attempt)
+	if refused, ok := h.refusals[state.input()]; ok {
+		attempt.writesLetter = true
+		return h.failRefused(r, refused)
+	}
 	if state.tooEarly() {
 		h.scheduleRetry(state)
 		return nil
@@ -141,6 +156,7 @@ func (h *txnHandler) handleInTxn(r *Record) error {
 		return nil
 	}
 	h.tx.rollBack(before, failure)
+	attempt.writesLetter = true
 	return h.retryOrGiveUp(h.tx.ctx, r, state, failure)
 }
 
@@ -163,7 +179,7 @@ func (h *txnHandler) write(ctx context.Context, r *Record, deliveries int, failu
 		return err
 	}
 	defer producer.Close()
-	direct := &deadLetterWriter{producer: producer, topic: w.topic, group: w.group}
+	direct := &deadLetterWriter{producer: producer, topic: w.topic, group: w.group, ofTable: w.ofTable}
 	return direct.write(ctx, r, deliveries, failure)
 }
 
@@ -184,7 +200,7 @@ func (tx *Transaction) holdOrWrite(out outgoing) error {
 		return tx.write(out)
 	}
 	defer tx.mu.Unlock()
-	tx.mu.held.records = append(tx.mu.held.records, newHeldRecord(out))
+	tx.mu.held.records = append(tx.mu.held.records, newHeldRecord(out, tx.mu.held.from))
 	tx.mu.held.bytes += size
 	return nil
 }
@@ -202,6 +218,13 @@ func (tx *Transaction) failSend(err error) {
 	}
 }
 
+// setDelivery names the delivery that the following sends belong to.
+func (tx *Transaction) setDelivery(d *delivery) {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	tx.mu.held.from = d
+}
+
 func (tx *Transaction) handlerSendErr() error {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
@@ -217,7 +240,7 @@ func (tx *Transaction) savepoint() savepoint {
 // rollBack drops what was sent since the savepoint, and reports the failure to the OnSend hook as its outcome.
 func (tx *Transaction) rollBack(to savepoint, failure error) {
 	tx.mu.Lock()
-	tx.mu.held = heldSends{records: tx.mu.held.records[:to.records], bytes: to.bytes}
+	tx.mu.held = heldSends{records: tx.mu.held.records[:to.records], bytes: to.bytes, from: tx.mu.held.from}
 	dropped := slices.Clone(tx.mu.hookedRecords[to.hookedRecords:])
 	tx.mu.hookedRecords = tx.mu.hookedRecords[:to.hookedRecords]
 	tx.mu.Unlock()
@@ -233,16 +256,31 @@ func (tx *Transaction) writeHeld() {
 	tx.holding.Store(false)
 	held := tx.mu.held
 	tx.mu.held = heldSends{}
+	tx.mu.written = append(tx.mu.written, held.records)
 	tx.mu.Unlock()
 
 	tx.fail(cmp.Or(tx.ctx.Err(), held.err))
 	if tx.failure() != nil {
 		return
 	}
-	for _, r := range held.records {
-		if err := r.writeTo(tx); err != nil {
+	for i := range held.records {
+		r := &held.records[i]
+		if err := tx.write(outgoing{&r.copy, r.copy.Headers, r.partitioner}); err != nil {
 			tx.fail(err)
 			return
+		}
+	}
+}
+
+// reportPositions fills in the Records that the handlers of a committed transaction have passed to Send.
+func (tx *Transaction) reportPositions() {
+	for _, written := range tx.mu.written { // needs no lock after the commit
+		for i := range written {
+			from, to := &written[i].copy, written[i].original
+			to.Partition = from.Partition
+			to.Offset = from.Offset
+			to.LeaderEpoch = from.LeaderEpoch
+			to.Timestamp = from.Timestamp
 		}
 	}
 }
