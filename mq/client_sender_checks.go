@@ -25,33 +25,72 @@ type senderChecks struct {
 	// store their queue's settings. The check at Close uses them to avoid false warnings about the client's receivers.
 	receiversBegun, receiversEnrolled atomic.Int64
 
+	readers atomic.Pointer[topicReaders] // the last result of Client.groupsReading
+
 	mu      sync.Mutex
-	running map[string]func(context.Context) // by queue: the check to run if the client closes first
-	denied  bool                             // an ACL has refused a check; no more begin, since brokers log each denial
+	running map[string]*senderCheck // by queue
+	denied  bool                    // an ACL has refused a check; no more begin, since brokers log each denial
 }
 
-// begin registers a check of a queue. If it returns true, the caller runs the check and then calls end.
-func (s *senderChecks) begin(queue string, atClose func(context.Context)) bool {
+// senderCheck is the pending check of a queue.
+type senderCheck struct {
+	atClose func(context.Context) // runs if the client closes first
+	used    receiverFeatures      // by all Queues of that name since the check began
+}
+
+// begin registers a check of a queue, or adds the features in use to its pending check. If begin returns true, the
+// caller runs the check and then calls end.
+func (s *senderChecks) begin(queue string, used receiverFeatures, atClose func(context.Context)) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.denied || s.running[queue] != nil || len(s.running) == senderChecksMax {
+	if pending := s.running[queue]; pending != nil {
+		pending.used |= used
 		return false
 	}
-	if s.running == nil {
-		s.running = map[string]func(context.Context){}
+	if s.denied || len(s.running) == senderChecksMax {
+		return false
 	}
-	s.running[queue] = atClose
+
+	if s.running == nil {
+		s.running = map[string]*senderCheck{}
+	}
+	s.running[queue] = &senderCheck{atClose, used}
 	return true
+}
+
+// featuresOf returns the features that a queue has used during its pending check.
+func (s *senderChecks) featuresOf(queue string) receiverFeatures {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if pending := s.running[queue]; pending != nil {
+		return pending.used
+	}
+	return 0
 }
 
 // end unregisters the check of a queue, whose result was err.
 func (s *senderChecks) end(queue string, err error) {
+	s.noteError(err)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.running, queue)
-	if errors.Is(err, ErrGroupAuthorizationFailed) || errors.Is(err, ErrTopicAuthorizationFailed) {
-		s.denied = true
-	}
+}
+
+// noteError prevents further checks if err is a denial by an ACL.
+func (s *senderChecks) noteError(err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.denied = s.denied || isDenial(err)
+}
+
+func isDenial(err error) bool {
+	return errors.Is(err, ErrGroupAuthorizationFailed) || errors.Is(err, ErrTopicAuthorizationFailed)
+}
+
+func (s *senderChecks) isDenied() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.denied
 }
 
 // finish runs all pending checks now, because the client is closing.
@@ -64,7 +103,7 @@ func (s *senderChecks) finish(ctx context.Context) {
 	defer cancel()
 	var wg sync.WaitGroup
 	for _, check := range checks {
-		wg.Go(func() { check(ctx) })
+		wg.Go(func() { check.atClose(ctx) })
 	}
 	wg.Wait()
 }

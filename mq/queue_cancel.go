@@ -14,14 +14,17 @@ import (
 // those. A delayed message waits in an internal topic, and a due message is in the queue's own topic, so each kind has
 // its own search and its own request.
 
-// ErrCancelled is the cause with which a handler's context ends when its message is cancelled. The message does not
-// come again, whatever the handler returns.
+// ErrCancelled is the cause with which a handler's context ends when its message is cancelled. The message is not
+// redelivered, whatever the handler returns.
 var ErrCancelled = errors.New("mq: the message is cancelled")
 
 // Cancel cancels the queue's unfinished messages with this Message.ID, and returns their number when that is
-// replicated. They are not delivered again, and leave no dead letters. Other queues and consumer groups on the topic
-// still get them. Cancel searches as [Queue.Find] does. Like [Queue.Purge], whose rights it needs, it first declares
-// a queue that is not set up yet, but leaves the filter and the guarantees to its receivers.
+// replicated. They are not redelivered, and leave no dead letters. Cancel searches as [Queue.Find] does. Like
+// [Queue.Purge], whose permissions it needs, it first declares a queue that is not set up yet, but leaves the filter
+// and the guarantees to its receivers.
+//
+// Other queues and consumer groups on the topic still get the messages. So Cancel does not stop a timer of
+// Table.Process, and logs a warning in that case; use [Queue.CancelDelayed].
 //
 // If a receiver holds such a message, Cancel also waits until that receiver knows: about a second, and 2 s at most if
 // it does not respond. Then the message does not start, or its handler's context has ended with the cause ErrCancelled.
@@ -35,18 +38,21 @@ var ErrCancelled = errors.New("mq: the message is cancelled")
 // Errors, whose texts say more:
 //
 //   - ErrNoMessage if no unfinished message has the ID.
-//   - ErrInvalidRecordState if one cannot be cancelled now: it waits for an open transaction, behind 250,000 unfinished
-//     messages of its partition, or behind its key among more than 10,000. The others are cancelled.
+//   - ErrInvalidRecordState if a message cannot be cancelled now: it waits for an open transaction, behind 250,000
+//     unfinished messages of its partition, or behind its key among more than 10,000. The others are cancelled.
 //   - Those of Find.
 func (q *Queue) Cancel(ctx context.Context, id string) (int, error) {
 	ctx, stop := q.outlastCancellation(ctx)
 	defer stop()
 	c := &canceller{q: q}
 	err := c.cancelID(ctx, id)
+	if c.found && err == nil {
+		q.warnIfCancelMisses(ctx)
+	}
 	return c.cancelled, q.failed("cancel a message of", err)
 }
 
-// CancelListed is Cancel for the messages with these values of ListedMessage.Ref, which need no ID. It passes over
+// CancelListed is Cancel for the messages with these values of ListedMessage.Ref, which need no ID. It skips
 // those that have finished. Errors: those of Cancel but ErrNoMessage; ErrInvalidRequest for a malformed Ref, and for
 // that of a delayed message or a dead letter, which take CancelDelayed and DropLetters.
 func (q *Queue) CancelListed(ctx context.Context, refs ...string) (int, error) {
@@ -54,6 +60,9 @@ func (q *Queue) CancelListed(ctx context.Context, refs ...string) (int, error) {
 	defer stop()
 	c := &canceller{q: q}
 	err := c.cancelRefs(ctx, refs)
+	if c.cancelled > 0 {
+		q.warnIfCancelMisses(ctx)
+	}
 	return c.cancelled, q.failed("cancel messages of", err)
 }
 
@@ -227,9 +236,9 @@ func (c *canceller) absenceError(ctx context.Context) error {
 	why := "has finished, was cancelled before, or was never sent"
 	switch {
 	case c.givenUp || hasLetter:
-		why = "is given up; drop its dead letter instead"
+		why = "is dead-lettered; drop its dead letter instead"
 	case err != nil: // Cancel needs no right to read dead letters
-		why = "has finished, was cancelled or given up, or was never sent"
+		why = "has finished, was cancelled or dead-lettered, or was never sent"
 	}
 	return &renamedError{fmt.Sprintf("the message with ID %.100q %s", c.queue.ID, why), ErrNoMessage}
 }

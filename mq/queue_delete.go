@@ -30,6 +30,9 @@ import (
 // broker the number may be too low. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) Purge(ctx context.Context) (int64, error) {
 	purged, err := q.purge(ctx)
+	if purged > 0 {
+		q.scheduleSenderChecks(usesPurge)
+	}
 	return purged, q.failed("purge", err)
 }
 

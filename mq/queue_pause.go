@@ -14,7 +14,13 @@ import (
 // Pause stops deliveries to all receivers of the queue until Resume, also across restarts. Messages that a receiver has
 // already fetched are still handled. Sending continues, and so do delays and times to live. Errors: ErrClosed;
 // errors.ErrUnsupported on Apache Kafka.
-func (q *Queue) Pause(ctx context.Context) error { return q.failed("pause", q.setPaused(ctx, true)) }
+func (q *Queue) Pause(ctx context.Context) error {
+	err := q.setPaused(ctx, true)
+	if err == nil {
+		q.scheduleSenderChecks(usesPause)
+	}
+	return q.failed("pause", err)
+}
 
 // Resume ends a Pause. Receivers continue within a second. Errors: those of Pause.
 func (q *Queue) Resume(ctx context.Context) error { return q.failed("resume", q.setPaused(ctx, false)) }
@@ -28,6 +34,10 @@ func (q *Queue) setPaused(ctx context.Context, paused bool) error {
 	current, err := q.groupSettings(ctx)
 	if err != nil {
 		return err
+	}
+
+	if paused && share.ProcessInput(q.cfg.Name, current.ownValue) != "" {
+		return fmt.Errorf("%s: %w", share.OnlyLettersText, ErrInvalidRequest)
 	}
 
 	change := ConfigChange{Name: share.KeyPaused, Value: strconv.FormatBool(paused), Delete: !paused}

@@ -65,8 +65,13 @@ const (
 //
 // A letter that its topic refuses holds up no others: Redrive names it in its error, and the next call tries it again.
 // A call that is interrupted, or two concurrent calls, may resend a letter twice.
+//
+// For the dead inputs of Table.Process, use a Queue whose Name is the table's topic with ".process" appended.
 func (q *Queue) Redrive(ctx context.Context) (int, error) {
 	n, err := q.eachLetterPartition(ctx, resendLetters, func(d *redriver) error { return d.run(ctx) })
+	if n == 0 && err == nil {
+		q.scheduleSenderChecks(usesRedrive)
+	}
 	return n, q.failed("redrive", err)
 }
 
@@ -282,7 +287,8 @@ func (d *redriver) scan(ctx context.Context, take func(letters []*Record, from, 
 	if at >= d.end {
 		return nil
 	}
-	c, err := d.q.c.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{d.tp: at}, DisableHooks: true})
+	// Table.Process writes dead letters in transactions. The input of an aborted one is processed again anyway.
+	c, err := d.q.c.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{d.tp: at}, Isolation: ReadCommitted, DisableHooks: true})
 	if err != nil {
 		return err
 	}

@@ -68,6 +68,7 @@ func (c *Client) Request(ctx context.Context, topic string, request *Message) (r
 	}
 	if err == nil { // ctx has ended, perhaps after some of the queues rejected the request
 		err = oneLine(ctx.Err(), w.rejection)
+		c.noteUnansweredRequest(topic)
 	}
 
 	if ctx.Err() != nil && c.missing(topic) && !errors.Is(err, ErrUnknownTopicOrPartition) {

@@ -142,7 +142,7 @@ func (q *Queue) recordsOf(ctx context.Context, messages []*Message) ([]*Record, 
 		}
 		records[i] = r
 	}
-	q.scheduleSenderChecks() // they run later in the background, and only warn, for example of jobs that nobody takes
+	q.scheduleSenderChecks(featuresOf(messages)) // they run later in the background, and only warn
 	return records, nil
 }
 

@@ -10,12 +10,14 @@ import (
 )
 
 // Send succeeds whether or not anybody receives. It also stores none of the queue's settings, as receivers do. So a
-// Queue that only sends looks for two mistakes in the background, and logs warnings:
+// Queue that only sends looks for three mistakes in the background, and logs warnings:
 //
 //   - checkGuarantees: the sender has set DuplicateWindow or OrderByKey, but the stored settings lack that guarantee.
-//   - checkReceivers: messages wait, and nobody takes them.
+//   - checkReceivers: messages wait, and no receiver takes them.
+//   - checkFeatures: a consumer group reads the topic, for which the features in use do nothing
+//     (queue_sender_features.go).
 //
-// runSenderChecks checks the guarantees soon after a Send, and both a minute later. If the client closes before that,
+// runSenderChecks checks the guarantees soon after a Send, and all a minute later. If the client closes before that,
 // checkAtClose runs instead. A sender that may not describe the queue goes without these warnings.
 
 const (
@@ -33,14 +35,15 @@ func (q *Queue) receives() bool {
 	return len(q.mu.receivers) > 0
 }
 
-// scheduleSenderChecks starts the checks for a queue that JobQueue has configured or that asks for guarantees, unless
-// they are under way. It does not block.
-func (q *Queue) scheduleSenderChecks() {
-	needed := q.cfg.jobQueue || q.cfg.asksForGuarantees()
-	if !needed || q.receives() {
+// scheduleSenderChecks starts the checks for a queue that uses features which need a receiver, unless they are under
+// way. used has those of the present call. It does not block.
+func (q *Queue) scheduleSenderChecks(used receiverFeatures) {
+	used |= q.configuredFeatures()
+	if used == 0 || q.receives() {
 		return
 	}
-	if begun := q.c.senderChecks.begin(q.cfg.Name, q.checkAtClose); !begun {
+	begun := q.c.senderChecks.begin(q.cfg.Name, used, q.checkAtClose)
+	if !begun {
 		return
 	}
 	q.c.pool.Go(func() {
@@ -61,7 +64,11 @@ func (q *Queue) runSenderChecks(ctx context.Context) error {
 	if q.c.sleep(ctx, receiverCheckAfter) != nil || q.receives() {
 		return firstCheckErr
 	}
-	return errors.Join(q.checkGuarantees(ctx), q.checkReceivers(ctx, receiverCheckAfter))
+	err := errors.Join(q.checkGuarantees(ctx), q.checkReceivers(ctx, receiverCheckAfter))
+	if isDenial(err) {
+		return err
+	}
+	return q.checkFeatures(ctx)
 }
 
 // checkGuarantees warns of the guarantees that the sender has set, and the queue's receivers have not.
@@ -80,7 +87,7 @@ func (q *Queue) checkGuarantees(ctx context.Context) error {
 }
 
 func (q *Queue) warnOfGuarantees(configs configsByName) {
-	if configs.awaitsFirstReceiver() { // the first receiver may still ask for the guarantees
+	if configs.neverReceived() { // the first receiver may still ask for the guarantees
 		return
 	}
 
@@ -104,8 +111,12 @@ func (c configsByName) awaitsFirstReceiver() bool {
 	return c.vivarium() && c[share.KeyTopics].Value == ""
 }
 
-// checkReceivers warns if messages have waited for ageMin, and nobody can take them.
+// checkReceivers warns if messages have waited for ageMin, and no receiver can take them. It leaves out a plain queue,
+// which may send only for the queues of other names on its topic.
 func (q *Queue) checkReceivers(ctx context.Context, ageMin time.Duration) error {
+	if !q.cfg.jobQueue && !q.cfg.asksForGuarantees() {
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, diagnosisTimeout)
 	defer cancel()
 	infos, err := q.c.Queues(ctx, q.cfg.Name)
@@ -145,6 +156,9 @@ func (q *Queue) checkAtClose(ctx context.Context) {
 
 	begun := q.c.senderChecks.receiversBegun.Load()
 	receiverWasStarting := begun > enrolled
+	if !receiverWasStarting {
+		defer q.warnOfFeatures(ctx, configs) // last, since it may take the most time
+	}
 	if configs.awaitsFirstReceiver() && !receiverWasStarting { // case 1
 		const anyAge = 0
 		_ = q.checkReceivers(ctx, anyAge) // a failure only costs the warning

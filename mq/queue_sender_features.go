@@ -1,0 +1,229 @@
+package mq
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+)
+
+// Most features of a queue take effect where its receivers fetch. A program may also use a Queue only to send to a
+// topic that a consumer group reads, as for the timers of Table.Process. Delays work there, but the other features do
+// nothing, and no call fails. So the sender notes which of them it uses, and its background check warns once.
+
+// receiverFeatures is a set of features that have an effect only through a queue's receivers.
+type receiverFeatures uint16
+
+const (
+	usesJobQueue receiverFeatures = 1 << iota
+	usesDeleteFinished
+	usesDuplicateWindow
+	usesOrderByKey
+	usesFilter
+	usesPriority
+	usesTTL
+	usesRequest
+	usesRedrive
+	usesPause
+	usesPurge
+)
+
+// featureTexts has each feature's name and what happens in its place, in the order of the bits.
+var featureTexts = []string{
+	"JobQueue (it turns retention off, and nothing deletes the messages)",
+	"DeleteFinished (only retention deletes the messages)",
+	"DuplicateWindow (the group gets every duplicate)",
+	"OrderByKey (the group keeps the order of each partition anyway)",
+	"Filter (the group gets every message)",
+	"Message.Priority (the message goes to another topic)",
+	"Message.TTL (the group gets expired messages)",
+	"Request (the group cannot reply)",
+	"Redrive (the group's dead letters need a Queue with the group's name)",
+	"Pause (the group keeps reading)",
+	"Purge (the group still gets the messages)",
+}
+
+// configuredFeatures returns the features that the queue's configuration asks for.
+func (q *Queue) configuredFeatures() (used receiverFeatures) {
+	if q.cfg.jobQueue {
+		used |= usesJobQueue
+	} else if q.cfg.DeleteFinished {
+		used |= usesDeleteFinished
+	}
+	if q.cfg.DuplicateWindow > 0 {
+		used |= usesDuplicateWindow
+	}
+	if q.cfg.OrderByKey {
+		used |= usesOrderByKey
+	}
+	if q.filter != "" {
+		used |= usesFilter
+	}
+	return used
+}
+
+func featuresOf(messages []*Message) (used receiverFeatures) {
+	for _, m := range messages {
+		if m.Priority > 0 {
+			used |= usesPriority
+		}
+		if m.TTL > 0 {
+			used |= usesTTL
+		}
+	}
+	return used
+}
+
+// noteUnansweredRequest has the sender's check look for the reason why a request to a topic has got no reply.
+func (c *Client) noteUnansweredRequest(topic string) {
+	sender := &Queue{c: c, cfg: QueueConfig{Name: topic, Topic: topic}}
+	sender.scheduleSenderChecks(usesRequest)
+}
+
+// neverReceived reports whether a group's configuration shows that the queue was never declared or received from. The
+// placeholder that Purge and Cancel declare does not count.
+func (c configsByName) neverReceived() bool {
+	return c.awaitsFirstReceiver() || share.HasPlaceholder(map[string]string{share.KeyReceivers: c[share.KeyReceivers].Value})
+}
+
+// checkFeatures is warnOfFeatures for a caller that has not read the group's configuration.
+func (q *Queue) checkFeatures(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, diagnosisTimeout)
+	defer cancel()
+	configs, err := q.groupSettings(ctx)
+	if err != nil {
+		return err
+	}
+	q.warnOfFeatures(ctx, configs)
+	return nil
+}
+
+// warnOfFeatures logs the features in use that have no effect, because a consumer group reads the topic in place of
+// receivers. It names each feature of a queue only once.
+func (q *Queue) warnOfFeatures(ctx context.Context, configs configsByName) {
+	keyOf := func(text string) mistake { return mistake(text + " of queue " + q.cfg.Name) }
+	used := q.c.senderChecks.featuresOf(q.cfg.Name)
+	for bit, text := range featureTexts {
+		if _, checked := q.c.alerts.loggedMistakes.Load(keyOf(text)); checked {
+			used &^= 1 << bit
+		}
+	}
+	if used == 0 || !configs.neverReceived() {
+		return
+	}
+	groups := q.c.groupsReading(ctx, q.cfg.Topic)
+	if len(groups) == 0 {
+		return
+	}
+
+	var effective receiverFeatures
+	if slices.Contains(groups, q.cfg.Name) {
+		effective |= usesRedrive
+	}
+	if used&(usesTTL|usesRequest) != 0 && q.anotherQueueMayRead(ctx, groups) {
+		effective |= usesTTL | usesRequest
+	}
+	var texts []string
+	for bit, text := range featureTexts {
+		if used&(1<<bit) == 0 {
+			continue
+		}
+		q.c.alerts.loggedMistakes.Store(keyOf(text), true)
+		if effective&(1<<bit) == 0 {
+			texts = append(texts, text)
+		}
+	}
+	if len(texts) > 0 {
+		q.c.alerts.Warn("a queue only sends, and a consumer group reads its topic, so these features have no effect: "+strings.Join(texts, ", "),
+			"queue", q.cfg.Name, "topic", q.cfg.Topic, "group", groups[0],
+			"cure", "send with a Producer, and use a plain QueueConfig only for delays; or start the queue's receiver")
+	}
+}
+
+// anotherQueueMayRead reports whether a queue of another name may read the topic. groups are its consumer groups, some
+// of which the brokers list as queues.
+func (q *Queue) anotherQueueMayRead(ctx context.Context, groups []string) bool {
+	infos, err := q.c.Queues(ctx)
+	return err != nil || slices.ContainsFunc(infos, func(info QueueInfo) bool {
+		isOther := info.Name != q.cfg.Name && !slices.Contains(groups, info.Name)
+		return isOther && slices.Contains(info.Topics, q.cfg.Topic)
+	})
+}
+
+// warnIfCancelMisses logs, once for each queue, that a cancelled message still reaches the consumer group for which it
+// was evidently sent.
+func (q *Queue) warnIfCancelMisses(ctx context.Context) {
+	key := mistake("Cancel of queue " + q.cfg.Name)
+	_, logged := q.c.alerts.loggedMistakes.Load(key)
+	if logged || q.receives() || q.c.senderChecks.isDenied() {
+		return
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, diagnosisTimeout)
+	defer cancel()
+	configs, err := q.groupSettings(ctx)
+	q.c.senderChecks.noteError(err)
+	if err != nil || !configs.neverReceived() {
+		return
+	}
+	if groups := q.c.groupsReading(ctx, q.cfg.Topic); len(groups) > 0 {
+		q.c.warnOnce(key, "affects only its receivers, and it has never had one: the consumer group that reads its topic will still get the message",
+			"topic", q.cfg.Topic, "group", groups[0], "cure", "to cancel a timer for all readers, call CancelDelayed with the Ref that Find yields")
+	}
+}
+
+// topicReaders is the result of a search through all consumer groups.
+type topicReaders struct {
+	groups     map[string][]string // by topic
+	validUntil time.Time
+}
+
+// groupsReading returns the consumer groups that have an assignment or an offset in a topic, as far as the client can
+// find out before ctx ends.
+//
+// The search costs up to two requests for each group of the cluster, and a healthy sender may repeat it every minute.
+// So a result is reused for a second for each group.
+func (c *Client) groupsReading(ctx context.Context, topic string) []string {
+	if last := c.senderChecks.readers.Load(); last != nil && time.Now().Before(last.validUntil) {
+		return last.groups[topic]
+	}
+
+	listed, _ := c.ListGroups(ctx) // a failure only costs the warning
+	found := &topicReaders{groups: map[string][]string{}}
+	for _, g := range listed {
+		if g.ProtocolType != "consumer" || ctx.Err() != nil { // a group that has never had members has no type
+			continue
+		}
+		for read := range c.topicsOfGroup(ctx, g.Group) {
+			found.groups[read] = append(found.groups[read], g.Group)
+		}
+	}
+	if !errors.Is(ctx.Err(), context.Canceled) { // otherwise the client is closing, and searches once more
+		found.validUntil = time.Now().Add(time.Duration(len(listed)) * time.Second)
+		c.senderChecks.readers.Store(found)
+	}
+	return found.groups[topic]
+}
+
+// topicsOfGroup returns the topics of a group's assignments, or if it has none those of its offsets.
+func (c *Client) topicsOfGroup(ctx context.Context, group string) map[string]bool {
+	topics := map[string]bool{}
+	info, err := c.DescribeGroup(ctx, group)
+	for _, member := range info.Members {
+		for _, tp := range member.Assigned {
+			topics[tp.Topic] = true
+		}
+	}
+	if err != nil || len(topics) > 0 {
+		return topics
+	}
+
+	offsets, _ := c.CommittedOffsets(ctx, group)
+	for tp := range offsets {
+		topics[tp.Topic] = true
+	}
+	return topics
+}
