@@ -57,7 +57,8 @@ func processWithState(ctx context.Context, client *mq.Client, handle paymentHand
 		return nil, err
 	}
 	return func() error {
-		return accounts.Process(ctx, table.ProcessConfig{Input: paymentsTopic}, func(tx *mq.Transaction, r *mq.Record, a *account) error {
+		cfg := table.ProcessConfig{Input: paymentsTopic, HandleConfig: mq.HandleConfig{DeadLetters: "dlq." + paymentsTopic}}
+		return accounts.Process(ctx, cfg, func(tx *mq.Transaction, r *mq.Record, a *account) error {
 			p, err := handle(tx, r)
 			a.Cents += p.Cents
 			a.Payments++

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/table"
 )
 
 func TestManagingAQueue(t *testing.T) {
@@ -43,6 +44,25 @@ func TestManagingAQueue(t *testing.T) {
 		do("delete", "", http.StatusOK)
 		v.until("detail", `'queue':null`)
 		do("resume", "", http.StatusNotFound)
+	})
+}
+
+func TestRedrivingATablesInput(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		b.create("in", 1)
+		b.send(&mq.Record{Topic: "in", Key: []byte("k")})
+		orders := must(table.Open(b.Context(), b.client, table.Config[int]{Topic: "orders"}))
+		ctx, cancel := context.WithTimeout(b.Context(), 2*time.Second)
+		defer cancel()
+		cfg := table.ProcessConfig{Input: "in", HandleConfig: mq.HandleConfig{DeadLetters: "dead"}}
+		require.NoError(b, orders.Process(ctx, cfg, func(*mq.Transaction, *mq.Record, *int) error { return mq.Reject(errors.New("broken")) }))
+
+		b.watch("queues").until("detail", `^{'queues':\[{'name':'orders.process',[^}]*'alerts':\['dead letters'\][^}]*'dead':1}\]}$`)
+		v := b.watch("queue&name=orders.process")
+		page := decoded[queuePage](v.until("detail", `'broken'`))
+		action := fmt.Sprintf(`{"queue":"orders.process","action":"redrive","refs":[%q]}`, page.Dead.Messages[0].Ref)
+		require.JSONEq(b, `{"count":1}`, b.call("queue", action, http.StatusOK))
+		v.until("detail", `'deadLetters':'dead','receivers':0}`)
 	})
 }
 

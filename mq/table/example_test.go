@@ -3,6 +3,7 @@ package table_test
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/table"
@@ -73,7 +74,8 @@ func ExampleTable_Process() {
 	vouchers := must(client.NewQueue(mq.JobQueue("vouchers")))
 	done := make(chan error)
 	go func() {
-		done <- stamps.Process(ctx, table.ProcessConfig{Input: "purchases"}, func(tx *mq.Transaction, r *mq.Record, n *int) error {
+		cfg := table.ProcessConfig{Input: "purchases", HandleConfig: mq.HandleConfig{DeadLetters: "dlq.purchases", DeliveriesMax: 5}}
+		done <- stamps.Process(ctx, cfg, func(tx *mq.Transaction, r *mq.Record, n *int) error {
 			*n++
 			if *n < 3 {
 				return nil
@@ -92,6 +94,63 @@ func ExampleTable_Process() {
 	}))
 	check(<-done)
 	// Output: a free tea for ann
+}
+
+// The value keeps the outcomes of the last requests by their IDs. So the function recognizes a repeated request, and
+// the caller can wait for the outcome.
+func ExampleTable_Process_outcome() {
+	type outcome struct {
+		ID   string
+		Paid bool
+	}
+	type account struct {
+		Spent  int
+		Recent []outcome
+	}
+	find := func(a account, id string) int {
+		return slices.IndexFunc(a.Recent, func(o outcome) bool { return o.ID == id })
+	}
+
+	ctx := context.Background()
+	client := must(mq.Open(ctx, "mem:"))
+	defer client.Close()
+	check(client.CreateTopic(ctx, mq.TopicSpec{Name: "payments"}))
+	producer := must(client.NewProducer(mq.ProducerConfig{}))
+	accounts := must(table.Open(ctx, client, table.Config[account]{Topic: "accounts"}))
+	done := make(chan error)
+	go func() {
+		cfg := table.ProcessConfig{Input: "payments", HandleConfig: mq.HandleConfig{DeadLetters: "dlq.payments", DeliveriesMax: 5}}
+		done <- accounts.Process(ctx, cfg, func(_ *mq.Transaction, r *mq.Record, a *account) error {
+			id := string(r.Value)
+			if find(*a, id) >= 0 {
+				return nil
+			}
+			paid := a.Spent < 200
+			if paid {
+				a.Spent += 100
+			}
+			a.Recent = append(a.Recent[max(len(a.Recent)-99, 0):], outcome{id, paid})
+			return nil
+		})
+	}()
+
+	for _, id := range []string{"p1", "p1", "p2", "p3"} {
+		check(producer.SendSync(ctx, &mq.Record{Topic: "payments", Key: []byte("ann"), Value: []byte(id)}))
+		for e, err := range accounts.Watch(ctx, "ann") { // a prefix
+			check(err)
+			if i := find(e.Value, id); e.Key == "ann" && i >= 0 {
+				fmt.Println(id, e.Value.Recent[i].Paid, e.Value.Spent)
+				break
+			}
+		}
+	}
+	check(client.Shutdown(ctx))
+	check(<-done)
+	// Output:
+	// p1 true 100
+	// p1 true 100
+	// p2 true 200
+	// p3 false 200
 }
 
 func must[T any](v T, err error) T {

@@ -3,9 +3,11 @@ package table
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"reflect"
+	"strings"
 
 	"github.com/vivarium-go/vivarium/mq"
 )
@@ -20,12 +22,15 @@ var DeleteKey = errors.New("table: delete the key")
 type ProcessConfig struct {
 	// Input is the topic of the records. It need not exist yet. A table has one input, which all replicas must name.
 	Input string
-	// HandleConfig says what happens to a record whose function fails.
+	// HandleConfig says what happens to a record whose function fails. Set its DeadLetters, and keep DeliveriesMax
+	// finite; otherwise one bad record stops Process or its partition, and Process logs a warning when it starts.
 	mq.HandleConfig
-	// Partitioner is the one that the input's producers use. Process rejects a record in another partition than this
-	// one chooses, since its key could have two writers. mq.ManualPartitioner turns the check off. Nil:
-	// mq.DefaultPartitioner. It also places what tx.Send sends to the input. Queue.SendIn always uses the default, so
-	// timers need that.
+	// Partitioner is the partitioner of the input's producers. Process rejects a record that is in another partition
+	// than Partitioner chooses, since its key could have two writers. mq.ManualPartitioner turns the check off. Nil:
+	// mq.DefaultPartitioner. Partitioner also places what tx.Send sends to the input.
+	//
+	// Timers and redriven dead letters are always placed by the default, so another Partitioner rejects them. Prefer to
+	// configure the producers for murmur2, the hash of mq.DefaultPartitioner and of Kafka's Java client.
 	Partitioner mq.Partitioner
 }
 
@@ -33,23 +38,32 @@ type ProcessConfig struct {
 // fn leaves in v, what it sends with tx, and the input's position are committed together, so each record changes its
 // key exactly once. Every replica of a service makes the same call, and they share the input's partitions.
 //
-// A key without a value has V's zero value, and stays without one if fn leaves that as it is. To delete the key, fn
-// returns [DeleteKey]. Reads of the table show a change a moment after its commit, also to fn.
+// Process does not respond to the record's sender, recognize a request that was sent twice, or change two keys
+// together. The example "outcome" shows how a program does the first two.
 //
-// If fn returns another error or panics, nothing of that call is stored or sent. The record is retried and given up as
-// by [mq.Consumer.Handle], while the other partitions go on. A record without a key is rejected. After a crash or a
-// rebalance fn may see a record again, so it should have no effects but through v and tx.
+// A key without a value has V's zero value. If fn leaves v as it is, nothing is written. To delete the key, fn returns
+// [DeleteKey]. Reads of the table, also those in fn, show a change a moment after its commit; see [Table.Sync].
 //
-// Process must be the table's only writer. While it runs, Put and Delete of this Table fail. Those of another Table,
-// and records that anybody sends to the table's topic, are not detected, and may be overwritten. Add partitions to the
-// input only while nothing is sent to it; a record or timer that waits in its key's former partition is rejected.
+// If fn returns another error or panics, or a broker refuses the new value or an output as too large or invalid,
+// nothing of that call is stored or sent. The record is retried and then dead-lettered as by [mq.Consumer.Handle],
+// while the other partitions go on. A record without a key is rejected. After a crash, a rebalance or a refused output
+// fn may see a record again, so it should have no effects but through v and tx.
+//
+// Process must be the table's only writer. While it runs, Put and Delete of this Table fail. Process cannot detect
+// writes through another Table or directly to the table's topic, and may overwrite them. Add partitions to the input
+// only while nothing is sent to it; a record or timer that waits in its key's former partition is rejected.
 //
 // The position belongs to the consumer group that is named as the table's topic with ".process" appended, and the
-// transactional ids begin with that name. A group without a position starts at the input's first record.
+// transactional ids begin with that name. A group without a position starts at the input's first record. On vivarium's
+// brokers the position never expires. Apache Kafka deletes it after offsets.retention.minutes without a member.
 //
-// Process runs until ctx ends or Client.Shutdown begins, and then returns nil. It outlasts faults of the cluster, and
-// logs those that last. It returns the errors of Consumer.Handle; mq.ErrClosed; mq.ErrInvalidConfig if the table is
-// being processed with another input; and a broker's refusal that no retry mends, such as a missing right.
+// Process turns the retention of the dead-letter topic off. From the first dead letter on, vivarium's brokers list the
+// group as a queue, and [mq.Queue.Redrive] of a Queue with the group's name sends the dead letters to the input again.
+// Process skips a record that was redriven for another table or queue.
+//
+// Process runs until ctx ends or Client.Shutdown begins, and then returns nil. It retries after faults of the cluster,
+// and logs those that last. It returns the errors of Consumer.Handle; mq.ErrClosed; mq.ErrInvalidConfig if the table is
+// being processed with another input; and a broker's refusal that concerns every record, such as a missing permission.
 func (t *Table[V]) Process(ctx context.Context, cfg ProcessConfig, fn func(tx *mq.Transaction, r *mq.Record, v *V) error) error {
 	switch {
 	case fn == nil:
@@ -63,6 +77,7 @@ func (t *Table[V]) Process(ctx context.Context, cfg ProcessConfig, fn func(tx *m
 	if cfg.Partitioner == nil {
 		cfg.Partitioner = mq.DefaultPartitioner
 	}
+	t.warnOfUnsafeConfig(cfg)
 
 	update := func(tx *mq.Transaction, r *mq.Record, old []byte) ([]byte, error) {
 		return t.update(old, func(v *V) error { return fn(tx, r, v) })
@@ -70,16 +85,37 @@ func (t *Table[V]) Process(ctx context.Context, cfg ProcessConfig, fn func(tx *m
 	return t.opError("process", t.s.process(ctx, cfg, update))
 }
 
+// warnOfUnsafeConfig logs, once for each Table, a configuration under which one bad record stops the service.
+func (t *Table[V]) warnOfUnsafeConfig(cfg ProcessConfig) {
+	var risks []string
+	if cfg.DeadLetters == "" {
+		risks = append(risks, "without DeadLetters, one bad record stops Process on all replicas, at every start")
+	}
+	if cfg.DeliveriesMax == -1 {
+		risks = append(risks, "with DeliveriesMax -1, a record that keeps failing blocks its partition until retention deletes the waiting records")
+	}
+	if len(risks) == 0 || t.warnedOfConfig.Swap(true) {
+		return
+	}
+	t.s.client.Logger().Warn("a table's ProcessConfig is unsafe: "+strings.Join(risks, "; "), "topic", t.s.topic, "input", cfg.Input,
+		"cure", "set DeadLetters, and a finite DeliveriesMax")
+}
+
 // update returns the encoded value that change makes of old. In both, nil is no value. A codec may share bytes with the
 // values, so it gets a copy, and its result is copied.
+//
+// Another release may have written old, with fields that V lacks. Encoding v would erase them, so update returns old
+// itself if change has left v alone.
 func (t *Table[V]) update(old []byte, change func(*V) error) ([]byte, error) {
 	var v V
+	lossless := true // v encodes to old, so comparing the result with old shows whether v has changed
 	if old != nil {
 		decoded, err := t.values.Decode(bytes.Clone(old))
 		if err != nil {
 			return nil, fmt.Errorf("the key's value in the table: %w", err)
 		}
 		v = decoded
+		lossless = t.encodesTo(v, old)
 	}
 
 	err := change(&v)
@@ -92,5 +128,40 @@ func (t *Table[V]) update(old []byte, change func(*V) error) ([]byte, error) {
 		return nil, nil
 	}
 	value, err := t.values.Encode(v)
-	return bytes.Clone(value), err
+	if err != nil {
+		return nil, err
+	}
+	value = bytes.Clone(value)
+	if lossless {
+		return value, nil
+	}
+
+	// DeepEqual covers a codec that encodes equal values differently, as gob does with maps.
+	before, err := t.values.Decode(bytes.Clone(old))
+	if err == nil && (t.encodesTo(before, value) || reflect.DeepEqual(before, v)) {
+		return old, nil
+	}
+	t.warnOfDroppedFields(old)
+	return value, nil
+}
+
+func (t *Table[V]) encodesTo(v V, data []byte) bool {
+	encoded, err := t.values.Encode(v)
+	return err == nil && bytes.Equal(encoded, data)
+}
+
+// warnOfDroppedFields logs, once for each Table, that a JSON value with fields that V lacks is being overwritten.
+func (t *Table[V]) warnOfDroppedFields(old []byte) {
+	if t.values.Codec != nil || t.warnedOfFields.Load() {
+		return
+	}
+	strict := json.NewDecoder(bytes.NewReader(old))
+	strict.DisallowUnknownFields()
+	err := strict.Decode(new(V))
+	if err == nil || t.warnedOfFields.Swap(true) {
+		return
+	}
+	t.s.client.Logger().Warn("a table's Process overwrites a value, and drops the fields that its type lacks", "topic", t.s.topic,
+		"type", reflect.TypeFor[V]().String(), "err", err,
+		"cure", "deploy a new field to all replicas before any of them writes it; ignore this if the field was removed on purpose")
 }

@@ -29,6 +29,10 @@ import (
 // So the Sync of the next turn covers every write that was committed with those offsets. A consumer with a callback
 // uses the classic protocol, in which a rebalance ends the turns of all members.
 
+// groupSuffix, after the table's topic, names the consumer group. By this suffix, vivarium's brokers keep the group's
+// offsets for ever, and package mq keeps and registers its dead letters.
+const groupSuffix = ".process"
+
 // transactionTimeout is how long the open transaction of a dead member holds up the table. It equals the session
 // timeout, for which that member's partitions wait anyway. The time of the program's function does not count.
 const transactionTimeout = 10 * time.Second
@@ -38,12 +42,12 @@ var (
 
 	turnBackoff = retry.Backoff{First: 10 * time.Millisecond, Max: time.Second}
 
-	// refusals are the errors that end Process, because another turn would get them too.
+	// refusals are the errors that end Process, because another turn would get them too. The refusal of a single record
+	// is not among them: in the next turn, Transaction.Handle counts it as a failure of the input that caused it.
 	refusals = []error{
 		mq.ErrClosed, mq.ErrInvalidConfig, mq.ErrVersion, mq.ErrUnsupportedVersion, mq.ErrInvalidTransactionTimeout,
 		mq.ErrTopicAuthorizationFailed, mq.ErrGroupAuthorizationFailed, mq.ErrTransactionalIDAuthorizationFailed,
 		mq.ErrClusterAuthorizationFailed, mq.ErrInvalidTopicException,
-		mq.ErrMessageTooLarge, mq.ErrRecordListTooLarge, mq.ErrInvalidRecord, mq.ErrInvalidTimestamp,
 	}
 )
 
@@ -68,7 +72,7 @@ type processor struct {
 
 // process implements Table.Process.
 func (s *store) process(ctx context.Context, cfg ProcessConfig, update updateFunc) error {
-	p := &processor{store: s, cfg: cfg, update: update, group: s.topic + ".process"}
+	p := &processor{store: s, cfg: cfg, update: update, group: s.topic + groupSuffix}
 	p.transactionalID = s.beginProcess(p.group)
 	defer s.endProcess(p.transactionalID)
 	defer p.leave()
@@ -273,7 +277,7 @@ func (p *processor) partitionOutput(r *mq.Record, n, sticky int32) int32 {
 func (p *processor) transact(ctx context.Context, t *turn) error {
 	err := p.producer.Transact(ctx, func(tx *mq.Transaction) error {
 		p.final = tx.Handle(p.consumer, p.cfg.HandleConfig, func(ctx context.Context, r *mq.Record) error {
-			return t.apply(ctx, tx, r)
+			return explainSize(t.apply(ctx, tx, r))
 		})
 		return nil // the records before one that is given up are committed
 	})

@@ -2,11 +2,13 @@ package table
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
@@ -23,8 +25,11 @@ import (
 // which serves the table's reads. A row is a key with one version for each partition that the key was written to.
 
 const (
-	// pollPeriod is how often a caller that waits looks at the consumer's positions.
+	// pollPeriod is the longest time between two looks at the consumer's positions by a caller that waits.
 	pollPeriod = 10 * time.Millisecond
+	// markerWait is the first such time of a caller that may be waiting for transaction markers. They arrive with the
+	// last record, and the consumer passes them microseconds later.
+	markerWait = 20 * time.Microsecond
 	// errorGrace is how long a waiting caller ignores the consumer's errors, which may concern other partitions.
 	errorGrace = time.Second
 	// retentionMin keeps a topic with transactions and a tiny delete.retention.ms from being read anew in every Sync.
@@ -49,6 +54,7 @@ type reader struct {
 	interrupt      context.CancelFunc // ends the loop over the consumer's records
 	completeAt     time.Time          // rows has every record that was stable at this time
 	skippedOffsets bool               // an offset without a record was passed since completeAt
+	retention      time.Duration      // the topic's delete.retention.ms, when it was last described
 	// misplacedTombstoneAt is the timestamp of the latest tombstone that was read outside its key's partition. New
 	// writes must be newer than that, even after rows has dropped the tombstone.
 	misplacedTombstoneAt time.Time
@@ -57,7 +63,7 @@ type reader struct {
 }
 
 func (s *store) startReader(ctx context.Context) (*reader, error) {
-	info, _, err := s.describe(ctx)
+	info, retention, err := s.describe(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -72,7 +78,7 @@ func (s *store) startReader(ctx context.Context) (*reader, error) {
 	}
 	r := &reader{
 		store: s, consumer: consumer, topicID: info.ID,
-		rows: newRows(), nextOffsets: make([]int64, len(starts)), interrupt: func() {},
+		rows: newRows(), nextOffsets: make([]int64, len(starts)), interrupt: func() {}, retention: retention,
 	}
 
 	r.ctx, r.stop = context.WithCancelCause(s.ctx)
@@ -228,8 +234,11 @@ func (r *reader) catchUp(ctx context.Context, list listEnds) error {
 	if err != nil {
 		return err
 	}
-	if err := r.await(ctx, ends); err != nil {
+	if err := r.await(ctx, ends, markerWait); err != nil {
 		return err
+	}
+	if r.mayDeferTombstoneCheck() {
+		return nil
 	}
 	if err := r.stopIfTombstoneMissed(ctx); err != nil {
 		return err
@@ -249,7 +258,16 @@ func (r *reader) compareWithTopic(ctx context.Context, list listEnds) (map[int32
 	defer cancel()
 	defer context.AfterFunc(r.ctx, cancel)()
 
+	var info mq.TopicInfo
+	var describeErr error
+	var describing sync.WaitGroup
+	describing.Go(func() { info, describeErr = s.client.DescribeTopic(asking, s.topic) })
 	listed, err := list(asking, s.topic, mq.OffsetLatest) // a partial result is checked too
+	if err != nil {
+		cancel()
+	}
+	describing.Wait()
+
 	ends := map[int32]int64{}
 	for p, end := range listed {
 		ends[p] = end.Offset
@@ -257,18 +275,21 @@ func (r *reader) compareWithTopic(ctx context.Context, list listEnds) (map[int32
 			r.stop(errOutdated)
 		}
 	}
-	if err != nil {
-		return nil, err
-	}
-
-	info, err := s.client.DescribeTopic(asking, s.topic)
-	if err != nil {
+	if err := cmp.Or(err, describeErr); err != nil {
 		return nil, err
 	}
 	if info.ID != r.topicID {
 		r.stop(errOutdated)
 	}
 	return ends, nil
+}
+
+// mayDeferTombstoneCheck reports whether stopIfTombstoneMissed can be left to the next periodic check. Each transaction
+// marker is a skipped offset, so otherwise Sync would keep asking for the topic's configuration.
+func (r *reader) mayDeferTombstoneCheck() bool {
+	r.store.mu.Lock()
+	defer r.store.mu.Unlock()
+	return r.skippedOffsets && time.Since(r.completeAt) < min(checkPeriod, r.retention/10)
 }
 
 // stopIfTombstoneMissed stops a published reader that has skipped offsets, and was behind for so long that compaction
@@ -288,6 +309,9 @@ func (r *reader) stopIfTombstoneMissed(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	s.mu.Lock()
+	r.retention = retention
+	s.mu.Unlock()
 	if behind > retention {
 		r.stop(errOutdated)
 		return errOutdated
@@ -305,10 +329,12 @@ func (r *reader) markComplete(at time.Time) {
 }
 
 // await waits until the rows have the records below the ends, and removes from ends the partitions that have caught up.
-func (r *reader) await(ctx context.Context, ends map[int32]int64) error {
-	poll := time.NewTicker(pollPeriod)
+//
+// The last offsets may hold no record, and the consumer does not signal when it passes those (see run). So await looks
+// at its positions at once, after each change of the rows, and then after pauses that double from firstPause.
+func (r *reader) await(ctx context.Context, ends map[int32]int64, firstPause time.Duration) error {
 	began := time.Now()
-	defer poll.Stop()
+	pause := firstPause
 	for {
 		r.store.mu.Lock()
 		if r.ctx.Err() != nil {
@@ -332,17 +358,19 @@ func (r *reader) await(ctx context.Context, ends map[int32]int64) error {
 			return err
 		}
 
+		for p, end := range ends {
+			if r.position(p) >= end {
+				interrupt()
+			}
+		}
 		select {
 		case <-changed:
+			pause = firstPause
 		case <-r.ctx.Done():
 		case <-ctx.Done():
 			return fmt.Errorf("%w; partitions %v are behind", ctx.Err(), slices.Sorted(maps.Keys(ends)))
-		case <-poll.C: // the last offsets may hold no record; see run
-			for p, end := range ends {
-				if r.position(p) >= end {
-					interrupt()
-				}
-			}
+		case <-time.After(pause):
+			pause = min(2*pause, pollPeriod)
 		}
 	}
 }

@@ -261,7 +261,7 @@ func (s *store) write(ctx context.Context, key string, value []byte) error {
 	for _, record := range records {
 		ends[record.Partition] = record.Offset + 1
 	}
-	err := r.await(ctx, ends)
+	err := r.await(ctx, ends, pollPeriod)
 	if errors.Is(err, errOutdated) {
 		err = s.sync(ctx, s.client.ListOffsets)
 	}

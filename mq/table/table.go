@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"strings"
+	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/typed"
@@ -36,6 +37,8 @@ type Entry[V any] struct {
 type Table[V any] struct {
 	s      *store
 	values typed.Adapter[V]
+
+	warnedOfConfig, warnedOfFields atomic.Bool // Process logs each of these once
 }
 
 // Open returns a table once it has read what the topic held at the call. It waits up to a second for open transactions,
@@ -52,7 +55,7 @@ func Open[V any](ctx context.Context, client *mq.Client, cfg Config[V]) (*Table[
 	if err != nil {
 		return nil, &mq.OpError{Op: "open", Subject: "table " + cfg.Topic, Err: err}
 	}
-	return &Table[V]{s, typed.Adapter[V]{Codec: cfg.Codec}}, nil
+	return &Table[V]{s: s, values: typed.Adapter[V]{Codec: cfg.Codec}}, nil
 }
 
 // Get returns a key's value. Errors: ErrNotFound, mq.ErrClosed, and the codec's.
@@ -69,14 +72,16 @@ func (t *Table[V]) Get(key string) (v V, _ error) {
 }
 
 // Put sets a key's value, and returns when this table has read it back. A transaction that another producer has open
-// in the key's partition delays that. Errors: the codec's, and those of Producer.SendSync. After one that wraps
-// mq.ErrUnknownOutcome the value may still appear. If ctx has ended before the call, Put writes nothing.
+// in the key's partition delays that. If ctx has ended before the call, Put writes nothing.
+//
+// Errors: the codec's; mq.ErrMessageTooLarge if key and value exceed about 1 MB, or the topic's max.message.bytes; and
+// those of Producer.SendSync. After an error that wraps mq.ErrUnknownOutcome the value may still appear.
 func (t *Table[V]) Put(ctx context.Context, key string, v V) error {
 	value, err := t.values.Encode(v)
 	if err != nil {
 		return t.keyError("put", key, err)
 	}
-	return t.keyError("put", key, t.s.write(ctx, key, value))
+	return t.keyError("put", key, explainSize(t.s.write(ctx, key, value)))
 }
 
 // Delete removes a key, which need not exist. It returns as Put does.
@@ -84,8 +89,11 @@ func (t *Table[V]) Delete(ctx context.Context, key string) error {
 	return t.keyError("delete", key, t.s.remove(ctx, key))
 }
 
-// Sync returns when the table has everything that any producer had written at the call. It waits for the transactions
-// that were open then. Errors: ctx's, mq.ErrClosed, and those of a consumer.
+// Sync returns when the table has everything that any producer had written to its topic at the call. It waits for the
+// transactions that were open then, but not for inputs that [Table.Process] has yet to apply. So the handler of a job
+// that Process has sent calls Sync before Get, to see the value that was committed with the job, or a later one.
+//
+// Errors: ctx's, mq.ErrClosed, and those of a consumer.
 func (t *Table[V]) Sync(ctx context.Context) error {
 	return t.opError("sync", t.s.sync(ctx, t.s.client.ListOffsets))
 }
@@ -131,7 +139,7 @@ func (t *Table[V]) Watch(ctx context.Context, prefix string) iter.Seq2[Entry[V],
 }
 
 // Err returns why the table's last comparison with its topic failed, so that its state may be old, or mq.ErrClosed. It
-// is nil while the table keeps up. It does not wait, and tells of an outage within 15 s. A deleted topic is
+// is nil while the table keeps up. It does not wait, and reports an outage within 15 s. A deleted topic is
 // mq.ErrUnknownTopicOrPartition, within 7 s or as soon as another call has failed with that.
 func (t *Table[V]) Err() error { return t.opError("follow", t.s.failure()) }
 
@@ -151,6 +159,24 @@ func (t *Table[V]) opError(op string, err error) error {
 		return nil
 	}
 	return &mq.OpError{Op: op, Subject: "table " + t.s.topic, Err: err}
+}
+
+// sizeError is mq.ErrMessageTooLarge in the terms of a table, whose user cannot configure its producers.
+type sizeError struct{ error }
+
+func (e sizeError) Error() string {
+	text := strings.Replace(e.error.Error(), "ProducerConfig.BatchBytesMax", "a table's fixed limit for a value or an output", 1)
+	return text + "; split the data among several keys, or store it elsewhere"
+}
+
+func (e sizeError) Unwrap() error { return e.error }
+
+// explainSize rewords an error that wraps mq.ErrMessageTooLarge, and returns any other as it is.
+func explainSize(err error) error {
+	if !errors.Is(err, mq.ErrMessageTooLarge) {
+		return err
+	}
+	return sizeError{err}
 }
 
 func (t *Table[V]) keyError(op, key string, err error) error {

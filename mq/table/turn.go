@@ -39,6 +39,9 @@ func newTurn(p *processor, inputPartitions int) *turn {
 // apply calls the program's function for a record, and sends the key's new value. The overlay changes only if it
 // returns nil, since the transaction drops the sends of a handler that fails.
 func (t *turn) apply(ctx context.Context, tx *mq.Transaction, r *mq.Record) error {
+	if redrivenForOthers(r, t.p.group) {
+		return nil
+	}
 	if err := t.checkPartition(ctx, r); err != nil {
 		return err
 	}
@@ -69,6 +72,18 @@ func (t *turn) apply(ctx context.Context, tx *mq.Transaction, r *mq.Record) erro
 	}
 	t.newer.rows[current.key] = current
 	return nil
+}
+
+// redrivenForOthers reports whether r is a dead letter that Queue.Redrive has resent for another table or queue on the
+// same topic. This table has had the original record. The second header tells a redriven record from a copy of it that
+// a program has sent to another topic.
+func redrivenForOthers(r *mq.Record, group string) bool {
+	addressee, redriven := r.Header("vivarium.queue")
+	if !redriven || string(addressee) == group {
+		return false
+	}
+	topic, _ := r.Header("vivarium.queue.topic")
+	return string(topic) == r.Topic
 }
 
 // get returns a key's row, which has no versions if the key is unknown.
@@ -125,6 +140,6 @@ func (t *turn) checkPartition(ctx context.Context, r *mq.Record) error {
 		return errors.New("the input has gained partitions")
 	}
 	return mq.Reject(fmt.Errorf("key %.100q is in partition %d but belongs in %d of %d, so it could have two writers: the input has gained "+
-		"partitions, or a producer partitions otherwise; send the record again, or set ProcessConfig.Partitioner",
+		"partitions, or a producer does not hash keys by murmur2; fix the producer, and redrive the record",
 		r.Key, r.Partition, want, t.inputPartitions))
 }

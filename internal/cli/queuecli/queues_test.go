@@ -1,6 +1,7 @@
 package queuecli
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"flag"
@@ -14,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
+	"github.com/vivarium-go/vivarium/mq/table"
 )
 
 func TestWrongUse(t *testing.T) {
@@ -29,6 +31,31 @@ func TestWrongUse(t *testing.T) {
 	var help strings.Builder
 	require.ErrorIs(t, Run(t.Context(), []string{"-h"}, nil, &help), flag.ErrHelp)
 	require.Contains(t, help.String(), "\n  redrive NAME")
+}
+
+func TestDeadInputsOfATable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		cluster.ProduceRecords(&mq.Record{Topic: "steps", Key: []byte("17")})
+		orders, err := table.Open(t.Context(), cluster.Connect(), table.Config[int]{Topic: "orders"})
+		require.NoError(t, err)
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		cfg := table.ProcessConfig{Input: "steps", HandleConfig: mq.HandleConfig{DeadLetters: "dead"}}
+		require.NoError(t, orders.Process(ctx, cfg, func(*mq.Transaction, *mq.Record, *int) error { return mq.Reject(errors.New("broken")) }))
+
+		for _, step := range [][2]string{
+			{"", "orders.process steps 0 0 0 0 0 1 "},
+			{"dead orders.process", "broken"},
+			{"redrive orders.process -all", "redriven 1"},
+			{"", "orders.process steps 0 0 0 0 0 0 "},
+		} {
+			var out strings.Builder
+			args := append([]string{"--bootstrap-server", cluster.Addrs()[0]}, strings.Fields(step[0])...)
+			require.NoError(t, run(t.Context(), cluster.Network, args, &out, t.Output()))
+			require.Contains(t, strings.Join(strings.Fields(out.String()), " "), step[1])
+		}
+	})
 }
 
 func TestAQueueFromDeclareToDelete(t *testing.T) {
