@@ -1,5 +1,9 @@
-// Checkout keeps orders without a database. An order is placed, paid or timed out, and shipped. Each step commits the
-// order's state together with its mails and reminders, so no kill loses or doubles one.
+// Checkout keeps exactly-once state for each order in a stream of steps. An order is placed, paid or timed out, and
+// shipped. Each step commits the order's state together with its mails and timers, so a crash neither loses nor
+// duplicates any of them.
+//
+// A table does not replace a database. The caller learns only that its step is stored, and not what came of it; a
+// repeated step is harmless only because apply checks the status; and no step can change two orders together.
 //
 //	BUS=file:data go run ./examples/checkout    # on three replicas: BUS='node:data?hosts=a,b,c&secret-file=secret'
 //	curl -X POST localhost:8080/orders/1/place  # then pay, and ship
@@ -35,7 +39,8 @@ type order struct {
 
 type checkout struct {
 	orders *table.Table[order]
-	steps  *mq.Queue // its topic is the table's input; a delayed step is a timer
+	steps  *mq.Producer // writes the table's input
+	timers *mq.Queue    // sends delayed steps to that input, and has no receiver
 	mails  *mq.Queue
 }
 
@@ -43,7 +48,7 @@ type checkout struct {
 func (c *checkout) apply(tx *mq.Transaction, r *mq.Record, o *order) error {
 	mail := func(text string) error { return c.mails.SendIn(tx, &mq.Message{Key: r.Key, Value: []byte(text)}) }
 	later := func(step string, d time.Duration) error {
-		return c.steps.SendIn(tx, &mq.Message{Key: r.Key, Value: []byte(step), Delay: d})
+		return c.timers.SendIn(tx, &mq.Message{Key: r.Key, Value: []byte(step), Delay: d})
 	}
 
 	switch step := string(r.Value); {
@@ -68,9 +73,17 @@ func (c *checkout) apply(tx *mq.Transaction, r *mq.Record, o *order) error {
 	return nil
 }
 
-// sendMail prints where a real service would call its mail server. The job exists once, but a kill can repeat its run.
-func sendMail(_ context.Context, m *mq.Message) error {
-	_, err := fmt.Printf("mail for order %q: %s\n", m.Key, m.Value)
+// sendMail prints where a real service would call its mail server. The job exists once, but a crash can repeat its run.
+func (c *checkout) sendMail(ctx context.Context, m *mq.Message) error {
+	// The job may arrive before this replica's table has the order that was committed with it.
+	if err := c.orders.Sync(ctx); err != nil {
+		return err
+	}
+	o, err := c.orders.Get(string(m.Key))
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Printf("mail for order %q: %s (now %s)\n", m.Key, m.Value, o.Status)
 	return err
 }
 
@@ -81,7 +94,8 @@ func (c *checkout) postStep(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "the steps are place, pay and ship", http.StatusNotFound)
 		return
 	}
-	if err := c.steps.Send(r.Context(), &mq.Message{Key: []byte(r.PathValue("id")), Value: []byte(step)}); err != nil {
+	record := &mq.Record{Topic: "steps", Key: []byte(r.PathValue("id")), Value: []byte(step)}
+	if err := c.steps.SendSync(r.Context(), record); err != nil {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return
 	}
@@ -121,7 +135,10 @@ func run(signaled context.Context) error {
 		return err
 	}
 	var c checkout
-	if c.steps, err = bus.NewQueue(mq.QueueConfig{Name: "steps", Topic: "steps"}); err != nil {
+	if c.steps, err = bus.NewProducer(mq.ProducerConfig{}); err != nil {
+		return err
+	}
+	if c.timers, err = bus.NewQueue(mq.QueueConfig{Name: "timers", Topic: "steps"}); err != nil {
 		return err
 	}
 	if c.mails, err = bus.NewQueue(mq.JobQueue("mails")); err != nil {
@@ -142,10 +159,11 @@ func run(signaled context.Context) error {
 	server := &http.Server{Handler: routes, ReadTimeout: 10 * time.Second, MaxHeaderBytes: 8 << 10}
 
 	ctx := context.Background() // the signal must not cancel running handlers; Shutdown ends the loops
-	fromSteps := table.ProcessConfig{Input: "steps", HandleConfig: mq.HandleConfig{DeliveriesMax: -1, DeadLetters: "dlq.steps"}}
+	// A step that fails five times waits in dlq.steps for `vivarium queues redrive orders.process -all`.
+	fromSteps := table.ProcessConfig{Input: "steps", HandleConfig: mq.HandleConfig{DeliveriesMax: 5, DeadLetters: "dlq.steps"}}
 	loops, running := errgroup.WithContext(signaled)
 	loops.Go(func() error { return c.orders.Process(ctx, fromSteps, c.apply) })
-	loops.Go(func() error { return c.mails.Receive(ctx, sendMail) })
+	loops.Go(func() error { return c.mails.Receive(ctx, c.sendMail) })
 	loops.Go(func() error {
 		if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
 			return err

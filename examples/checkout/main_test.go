@@ -110,6 +110,7 @@ func (r *replica) terminate() {
 }
 
 func TestOnOneDisk(t *testing.T) {
+	t.Parallel()
 	bus := "file:" + t.TempDir()
 	r := start(t, bus, "1h")
 	status, _ := r.request("GET", "1")
@@ -118,17 +119,18 @@ func TestOnOneDisk(t *testing.T) {
 	require.Equal(t, http.StatusNotFound, status)
 	r.post("1", "pay", "place", "place", "ship", "pay")
 	r.awaitStatus("1", "paid")
-	r.awaitMail("1", "receipt")
+	r.awaitMail("1", "receipt (now paid)")
 	r.awaitMail("1", "thank you")
 	r.terminate()
 	require.Equal(t, 2, r.output.Count("mail for order"))
+	require.NotContains(t, r.output.String(), "WARN")
 
 	r = start(t, bus, "200ms")
 	r.post("1", "ship")
 	r.post("2", "place")
 	r.awaitStatus("1", "shipped")
 	r.awaitStatus("2", "timed out")
-	r.awaitMail("2", "cancelled")
+	r.awaitMail("2", "cancelled (now timed out)")
 	r.post("2", "pay")
 	r.awaitStatus("2", "refunded")
 	r.terminate()
@@ -146,6 +148,7 @@ func TestKillsOfThreeReplicas(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it waits for the sessions of killed replicas")
 	}
+	t.Parallel()
 	var hosts, seeds []string
 	for ports := range slices.Chunk(testport.Free(t, 9), 3) {
 		hosts = append(hosts, fmt.Sprintf("127.0.0.1:%d:%d:%d", ports[0], ports[1], ports[2]))
