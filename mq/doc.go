@@ -107,7 +107,7 @@
 // committed ones under [ReadCommitted].
 //
 // Table.Process of package [github.com/vivarium-go/vivarium/mq/table] adds state: a key's value is committed with the
-// events and jobs that its change causes. The program examples/checkout keeps orders that way, without a database.
+// events and jobs that its change causes. The program examples/checkout keeps orders that way.
 //
 // # Queues
 //

@@ -36,7 +36,7 @@ var comparisons = []string{
 // foreignNames look like names of ours, but belong to other projects or to the reader's program.
 var foreignNames = []string{
 	// Go and Kafka's clients
-	"sync.Locker", "Dialer.DialFunc", "ErrDataLoss", "Net.Proxy.Dialer", "Net.Proxy.Enable",
+	"sync.Locker", "Dialer.DialFunc", "ErrDataLoss", "Murmur2Balancer", "Net.Proxy.Dialer", "Net.Proxy.Enable",
 	"Transport.CloseIdleConnections", "Transport.Dial",
 	// Kubernetes, X.509 and zoo.cfg
 	"Recreate", "emptyDir", "minReadySeconds", "podManagementPolicy", "serviceName", "serverAuth", "admin.serverAddress", "admin.serverPort",
