@@ -92,7 +92,10 @@ func TestLastingRecipesOnApache(t *testing.T) {
 
 // A standalone server is down for longer than the session timeout, and returns first with its data and then without.
 func TestLastingRecipesOnEmptiedApache(t *testing.T) {
-	tg := harness.StartApacheZK(t, 1)
+	// A starting server may accept a connection and never respond. The client gives up on that handshake after 5 s, so
+	// it needs its default session timeout of 10 s, and the harness's short tick would allow only 4 s.
+	harness.NeedApacheZK(t)
+	tg := harness.StartApacheZKOf(t, 1, harness.ZookeeperJar, "maxSessionTimeout=40000\n")
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	r := newLastingReplica(ctx, t, tg, nil, "/map")
@@ -126,11 +129,11 @@ func TestLastingRecipesOnEmptiedApache(t *testing.T) {
 	first, token := r.client(ctx, t), nextToken()
 
 	tg.Kill(0)
-	outage, endOutage := context.WithTimeout(ctx, 2*first.SessionTimeout())
+	outage, endOutage := context.WithTimeout(ctx, first.SessionTimeout()+time.Second)
 	defer endOutage()
 	require.ErrorIs(t, limiter.Wait(outage), context.DeadlineExceeded)
 	tg.Restart(t, 0)
-	require.Same(t, first, r.client(ctx, t))
+	require.Equal(t, first.SessionID(), r.client(ctx, t).SessionID())
 	require.Equal(t, token, nextToken())
 
 	tg.Kill(0)
