@@ -57,7 +57,7 @@ func (r *receiver) applyAgreement(a share.Agreement, hasAgreement bool) (complet
 
 	a.Levels = min(a.Levels, share.PrioritiesMax)
 	if a.Differences != "" && a.Differences != last.Differences {
-		q.c.cfg.Logger.Warn("other receivers of the queue have another QueueConfig", "queue", q.cfg.Name, "about", a.Differences)
+		q.c.cfg.Logger.Warn("other receivers of the queue have a different QueueConfig", "queue", q.cfg.Name, "about", a.Differences)
 	}
 	r.lastAgreement = a
 	moreLevels := a.Levels > max(last.Levels, len(q.topics)) // q.topics has one topic for each configured priority
@@ -103,7 +103,7 @@ func (r *receiver) storeAgreement(ctx context.Context, a, last share.Agreement) 
 	case errors.Is(err, ErrInvalidConfig) && firstAgreement:
 		r.fail(q.withFieldNames(err))
 	default:
-		q.c.cfg.Logger.Warn("the queue's settings cannot be brought in line with its receivers", "queue", q.cfg.Name, "err", err,
+		q.c.cfg.Logger.Warn("the queue's stored settings cannot be updated to match its receivers", "queue", q.cfg.Name, "err", err,
 			"cure", q.c.cfg.cure(err))
 	}
 	return true
@@ -115,7 +115,7 @@ func (r *receiver) addMembersLocked(levels int) {
 	for len(r.members) < levels && r.ctx.Err() == nil {
 		m := r.addMemberLocked()
 		q.c.cfg.Logger.Warn("the queue has more priorities than QueueConfig.Priorities, and the receiver reads them too", "queue", q.cfg.Name, "topic", m.topic)
-		q.c.cluster.Track(r.ctx, withoutCreating, r.metadataChanged, m.topic)
+		q.c.cluster.Track(r.locksCtx, withoutCreating, r.metadataChanged, m.topic)
 		q.c.cluster.RefreshSoon(m.topic)
 		r.wg.Go(m.run)
 	}

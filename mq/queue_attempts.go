@@ -10,22 +10,25 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 )
 
-// Running yields the messages that receivers are handling or have fetched ahead, in no particular order. DeliverAt says
-// since when. An error is the last value. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
+// Running yields the messages that receivers are handling or have fetched ahead, in no particular order. DeliverAt is
+// when the delivery began. An error is the last value. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) Running(ctx context.Context) iter.Seq2[*ListedMessage, error] {
 	return q.listAll(ctx, queueadmin.ListRunning)
 }
 
-// Retrying yields the messages that have failed or were postponed, in no particular order. DeliverAt is the time of the
-// next try, and Reason the last error, which may be shortened. An error is the last value. Errors: ErrClosed;
-// errors.ErrUnsupported as for Client.Queues.
+// Retrying yields the messages that have failed, were postponed, or wait because of crashes, in no particular order.
+// DeliverAt is the time of the next attempt. Reason is the last error, which may be shortened, or describes the wait
+// after crashes. An error is the last value. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) Retrying(ctx context.Context) iter.Seq2[*ListedMessage, error] {
 	return q.listAll(ctx, queueadmin.ListRetrying)
 }
 
 // RetryNow makes messages ready at once, by the Refs that Retrying has yielded, and returns how many were still
-// waiting. The delivery counts like any other. After a failure of a broker the number may be inexact. With
-// DurableLocks RetryNow skips a message that an earlier leader may have locked.
+// waiting. After a failure of a broker that number may be inexact. The extra delivery counts like any other.
+//
+// RetryNow also clears the crash count of a message that waits because of crashes. The message then runs beside others
+// like a new one, and without Message.Suspect. With DurableLocks, RetryNow skips a message that an earlier leader may
+// have locked.
 //
 // Errors: ErrInvalidRequest for a malformed Ref; ErrClosed; errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) RetryNow(ctx context.Context, refs ...string) (int, error) {
@@ -45,7 +48,7 @@ func (q *Queue) RetryNow(ctx context.Context, refs ...string) (int, error) {
 	return total, nil
 }
 
-// RetryAllNow is RetryNow for all messages that wait for a retry.
+// RetryAllNow is RetryNow for all messages that Retrying would yield.
 func (q *Queue) RetryAllNow(ctx context.Context) (int, error) {
 	n, err := q.retryChosen(ctx, nil)
 	return n, q.failed("retry messages of", err)

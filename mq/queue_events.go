@@ -55,9 +55,7 @@ func (r *receiver) waitLocked(idle bool) (now int64) {
 }
 
 func (r *receiver) noteStopLocked() {
-	if r.ctx.Err() != nil {
-		r.core.Cancel()
-	} else if r.q.untilDrain.Err() != nil {
+	if r.stopped() {
 		r.core.Drain()
 	}
 }
@@ -72,7 +70,8 @@ func (r *receiver) applyEventsLocked() {
 	}
 
 	if r.core.Drained() {
-		r.failLocked(ErrClosed) // ends r.ctx
+		r.failLocked(ErrClosed) // ends r.ctx, unless that has caused the drain
+		r.cancelLocks()
 	}
 	if !r.ticking && !r.core.Idle() {
 		r.ticking = true

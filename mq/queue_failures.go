@@ -30,7 +30,7 @@ func (l *lease) logFailureLocked(o *receive.Outcome) {
 		return
 	}
 	if l.givenUp(o) {
-		r.q.c.alerts.Warn("a message is given up", l.attrs("deliveries", l.deliveries, "err", l.failure)...)
+		r.q.c.alerts.Warn("a message is dead-lettered or dropped", l.attrs("deliveries", l.deliveries, "err", l.failure)...)
 		return
 	}
 
@@ -47,10 +47,10 @@ func (l *lease) logFailureLocked(o *receive.Outcome) {
 
 	attrs := l.attrs("deliveries", l.deliveries, "err", l.failure, "next try", time.Now().Add(wait))
 	if !warns {
-		log.Info("a message has failed, and is tried again", attrs...)
+		log.Info("a message has failed, and will be retried", attrs...)
 		return
 	}
-	log.Warn("a message keeps failing", append(attrs, "cure", "remove the cause, or cancel the message; Queue.Retrying lists all that fail")...)
+	log.Warn("a message keeps failing", append(attrs, "cure", "remove the cause, or cancel the message; Queue.Retrying lists all failing messages")...)
 }
 
 // interruptedAgeMin is how long a handler must have run for logInterrupted to name its message.
@@ -61,8 +61,8 @@ const interruptedAgeMin = time.Second
 func (l *lease) logInterrupted() {
 	q := l.session.r.q
 	if ran := micros(l.session.r.now() - l.HandedOutAt()); ran >= interruptedAgeMin && !q.cfg.onlyForwards() {
-		q.c.cfg.Logger.Warn("a stop has interrupted a message, which starts again before the waiting ones", l.attrs("ran for", ran.Round(time.Second),
-			"cure", "if that keeps happening, split the job, give Shutdown more time, or set QueueConfig.HandlerTimeout")...)
+		q.c.cfg.Logger.Warn("a stop has interrupted a message, which will be redelivered before the waiting messages", l.attrs("ran for", ran.Round(time.Second),
+			"cure", "if this happens at every deploy, split the job, give Shutdown more time, or set QueueConfig.HandlerTimeout")...)
 	}
 }
 

@@ -13,23 +13,26 @@ type MessageState string
 
 // The states of a message. A finished message has none.
 const (
-	// StateDelayed is that of a message that is not due before its DeliverAt.
+	// StateDelayed means that the message is not due before its DeliverAt.
 	StateDelayed MessageState = "delayed"
-	// StateReady is that of a message that waits for a receiver. Until the queue has read that far, a duplicate has it
-	// too, and so may a message that will be blocked by its key, or that runs and has just got a new leader.
+	// StateReady means that the message waits for a receiver. Until the queue has read the log up to a message, that
+	// message is also reported as ready if it is a duplicate. It may be if its key will block it, or if it is running
+	// and its partition has just got a new leader.
 	StateReady MessageState = "ready"
-	// StateBlocked is that of a message that waits behind another of its key, or for the end of a transaction.
+	// StateBlocked means that the message waits behind an earlier one with the same key, or for a transaction to end.
 	StateBlocked MessageState = "blocked"
-	// StateRunning is that of a message that a receiver is handling, or has fetched ahead.
+	// StateRunning means that a receiver is handling the message, or has fetched it ahead.
 	StateRunning MessageState = "running"
-	// StateRetrying is that of a message that has failed or was postponed, and comes again at its DeliverAt. A message
-	// that waits because of crashes has it too. Its Reason says so, and its DeliverAt holds if the receivers live on.
+	// StateRetrying means that the message has failed or was postponed, and is redelivered at its DeliverAt. A message
+	// that waits because of crashes is also retrying, and its Reason says so. Its DeliverAt holds only if the receivers
+	// keep running, and a final attempt may then still wait for its turn.
 	StateRetrying MessageState = "retrying"
-	// StateCancelled is that of a cancelled message until its handler, or those before it with its key, are done.
+	// StateCancelled means that the message is cancelled, but its handler or an earlier message with its key is not
+	// done yet.
 	StateCancelled MessageState = "cancelled"
-	// StateDying is that of a message that is given up, until its dead letter is written.
+	// StateDying means that the message is being dead-lettered, and its dead letter is not written yet.
 	StateDying MessageState = "dying"
-	// StateDead is that of a dead letter.
+	// StateDead means that the message is a dead letter.
 	StateDead MessageState = "dead"
 )
 
@@ -37,11 +40,11 @@ var errEmptyID = fmt.Errorf("the ID is empty: %w", ErrInvalidRequest)
 
 // Find yields the queue's messages with this Message.ID, each with its State: first the delayed ones, then the other
 // unfinished ones, then the dead letters. It yields nothing for a message that has finished, just as for one that was
-// never sent. A message that moves on during the call may come twice, but is missed only if it is redriven. Reason is
-// the last error, as far as [Queue.Retrying] has it.
+// never sent. A message that changes its state during the call may be yielded twice, but is missed only if it is
+// redriven. Reason is the same as in [Queue.Retrying].
 //
 // There is no index of IDs: Find reads all of the queue's unfinished messages and dead letters, a page at a time. So it
-// suits an occasional question, and not polling. It needs the rights of Retrying, and to go on to dead letters those of
+// suits an occasional lookup, and not polling. It needs the same ACLs as Retrying, and for the dead letters the same as
 // DeadLetters.
 //
 // An error is the last value. Errors: ErrInvalidRequest for an empty ID; ErrClosed; errors.ErrUnsupported as for

@@ -51,7 +51,7 @@ func (l *lease) beginLocked() bool {
 		l.limitTime()
 	}
 	if l.IsLastTry() && l.Crashes.Count() >= share.CrashesToWait { // the process may not live to name the message afterwards
-		r.q.c.alerts.Warn("a message has one of its last tries, and is given up if the process keeps ending", l.attrs("crashes", l.Crashes.Count())...)
+		r.q.c.alerts.Warn("a message begins a final attempt, and is dead-lettered or dropped if its worker keeps crashing", l.attrs("crashes", l.Crashes.Count())...)
 	}
 	return true
 }

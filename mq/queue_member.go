@@ -149,7 +149,7 @@ func (m *shareMember) assignmentError() error {
 // logIfPersistent logs a failure that is retried, if it has gone on for long.
 func (r *receiver) logIfPersistent(streak *retry.Lasting, err error) {
 	if !r.stopped() {
-		r.q.c.logIfPersistent(streak, "a receiver is held up, and keeps trying", "queue "+r.q.cfg.Name, err)
+		r.q.c.logIfPersistent(streak, "a receiver is stalled, and keeps retrying", "queue "+r.q.cfg.Name, err)
 	}
 }
 
@@ -196,7 +196,7 @@ func (m *shareMember) heartbeat(ctx context.Context) (interval time.Duration, er
 // routeLocked tells the core the leader of each assigned partition.
 func (m *shareMember) routeLocked() {
 	c := m.r.q.c
-	if m.r.ctx.Err() != nil {
+	if m.r.locksCtx.Err() != nil {
 		return
 	}
 	if m.topicRefused {

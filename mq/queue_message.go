@@ -33,8 +33,8 @@ type Message struct {
 	Delay time.Duration
 	// DeliverAt is like Delay, but names the time. A time in the past means now. Set at most one of the two.
 	DeliverAt time.Time
-	// TTL gives the message up if it still awaits delivery this long after it reached its topic, by the brokers'
-	// clocks. 0: never.
+	// TTL dead-letters or drops the message if it still awaits delivery this long after it reached its topic, by the
+	// brokers' clocks. 0: never.
 	TTL time.Duration
 
 	// Topic, Partition, Offset and Timestamp are those of a received message's record.
@@ -48,7 +48,7 @@ type Message struct {
 	Deliveries int
 	// Suspect reports that a received message may have had a delivery which Deliveries does not count, because it may
 	// have been in flight during a crash. With QueueConfig.IgnoreSuspects that covers any change of leader. Apache
-	// Kafka and brokers of earlier releases do not tell.
+	// Kafka and brokers of earlier releases do not report it, and Queue.RetryNow clears it.
 	Suspect bool
 
 	expiresQuietly bool      // the sender has asked that an expiry is not logged (share.HeaderQuiet)

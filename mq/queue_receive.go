@@ -24,38 +24,43 @@ import (
 //  1. Queue.startReceiver stores the queue's settings, and starts a group member for each priority (queue_member.go).
 //  2. The members' sessions fetch messages in the background (queue_session.go). Each message comes as a lease.
 //  3. Handlers call next, which hands out the message that the core chooses.
-//  4. When Shutdown or Close begins, the receiver stops as soon as the handed-out messages are settled.
+//  4. When Shutdown begins or the caller's context ends, the receiver drains: it takes no more messages, and keeps the
+//     locks of the handed-out ones until they are settled.
 //  5. end waits for the last verdicts (acknowledgements) to be sent, and for the members to leave the group.
 //
 // It stops in stages, each of which is the end of a context:
 //
 //	context       ends                                             from then on
 //	q.untilDrain  when Shutdown or Close begins                    no message is fetched or handed out
-//	q.ctx         when the queue closes                            fail is called, without waiting for handlers
 //	r.ctx         with the caller's context, or in fail or end     running handlers are cancelled too
+//	r.locksCtx    when the drain is complete, or in end            no session connects, so no lock is reclaimed
 //	r.netCtx      when end has finished waiting, or gives up       no request is sent
+//
+// When the queue closes (q.ctx), the first three end at once.
 
 // Receive calls handle for messages, on QueueConfig.Concurrency goroutines, until ctx ends. The result of handle is the
 // message's verdict:
 //
 //	nil                 the message is done
 //	an error, a panic   it is redelivered after an exponential backoff, unless this was its last delivery
-//	RetryAfter(d, err)  likewise, after d
+//	RetryAfter(d, err)  it is redelivered after d, unless this was its last delivery
 //	Postpone(d)         it is redelivered after d, and this delivery does not count
-//	Reject(err)         it is given up, and becomes a dead letter
+//	Reject(err)         it is dead-lettered, or dropped if the queue has no dead-letter topic
 //
-// The message's lock is renewed while handle runs. The handler's context ends with ctx or Close, after
-// QueueConfig.HandlerTimeout, or with the cause ErrLockLost or ErrCancelled. A failure after ctx has ended, or after
-// Close has begun, releases the message without using up a delivery. Only Reject still gives it up, unless it wraps the
-// context's error or ErrClosed. To let running handlers finish, keep ctx alive and call Client.Shutdown, after which
-// Receive returns nil, or Queue.Shutdown.
+// The message's lock is renewed until handle returns, even after ctx has ended. If the connection breaks or the
+// partition gets another leader, the handler keeps its message, provided that the receiver reaches the leader within
+// 5 s.
 //
-// A message that was in flight during several crashes waits before it runs again, and no other message waits for it
-// but those of its key. If its process keeps ending, it is given up: see JobQueue. In any other queue it waits 5 s, and
-// each crash after the second counts as a delivery, even if the process has died for a reason of its own.
+// The handler's context ends with ctx or Close, after QueueConfig.HandlerTimeout, or with the cause ErrLockLost or
+// ErrCancelled. If a handler fails after ctx has ended or Close has begun, its message is released, and the delivery
+// does not count. Reject still takes effect then, unless it wraps the context's error or ErrClosed. To let running
+// handlers finish undisturbed, keep ctx alive and call Client.Shutdown, after which Receive returns nil, or
+// Queue.Shutdown.
 //
-// A running handler keeps its message when its connection breaks or the partition gets another leader, if the receiver
-// reaches the leader within 5 s.
+// A message that was running during several crashes waits before it runs again. Other messages do not wait for it,
+// except those with its key under QueueConfig.OrderByKey. If its workers keep crashing, it is dead-lettered: see
+// JobQueue. In a queue that JobQueue has not configured, the message waits 5 s, and each crash after the second counts
+// as a delivery, even if the message has not caused it.
 //
 // Receive survives broker failures, and logs those that last. When ctx ends it waits for the handlers, takes up to 2 s
 // to send their verdicts, and returns nil. Errors: ErrClosed, errors.ErrUnsupported, and permanent errors such as
@@ -90,10 +95,12 @@ func (q *Queue) Receive(ctx context.Context, handle func(ctx context.Context, m 
 }
 
 // Messages yields messages for the caller to Settle, until the loop is left or ctx ends. A message's lock is renewed
-// while the loop body runs. After that, any goroutine may settle it until the lock expires; if none does, the loop gets
-// an ErrLockLost that names the message, and may continue. Any other error is one of Receive's and ends the sequence.
-// Messages that are unsettled when the loop ends are redelivered, which uses up a delivery only if the loop was left
-// before a stop. Shutdown waits until the yielded messages are settled.
+// while the loop body runs, even after ctx has ended. When the body has returned, any goroutine may settle the message
+// until the lock expires; if none does, the loop gets an ErrLockLost that names the message, and may continue. Any
+// other error is one of Receive's and ends the sequence.
+//
+// Messages that are unsettled when the loop ends are redelivered. Their deliveries count if the caller has left the
+// loop, but not if ctx, Shutdown or Close has ended it. Shutdown waits until the yielded messages are settled.
 //
 // With QueueConfig.Credit the loop gets that many unsettled messages at most, whose locks are renewed until they are
 // settled. With QueueConfig.WaitMax it gets ErrNoMessage when the queue has none, and may continue. iter.Pull2 turns
@@ -110,9 +117,10 @@ func (q *Queue) Messages(ctx context.Context) iter.Seq2[*Message, error] {
 			return
 		}
 		defer r.endOnce()
-		// Close and Shutdown must not wait for the loop's body, so another goroutine then ends the stopped receiver.
+		// Close must not wait for the loop's body, nor Shutdown once the messages are settled. So another goroutine
+		// then ends the receiver.
 		unhook := context.AfterFunc(q.untilDrain, func() {
-			<-r.ctx.Done()
+			<-r.locksCtx.Done()
 			_ = r.endOnce()
 		})
 		defer unhook()
@@ -157,9 +165,9 @@ func (r *receiver) yieldMessages(yield func(*Message, error) bool) bool {
 var ErrNoMessage = errors.New("mq: the queue has no message ready")
 
 // Grant limits each receiver of this Queue to fetching and handing out total messages, counted from the receiver's
-// start. It is for a program that forwards messages, and learns only over time how many its peer accepts. The last call
-// applies, also to later receivers. Messages fetched beyond a lowered total are released within 200 ms, without using
-// up a delivery.
+// start. It is for a program that forwards messages, and learns only over time how many its peer accepts. The latest
+// total applies, also to receivers that start later. If a call lowers the total, the messages that were fetched beyond
+// it are released within 200 ms, and those deliveries do not count.
 //
 // Grant does not block. It fails only if QueueConfig.Credit is not set; that limit still applies.
 func (q *Queue) Grant(total int64) error {
@@ -191,8 +199,8 @@ type receiver struct {
 	callerCtx     context.Context
 	clientStarted time.Time // on the client's running clock
 
-	ctx, netCtx                       context.Context
-	cancel, cancelNet                 context.CancelFunc
+	ctx, locksCtx, netCtx             context.Context
+	cancel, cancelLocks, cancelNet    context.CancelFunc
 	wg                                sync.WaitGroup
 	verdictsEnded                     chan struct{} // closed when no more verdicts come
 	endOnce                           func() error  // returns the result of end to every caller
@@ -247,8 +255,12 @@ func newReceiver(ctx context.Context, q *Queue) *receiver {
 	r := &receiver{q: q, callerCtx: ctx, verdictsEnded: make(chan struct{}), clientStarted: q.c.running().Now().Add(-time.Since(q.c.started))}
 	r.wakeHandlers.L = &r.mu
 	r.ctx, r.cancel = context.WithCancel(running.handlerCtx)
+	r.locksCtx, r.cancelLocks = context.WithCancel(context.WithoutCancel(ctx))
 	r.netCtx, r.cancelNet = context.WithCancel(q.c.ctx)
-	unhook := context.AfterFunc(q.ctx, func() { r.fail(ErrClosed) })
+	unhook := context.AfterFunc(q.ctx, func() {
+		r.fail(ErrClosed)
+		r.cancelLocks()
+	})
 
 	var once wake.Once // a second caller that waited in sync.Once would stop the clock of a synctest bubble
 	var ended error
@@ -291,7 +303,7 @@ func (r *receiver) start(handlers int, configs configsByName, limits share.Limit
 	r.core.Grant(r.now(), q.grantedTotal.Load())
 	r.unlock()
 
-	q.c.cluster.Track(r.ctx, withoutCreating, r.metadataChanged, q.topics...) // calls back when their metadata changes
+	q.c.cluster.Track(r.locksCtx, withoutCreating, r.metadataChanged, q.topics...) // calls back when their metadata changes
 	if view := q.c.cluster.View(); slices.ContainsFunc(q.topics, func(name string) bool { return view.Topics.Get(name) == nil }) {
 		q.c.cluster.RefreshSoon(q.topics...)
 	}
@@ -375,14 +387,14 @@ func (r *receiver) nextLocked(now int64, previous *lease) (*lease, error) {
 	}
 }
 
-// noteLostVerdict makes a running Client.Shutdown report that a finished message may come again.
+// noteLostVerdict makes a running Client.Shutdown report that a finished message may be redelivered.
 func (r *receiver) noteLostVerdict(kind int8) {
 	if r.q.c.stopping() && (kind == share.Accept || kind == share.Reject) {
 		r.q.verdictsLost.Store(true)
 	}
 }
 
-// stopped reports whether no more messages may be fetched or handed out. During Shutdown, running handlers go on.
+// stopped reports whether no more messages may be fetched or handed out. Running handlers keep their locks.
 func (r *receiver) stopped() bool { return r.ctx.Err() != nil || r.q.untilDrain.Err() != nil }
 
 // handlersCancelled reports whether handlers were told to stop. It does not rely on r.ctx alone: a handler may see the
@@ -409,17 +421,22 @@ func (r *receiver) failLocked(err error) {
 // end waits while the sessions send their last verdicts and the members leave the group.
 func (r *receiver) end() error {
 	defer r.cancelNet()
+	defer r.cancelLocks()
 	if r.core == nil { // fail has kept it from starting
 		return r.err
 	}
+	timeout := closeTimeout
 	if r.q.untilDrain.Err() != nil {
-		r.awaitConfirmations()
+		r.awaitConfirmations(closeTimeout)
 		r.fail(ErrClosed)
+	} else if r.ctx.Err() != nil { // Receive promises to return within closeTimeout of its last handler
+		timeout -= r.awaitConfirmations(closeTimeout - leaveTimeMin)
 	}
 
 	cutShort := r.handlersCancelled() // false if the caller has merely left the loop of Messages
 	r.lock()
-	r.cancel() // after this no session starts and no error is recorded
+	r.cancel()      // after this no error is recorded
+	r.cancelLocks() // and no session starts
 	if r.handlersAbandoned {
 		for l := range r.core.Running() {
 			leaseOf(l).logInterrupted()
@@ -432,9 +449,8 @@ func (r *receiver) end() error {
 	for _, m := range r.members {
 		r.q.c.renewals.resume(m) // a member may have given up its goroutine, and needs one to leave the group
 	}
-	timeout := closeTimeout
 	if r.q.c.stopping() { // the client's Shutdown has a deadline of its own
-		timeout = max(timeout, r.q.c.cfg.RequestTimeout)
+		timeout = max(closeTimeout, r.q.c.cfg.RequestTimeout)
 	}
 	defer r.q.c.running().AfterFunc(timeout, r.cancelNet).Stop() // bounds the wait below; running is the client's clock
 	r.wg.Wait()
@@ -447,18 +463,22 @@ func (r *receiver) end() error {
 	return r.err
 }
 
-// awaitConfirmations waits up to closeTimeout for the last verdicts of a Shutdown to reach their leaders. It runs
-// before the receiver ends, since afterwards no session with a new leader is opened.
-func (r *receiver) awaitConfirmations() {
+// leaveTimeMin is the part of closeTimeout that is kept for closing the sessions and leaving the group.
+const leaveTimeMin = 250 * time.Millisecond
+
+// awaitConfirmations waits up to limit for the last verdicts of a drain to reach their leaders, and returns roughly how
+// long it has waited. It runs before the receiver ends, since afterwards no session with a new leader is opened.
+func (r *receiver) awaitConfirmations(limit time.Duration) (waited time.Duration) {
 	const pause = 5 * time.Millisecond
-	for range closeTimeout / pause {
+	for ; waited < limit; waited += pause {
 		r.lock()
 		waits := r.core.AwaitsConfirmation()
 		r.unlock()
-		if !waits || retry.Sleep(r.ctx, pause) != nil {
-			return
+		if !waits || retry.Sleep(r.locksCtx, pause) != nil {
+			break
 		}
 	}
+	return waited
 }
 
 // declareLettersAgain declares the topic of dead letters again, in the background.
@@ -469,7 +489,7 @@ func (r *receiver) declareLettersAgain() {
 }
 
 func (r *receiver) metadataChanged() {
-	if r.q.c.missing(r.q.topics...) {
+	if r.ctx.Err() == nil && r.q.c.missing(r.q.topics...) {
 		r.topicRedeclarer.start(r.ctx, r.q.c, r.q.topics, r.q.createTopics)
 	}
 	r.lock()

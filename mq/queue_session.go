@@ -38,7 +38,8 @@ func (r *receiver) startSessionLocked(core *receive.Session) {
 	r.wg.Go(s.run)
 }
 
-// run connects again whenever the session fails, until the receiver stops or no longer needs the broker.
+// run connects again whenever the session fails, until the receiver has no lock left to keep, or no longer needs the
+// broker.
 func (s *shareSession) run() {
 	client := s.r.q.c
 	for failures := 1; ; failures++ {
@@ -63,8 +64,9 @@ func (s *shareSession) run() {
 		client.cluster.RefreshAvoiding(addr) // refreshes the metadata, preferably from another broker
 		if !transport.Temporary(err) {
 			s.r.fail(err)
+			return
 		}
-		if client.sleep(s.r.ctx, client.backoff(failures)) != nil {
+		if client.sleep(s.r.locksCtx, client.backoff(failures)) != nil {
 			return
 		}
 	}
@@ -90,7 +92,7 @@ func (s *shareSession) serve(addr string) (err error) {
 	if _, known := client.cluster.View().Brokers[s.core.Broker]; !known {
 		return ErrBrokerNotAvailable
 	}
-	conn, err := client.pool.Link(r.ctx, addr, s.member.class)
+	conn, err := client.pool.Link(r.locksCtx, addr, s.member.class)
 	if err != nil {
 		return err
 	}

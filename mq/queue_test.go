@@ -231,7 +231,7 @@ func TestGivenUpIsLoggedByTheLimitThatHolds(t *testing.T) {
 			}
 			return mq.RetryAfter(0, nil)
 		}), 7)
-		logged := slices.DeleteFunc(log.Take(), func(line string) bool { return !strings.Contains(line, "given up") })
+		logged := slices.DeleteFunc(log.Take(), func(line string) bool { return !strings.Contains(line, "dead-lettered or dropped") })
 		require.Len(t, logged, 1)
 		require.Contains(t, logged[0], "deliveries=7")
 	})

@@ -64,18 +64,25 @@ var queueTrailer = storedState{
 	},
 }
 
-// A job that has ended four workers is given up four crashes sooner than a new one. Release 7e23e7a has stored that as
-// two crashes beside other jobs, and two alone.
+// A job has crashed four workers, so the next crash is its fifth. Release 7e23e7a has stored the four as two crashes
+// beside other jobs, and two alone.
 var crashCounts = storedState{
 	populate: func(t *testing.T, c gatewayCluster) {
 		c.sendJob(t, "imports")
 		for range 4 {
-			require.True(t, c.crashWorker(t, "imports"))
+			c.crashWorker(t, "imports")
 		}
 	},
 	check: func(t *testing.T, c gatewayCluster) {
-		c.sendJob(t, "exports")
-		require.Equal(t, c.crashesUntilGivenUp(t, "exports")-4, c.crashesUntilGivenUp(t, "imports"))
+		c.crashWorker(t, "imports")
+		testwait.Sleep(10 * time.Second) // the broker reserves the job for its worker
+		var reasons []string
+		for m, err := range must(c.Connect().NewQueue(mq.JobQueue("imports")))(t).Retrying(t.Context()) {
+			require.NoError(t, err)
+			reasons = append(reasons, m.Reason)
+		}
+		require.Len(t, reasons, 1)
+		require.Regexp(t, "during 5 crashes.*final attempt", reasons[0])
 	},
 }
 
@@ -90,19 +97,8 @@ func (c gatewayCluster) sendJob(t *testing.T, queue string) {
 	require.NoError(t, q.Send(t.Context(), &mq.Message{}))
 }
 
-// crashesUntilGivenUp counts the workers that the only job of a queue ends, before it is a dead letter.
-func (c gatewayCluster) crashesUntilGivenUp(t *testing.T, queue string) int {
-	crashes := 0
-	for c.crashWorker(t, queue) {
-		crashes++
-		require.Less(t, crashes, 20, "the job is never given up")
-	}
-	return crashes
-}
-
-// crashWorker starts a worker, and cuts it off for good when the job starts. It returns false if the job is given up
-// instead. It ends the job's waits, which would be up to half an hour long.
-func (c gatewayCluster) crashWorker(t *testing.T, queue string) bool {
+// crashWorker starts a worker, and cuts it off for good when the job starts. The job may first wait for minutes.
+func (c gatewayCluster) crashWorker(t *testing.T, queue string) {
 	host := "worker-" + rand.Text()
 	cfg := mq.ClientConfig{Seeds: c.Addrs(), Network: c.Network.Host(host), Logger: slog.New(slog.DiscardHandler)}
 	worker := must(mq.Connect(t.Context(), cfg))(t)
@@ -115,16 +111,8 @@ func (c gatewayCluster) crashWorker(t *testing.T, queue string) bool {
 		return nil
 	})
 
-	operator := c.Connect()
-	defer operator.Close()
-	q := must(operator.NewQueue(mq.JobQueue(queue)))(t)
-	for range 60 {
+	for seconds := 0; !crashed.Load(); seconds++ {
+		require.Less(t, seconds, 180, "the job does not start")
 		testwait.Sleep(time.Second)
-		if crashed.Load() || must(q.Info(t.Context()))(t).Dead > 0 {
-			return crashed.Load()
-		}
-		must(q.RetryAllNow(t.Context()))(t)
 	}
-	require.Fail(t, "the job neither starts nor is given up")
-	return false
 }

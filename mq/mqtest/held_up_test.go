@@ -115,15 +115,15 @@ var stalls = map[string]func(s *stallStage){
 		}})
 		require.NoError(s, s.producer(mq.ProducerConfig{}).SendSync(s.ctx, &mq.Record{Topic: "t"}))
 	},
-	"a receiver is held up.*queue mail.*LOAD_IN_PROGRESS": func(s *stallStage) {
+	"a receiver is stalled.*queue mail.*LOAD_IN_PROGRESS": func(s *stallStage) {
 		s.refuse(kmsg.ShareGroupHeartbeat, mq.ErrCoordinatorLoadInProgress)
 		s.receive(mq.JobQueue("mail"), 1)
 	},
-	"a receiver is held up.*queue mail.*broker [12]": func(s *stallStage) {
+	"a receiver is stalled.*queue mail.*broker [12]": func(s *stallStage) {
 		s.cluster.Inject(kmsg.ShareFetch, mqtest.Fault{Drop: true, Times: mqtest.Always})
 		s.receive(mq.JobQueue("mail"), 1)
 	},
-	"a receiver is held up.*queue mail.*STORAGE": func(s *stallStage) {
+	"a receiver is stalled.*queue mail.*STORAGE": func(s *stallStage) {
 		s.cluster.Inject(kmsg.ShareFetch, mqtest.Fault{Topic: "mail", Err: mq.ErrKafkaStorageError, Times: mqtest.Always})
 		s.receive(mq.JobQueue("mail"), 1)
 	},

@@ -145,8 +145,8 @@ func upgradeJobs(t *testing.T, commit string) {
 	runsAlone.finish(newWorker)
 	mostCrashes := len(forNewWorker) - 1
 	forNewWorker[mostCrashes].requireWaiting(ctx, newWorker)
-	lastTry := forOldWorker[mostCrashes]
-	lastTry.kill(lastTry.begin(oldWorker)) // a fifth crash
+	retried := forOldWorker[mostCrashes]
+	retried.kill(retried.begin(oldWorker)) // the first crash since RetryAllNow has cleared the count
 	for i := range forNewWorker {
 		forOldWorker[i].finish(oldWorker)
 		forNewWorker[i].finish(newWorker)

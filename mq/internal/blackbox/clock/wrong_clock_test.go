@@ -276,7 +276,7 @@ func TestBackwardStepLengthensNoTimeToLive(t *testing.T) {
 		t.Elapse(2 * time.Second)
 		t.Clocks[1].Set(-time.Hour)
 		t.Elapse(8 * time.Second)
-		require.Equal(t, 1, t.Logs.Count("the broker gives up messages"))
+		require.Equal(t, 1, t.Logs.Count("the broker dead-letters or drops messages"))
 		t.Clocks[1].Set(0)
 		t.Elapse(5 * time.Second)
 		require.Equal(t, []string{"long/1"}, t.Receive(q, time.Second, nil))

@@ -31,6 +31,7 @@ var rows = []row{
 	{shortJobs, rollingDeploy, costs{wait: 300 * time.Millisecond}},
 	{shortJobs, fullStop, costs{wait: 30 * time.Second}},
 	{longJobs, rollingDeploy, costs{wait: time.Minute}},
+	{jobsBesideSlowFailures, oneProcess, costs{wait: 3 * time.Minute}},
 
 	{fiftyQueues, oneProcess, costs{syncs: 11}},
 

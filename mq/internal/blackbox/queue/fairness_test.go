@@ -3,6 +3,7 @@ package queue_test
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -80,6 +81,87 @@ func TestLongNewJobsHoldUpNoOtherNewJob(t *testing.T) {
 		s.live(time.Minute)
 		require.Equal(s, 100, s.countDone("quick"))
 	})
+}
+
+// Seven long jobs leave one handler, which the quick jobs share with retries of 30 s. That holds while the long jobs
+// start, run and end.
+func TestQuickJobWaitsForOneRetryBesideLongJobs(t *testing.T) {
+	withService(t, jobQueues(8, "jobs"), func(s *service) {
+		s.send("jobs", "fails", 40, 30*time.Second)
+		s.live(3 * time.Minute)
+		s.send("jobs", "long", 7, 4*time.Minute)
+		for len(s.startsOf("long6")) == 0 {
+			s.live(time.Second)
+		}
+		for range 12 {
+			s.requireNewJobRuns("jobs", 31*time.Second)
+		}
+		require.Equal(s, 7, s.countDone("long"))
+	})
+}
+
+// Both kinds wait all the time. Each retry takes a minute, unless the case says otherwise.
+func TestSlowRetriesLeaveNewJobsTheirShare(t *testing.T) {
+	const handlers, period = 4, 12 * time.Minute
+	for name, c := range map[string]struct {
+		cfg        mq.QueueConfig
+		assignment [][]int32
+		fail, work time.Duration
+		newShare   float64
+	}{
+		"Receive":            {mq.QueueConfig{Concurrency: handlers}, [][]int32{{1}}, time.Minute, 5 * time.Second, 0.5},
+		"two brokers":        {mq.QueueConfig{Concurrency: handlers}, [][]int32{{1}, {2}}, time.Minute, 5 * time.Second, 0.5},
+		"Messages":           {mq.QueueConfig{Credit: handlers}, [][]int32{{1}}, time.Minute, 5 * time.Second, 0.5},
+		"slow new jobs":      {mq.QueueConfig{Concurrency: handlers}, [][]int32{{1}}, 5 * time.Second, time.Minute, 0.5},
+		"beyond the maximum": {mq.QueueConfig{Concurrency: handlers}, [][]int32{{1}}, 3 * time.Minute, 5 * time.Second, 0.25},
+	} {
+		t.Run(name, func(t *testing.T) {
+			harness.InBubble(t, time.Hour, func(ctx context.Context, tt *testing.T) {
+				cluster := harness.StartCluster(ctx, tt, mq.ClusterConfig{Brokers: len(c.assignment), Servers: 1})
+				client, err := cluster.Connect(ctx)
+				require.NoError(tt, err)
+				defer client.Close()
+				t := &harness.QueueTest{T: tt, Ctx: ctx, Cluster: cluster, Client: client}
+				require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: "orders", Assignment: c.assignment}))
+				c.cfg.DeliveriesMax = -1
+				q := t.Queue(c.cfg)
+				for partition := range c.assignment {
+					sendTo(t, int32(partition), "fails", 20)
+				}
+				t.Receive(q, time.Second, func(context.Context, *mq.Message) error { return mq.RetryAfter(time.Second, nil) })
+				for partition := range c.assignment {
+					sendTo(t, int32(partition), "works", 1000)
+				}
+
+				var finished atomic.Int64
+				handleFor(t, q, period, func(ctx context.Context, m *mq.Message) error {
+					if string(m.Value) == "fails" {
+						return mq.RetryAfter(time.Millisecond, retry.Sleep(ctx, c.fail))
+					}
+					err := retry.Sleep(ctx, c.work)
+					finished.Add(int64(harness.Btoi(err == nil)))
+					return err
+				})
+				require.InDelta(t, c.newShare, float64(finished.Load())*c.work.Seconds()/(handlers*period.Seconds()), 0.09)
+			})
+		})
+	}
+}
+
+// handleFor runs a handler for some time: by Messages if the queue has a Credit, and otherwise by Receive.
+func handleFor(t *harness.QueueTest, q *mq.Queue, d time.Duration, handle func(context.Context, *mq.Message) error) {
+	if q.Config().Credit == 0 {
+		t.Receive(q, d, handle)
+		return
+	}
+	ctx, cancel := context.WithTimeout(t.Ctx, d)
+	defer cancel()
+	var handlers sync.WaitGroup
+	defer handlers.Wait()
+	for m, err := range q.Messages(ctx) {
+		require.NoError(t, err)
+		handlers.Go(func() { _ = m.Settle(ctx, handle(ctx, m)) }) // it fails once the time is up
+	}
 }
 
 func TestLongRetriesHoldUpNoOtherRetry(t *testing.T) {

@@ -94,6 +94,6 @@ func TestJobQueueRecoversFromAnOutage(t *testing.T) {
 		require.EqualValues(t, len(jobs)+1, finished.Load())
 		require.NoError(t, client.Shutdown(ctx))
 		require.NoError(t, <-result)
-		require.Zero(t, log.Count("given up"))
+		require.Zero(t, log.Count("dead-lettered or dropped"))
 	})
 }

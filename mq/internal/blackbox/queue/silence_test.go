@@ -183,7 +183,7 @@ func TestTransactionThatHoldsUpAQueueIsLogged(t *testing.T) {
 		}
 		require.Empty(t, log.Take())
 		transact(30 * time.Second)
-		require.Equal(t, 1, strings.Count(log.Take(), "an open transaction holds up a queue"))
+		require.Equal(t, 1, strings.Count(log.Take(), "an open transaction blocks a queue"))
 	})
 }
 

@@ -5,9 +5,11 @@ import (
 	"context"
 	"errors"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -75,6 +77,108 @@ func TestQueueShutdown(t *testing.T) {
 		require.NoError(t, q.Shutdown(t.Ctx))
 		require.Equal(t, strings.Fields("1/1 next/1"), t.Receive(t.Queue(mq.QueueConfig{}), time.Second, nil))
 	})
+}
+
+// A worker's context has ended, and its handler finishes a job all the same, while another worker is idle.
+func TestStoppingWorkerKeepsItsJob(t *testing.T) {
+	const takes = 10 * time.Second
+	stopLeader := func(t *harness.QueueTest) { require.NoError(t, t.Cluster.Stop(t.Ctx, t.Cluster.Leader("orders", 0))) }
+	killLeader := func(t *harness.QueueTest) { require.NoError(t, t.Cluster.Kill(t.Cluster.Leader("orders", 0))) }
+	for name, c := range map[string]struct {
+		fault             func(*harness.QueueTest)
+		faultAt           time.Duration
+		iterate, shutdown bool
+	}{
+		"the leader stops":          {fault: stopLeader},
+		"the leader is killed":      {fault: killLeader},
+		"at the end of the job":     {fault: killLeader, faultAt: takes - time.Second - 10*time.Millisecond},
+		"in Messages":               {fault: stopLeader, iterate: true},
+		"Shutdown follows":          {fault: stopLeader, shutdown: true},
+		"Shutdown follows Messages": {fault: stopLeader, iterate: true, shutdown: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			harness.WithQueues(t, 3, func(t *harness.QueueTest) {
+				cfg := mq.QueueConfig{LockDuration: 30 * time.Second}
+				q := t.Queue(cfg)
+				require.NoError(t, q.Send(t.Ctx, harness.Numbered(1)...))
+				ctx, cancel := context.WithCancel(t.Ctx)
+				var finished time.Time
+				handle := func(ctx context.Context, _ *mq.Message) error {
+					cancel()
+					t.Pass(takes)
+					assert.Error(t, ctx.Err())
+					finished = time.Now()
+					return nil
+				}
+				var worker sync.WaitGroup
+				worker.Go(func() {
+					assert.NoError(t, runWorker(t, ctx, q, c.iterate, handle))
+					assert.Less(t, time.Since(finished), 2*time.Second)
+				})
+
+				<-ctx.Done()
+				if c.shutdown {
+					worker.Go(func() { assert.NoError(t, q.Shutdown(t.Ctx)) })
+				}
+				worker.Go(func() {
+					t.Pass(time.Second + c.faultAt)
+					c.fault(t)
+				})
+				require.Empty(t, t.Receive(t.Queue(cfg), time.Minute, nil), "another worker has run the job")
+				worker.Wait()
+			})
+		})
+	}
+}
+
+// runWorker is Receive, or the same with Messages.
+func runWorker(t *harness.QueueTest, ctx context.Context, q *mq.Queue, iterate bool, handle func(context.Context, *mq.Message) error) error {
+	if !iterate {
+		return q.Receive(ctx, handle)
+	}
+	for m, err := range q.Messages(ctx) {
+		if err != nil {
+			return err
+		}
+		if err := m.Settle(t.Ctx, handle(m.Context(), m)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func TestStoppingWorkerReturnsPromptly(t *testing.T) {
+	for name, c := range map[string]struct {
+		cutOff, closed bool
+		within         time.Duration
+	}{
+		"the broker responds": {within: time.Millisecond},
+		"the broker is gone":  {cutOff: true, within: 2 * time.Second},
+		"the queue closes":    {cutOff: true, closed: true, within: 2 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withWorker(t, nil, func(s *service) {
+				q := s.Queue(mq.QueueConfig{})
+				require.NoError(s, q.Send(s.Ctx, &mq.Message{}))
+				ctx, cancel := context.WithCancel(s.Ctx)
+				var finished time.Time
+				require.NoError(s, q.Receive(ctx, func(context.Context, *mq.Message) error {
+					cancel()
+					if c.cutOff {
+						s.network.Partition(workerHost, "mq-1")
+						s.breakConnections()
+					}
+					if c.closed {
+						assert.NoError(s, q.Close())
+					}
+					s.Pass(time.Second)
+					finished = time.Now()
+					return nil
+				}))
+				require.LessOrEqual(s, time.Since(finished), c.within)
+			})
+		})
+	}
 }
 
 func TestQueueShutdownWaitsForSettle(t *testing.T) {

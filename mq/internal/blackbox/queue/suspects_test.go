@@ -27,13 +27,14 @@ func (s *service) find(queue, id string) *mq.ListedMessage {
 	return found[0]
 }
 
-// crashAfterRetry ends the waits of a queue's suspects, lets them start, and crashes.
-func (s *service) crashAfterRetry(queue string) {
-	s.live(afterRestart)
-	_, err := s.queues[queue].RetryAllNow(s.Ctx)
-	require.NoError(s, err)
-	s.live(time.Second)
-	s.crash()
+// crashDuring crashes n times, each time when a job has started once more.
+func (s *service) crashDuring(id string, n int) {
+	for crashes := range n {
+		for len(s.startsOf(id)) <= crashes {
+			s.live(time.Second)
+		}
+		s.crash()
+	}
 }
 
 func TestNewJobsRunBesideLongSuspects(t *testing.T) {
@@ -57,9 +58,7 @@ func TestNewJobsRunBesideLongSuspects(t *testing.T) {
 func TestRegularCrashesStopNoOtherQueueAndCostNoJob(t *testing.T) {
 	withService(t, jobQueues(8, "exports", "mail"), func(s *service) {
 		s.send("exports", "long", 1, 20*time.Minute)
-		for range 5 {
-			s.crashAfterRetry("exports")
-		}
+		s.crashDuring("long0", 5)
 		for range 2 {
 			s.live(afterRestart)
 			for range 3 {
@@ -125,7 +124,7 @@ func TestOnlyTheJobsThatKeepEndingTheirProcessAreGivenUp(t *testing.T) {
 		require.Len(s, starts, 7)
 		require.Greater(s, starts[6].Sub(starts[5]), 30*time.Minute)
 		named := func(line string) bool {
-			return strings.Contains(line, "last tries") && strings.Contains(line, "id=poison0")
+			return strings.Contains(line, "final attempt") && strings.Contains(line, "id=poison0")
 		}
 		require.True(s, slices.ContainsFunc(s.log.Take(), named))
 	})
@@ -152,6 +151,31 @@ func TestClientRunsOneLastTryAtATime(t *testing.T) {
 		for i := range 3 {
 			require.InDelta(s, takes.Seconds()+0.5, lastStarts[i+1].Sub(lastStarts[i]).Seconds(), 0.5)
 		}
+	})
+}
+
+// In a bare queue two crashes leave each job a final attempt, and a client runs those one at a time.
+func TestRetryNowEndsTheSingleFileOfSuspects(t *testing.T) {
+	withService(t, []mq.QueueConfig{{Name: "exports", Concurrency: 8}}, func(s *service) {
+		s.send("exports", "long", 4, time.Hour)
+		s.crashDuring("long3", 2)
+		s.live(3 * afterRestart)
+		require.EqualValues(s, 1, s.InfoOf(s.queues["exports"]).Locked)
+		waiting := s.find("exports", "long3")
+		require.Equal(s, mq.StateRetrying, waiting.State)
+		require.Contains(s, waiting.Reason, "during 2 crashes, and waits for its turn")
+
+		s.Changed(1)(s.queues["exports"].RetryNow(s.Ctx, waiting.Ref))
+		s.live(time.Second)
+		require.Equal(s, mq.StateRunning, s.find("exports", "long3").State)
+		s.Changed(2)(s.queues["exports"].RetryAllNow(s.Ctx))
+		s.live(time.Second)
+		require.EqualValues(s, 4, s.InfoOf(s.queues["exports"]).Locked)
+
+		// The next crash is the first of the three retried jobs. The fourth job has its final attempt beside them.
+		s.crash()
+		s.live(3 * afterRestart)
+		require.EqualValues(s, 4, s.InfoOf(s.queues["exports"]).Locked)
 	})
 }
 
@@ -192,9 +216,7 @@ func TestQueueIsNotEmptyWhileADeadWorkersJobIsReserved(t *testing.T) {
 func TestWaitBecauseOfCrashesIsTold(t *testing.T) {
 	withService(t, jobQueues(8, "exports"), func(s *service) {
 		s.send("exports", "long", 1, time.Hour)
-		for range 4 {
-			s.crashAfterRetry("exports")
-		}
+		s.crashDuring("long0", 4)
 		s.log.Take()
 		s.live(afterRestart)
 

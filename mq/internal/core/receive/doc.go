@@ -21,7 +21,7 @@
 //	the body of a loop has ended       Lease.EndBody; EndEmptyCheck when the loop gets its next message
 //	the program gives credit           Grant
 //	TickPeriod has passed              Tick, and then NextRequest for each session, unless the receiver is Idle
-//	the receiver is to stop            Drain or Cancel, and at last Close
+//	the receiver is to stop            Drain, and at last Close
 //
 // Times and durations are in microseconds. A time counts from the start of the client, on a clock that leaves out
 // pauses of the process.

@@ -80,12 +80,12 @@ func (s *Session) balanceAfterFetch(req *Request, gotRetries, gotNew bool) {
 
 	// A kind without messages must not save up time, with which it could later hold up the other kind.
 	if s.member.allLack(req.Prefers) {
-		s.member.balance.Lacking(req.Prefers)
+		s.member.balance.Lacking(req.Prefers, s.r.now)
 	}
 	if gotRetries || gotNew {
 		// The time that idle handlers have spent on this fetch is charged to the kind that it has brought.
 		took := min(s.r.now-req.sentAt, TickPeriod) // beyond that, the fetch has waited for messages
-		s.member.balance.Waited(gotRetries, int64(s.r.idleHandlers)*took)
+		s.member.balance.Add(gotRetries, int64(s.r.idleHandlers)*took)
 	}
 }
 

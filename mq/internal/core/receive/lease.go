@@ -55,7 +55,6 @@ type Lease struct {
 	acceptDelay   int32    // as the broker has granted it with the message; see batching.go
 	fetchedAtTick int      // fetched: Receiver.tickCount at its arrival
 	handedOutAt   int64    // from running on
-	chargedUntil  int64    // running or yielded: until when it counts in the member's balance; 0 afterwards
 	backoff       *backoff // backingOff
 }
 
@@ -92,8 +91,7 @@ func (l *Lease) handOut() {
 	r := l.member.r
 	l.enter(running)
 	l.handedOutAt = r.now
-	l.chargedUntil = r.now + share.ChargeMax
-	l.member.balance.Running(l.Retry, 1)
+	l.member.balance.Running(r.handedOut)
 	r.handedOutTotal++
 }
 
@@ -156,7 +154,7 @@ func (l *Lease) enter(state leaseState) {
 	l.count(1)
 
 	if wasHandedOut && !l.HandedOut() {
-		l.endCharge()
+		l.member.balance.Charge(l.Retry, l.handedOutAt, r.now)
 		if wasAtLimit {
 			r.emit(Event{Kind: EventWakeHandler})
 		}
@@ -182,14 +180,6 @@ func (l *Lease) count(n int) {
 		l.member.r.handedOut += n
 	case backingOff:
 		l.session.backingOff += n
-	}
-}
-
-// endCharge takes a handed-out message out of the member's balance, if it is still in there.
-func (l *Lease) endCharge() {
-	if l.chargedUntil != 0 {
-		l.chargedUntil = 0
-		l.member.balance.Running(l.Retry, -1)
 	}
 }
 

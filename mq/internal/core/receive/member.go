@@ -45,14 +45,13 @@ const NoLeader = -1
 func (r *Receiver) AddMember(now int64) {
 	r.advance(now)
 	m := &member{r: r, priority: len(r.members), started: r.now, orphans: map[Key]*orphan{}}
-	m.balance.Now = func() int64 { return r.now }
 	r.members = append(r.members, m)
 }
 
 // Route gives each partition of a priority to the session with its leader.
 func (r *Receiver) Route(now int64, priority int, topic Topic) {
 	r.advance(now)
-	if r.stage >= cancelled {
+	if r.stage == closing {
 		return
 	}
 	m := r.members[priority]

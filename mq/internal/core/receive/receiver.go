@@ -40,8 +40,7 @@ type stage uint8
 
 const (
 	receiving stage = iota
-	draining        // no message is fetched or handed out
-	cancelled       // no session is opened, and no lock reclaimed
+	draining        // no message is fetched or handed out, but locks are still renewed and reclaimed
 	closing         // no more verdicts come, so the sessions release their locks and close
 )
 
@@ -261,7 +260,7 @@ func (r *Receiver) enter(next stage) {
 	r.stage = next
 	r.wakeSessions()
 	r.wakeHandlers()
-	if next < cancelled {
+	if next < closing {
 		return
 	}
 	for _, m := range r.members {
@@ -273,9 +272,6 @@ func (r *Receiver) enter(next stage) {
 
 // Drain stops fetching and handing out messages. Those that are handed out keep their locks.
 func (r *Receiver) Drain() { r.enter(draining) }
-
-// Cancel is Drain for a receiver that opens no more connections.
-func (r *Receiver) Cancel() { r.enter(cancelled) }
 
 // Ending says what has become of the handed-out messages of a receiver that closes.
 type Ending struct {
@@ -291,7 +287,7 @@ func (r *Receiver) Close(ending Ending) {
 	r.enter(closing)
 }
 
-// Drained reports whether a draining receiver may be cancelled: the program has settled its messages, and no verdict
+// Drained reports whether a draining receiver may be closed: the program has settled its messages, and no verdict
 // needs a new connection or has a caller that waits for it.
 func (r *Receiver) Drained() bool {
 	if r.stage != draining || r.handedOut > 0 || r.AwaitsConfirmation() {

@@ -114,11 +114,11 @@ func (s *Session) orphanVerdict(v Verdict, cause error) {
 }
 
 // addOrphan gives the member an orphan. It returns false instead if the lock cannot be reclaimed, the receiver is
-// cancelled, or the member holds the same message again.
+// closing, or the member holds the same message again.
 func (s *Session) addOrphan(key Key, o *orphan) bool {
 	m := s.member
 	holds := func(other *Session) bool { return other.leases[key] != nil }
-	if !o.lock.Reclaimable() || s.r.stage >= cancelled || m.orphans[key] != nil || slices.ContainsFunc(m.sessions, holds) {
+	if !o.lock.Reclaimable() || s.r.stage == closing || m.orphans[key] != nil || slices.ContainsFunc(m.sessions, holds) {
 		return false
 	}
 

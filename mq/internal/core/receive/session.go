@@ -118,11 +118,6 @@ func (s *Session) idle() bool {
 
 func (s *Session) tick() {
 	s.followLeaders()
-	for _, l := range s.leases {
-		if s.r.now >= l.chargedUntil {
-			l.endCharge()
-		}
-	}
 	for _, l := range s.sortedLeases(func(l *Lease) bool { return l.due() != nothingDue }) {
 		l.tick()
 	}

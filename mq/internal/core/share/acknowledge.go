@@ -188,8 +188,6 @@ func (p *Partition) release(now int64, e *entry, a *Ack) {
 		due = now + a.Wait + 1 // now is rounded down
 	} else if a.Surplus && e.retry {
 		due = dueInThisRound
-	} else if a.Surplus && e.waitEnded {
-		due = dueAtOnce
 	}
 	if !a.Surplus {
 		e.requeued = due == noDue

@@ -335,7 +335,6 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers qu
 	e.since = now
 	e.mode = f.Mode
 	e.jobRule = p.suspects.jobQueue
-	e.waitEnded = e.due == dueAtOnce
 	e.waitReported = false
 	p.provisional = Provisional{} // from now on, new settings do not apply to records that were read ahead
 	f.Change = max(f.Change, p.extendLock(now, e))

@@ -15,7 +15,8 @@ import (
 //   - The entry is reserved: its member has lost the lock with a leader or a connection, and may reclaim it.
 //   - The group saves its locks (DurableLocks), and a member may still hold one from the previous leader.
 //
-// A suspect that waits because of crashes is in the phase free, but is listed as retrying. Its wait may be cut short.
+// A suspect that waits because of crashes is in the phase free, but is listed as retrying. Its wait may be cut short,
+// which also clears its count of crashes.
 
 // deliveryStats is what a Partition remembers of past deliveries, for administrators.
 type deliveryStats struct {
@@ -64,22 +65,22 @@ func (p *Partition) Running(from int64, n int) (list []Attempt) {
 }
 
 // Retrying returns the first n records from an offset on that wait for their next delivery.
-func (p *Partition) Retrying(from int64, n int) (list []Attempt) {
+func (p *Partition) Retrying(now, from int64, n int) (list []Attempt) {
 	for i := p.entryIndex(from); i < len(p.entries) && len(list) < n; i++ {
 		e := &p.entries[i]
 		backsOff := e.phase == waiting && !e.reserved() && !e.cancelled
 		if backsOff || p.waitsForCrashes(e) {
-			list = append(list, p.nextAttempt(e))
+			list = append(list, p.nextAttempt(now, e))
 		}
 	}
 	return list
 }
 
 // nextAttempt describes the delivery that an entry waits for.
-func (p *Partition) nextAttempt(e *entry) Attempt {
+func (p *Partition) nextAttempt(now int64, e *entry) Attempt {
 	a := Attempt{e.offset, p.waitEnd(e), int(e.deliveries), p.stats.lastError(e.offset)}
 	if p.waitsForCrashes(e) {
-		a.LastError = p.crashWaitReason(e)
+		a.LastError = p.crashWaitReason(now, e)
 	}
 	return a
 }
@@ -92,24 +93,26 @@ func (p *Partition) waitEnd(e *entry) int64 {
 	return p.dueOf(e)
 }
 
-// RetryNow ends the wait of the chosen records. It returns how many there were, and the number of the change (the
-// write to the Store) for which the caller must wait before it reports success.
+// RetryNow ends the wait of the chosen records, and clears their counts of crashes. It returns how many there were, and
+// the number of the change (the write to the Store) for which the caller must wait before it reports success.
 func (p *Partition) RetryNow(now int64, chosen func(offset int64) bool) (retried, change int64) {
 	for i := range p.entries {
 		e := &p.entries[i]
 		if p.waitsForCrashes(e) && chosen(e.offset) {
-			e.due = dueAtOnce
-			p.alsoToSave = append(p.alsoToSave, e.offset)
+			e.crashes = 0
+			p.setFate(e, Open, noDue) // as after a release, the record is free again once that is saved
 			retried++
 		}
 		backsOff := e.phase == waiting && !e.reserved()
 		if backsOff && !p.mayHaveDurableLock(now, e) && chosen(e.offset) {
+			e.crashes = 0
 			e.due = now
 			p.alsoToSave = append(p.alsoToSave, e.offset)
 			p.enterPhase(now, e)
 			retried++
 		}
 	}
+	p.pruneFree()
 	slices.Sort(p.freeOffsets)
 	return retried, p.ForceChange()
 }

@@ -13,5 +13,5 @@ func TestRetryNowSparesTheDurableLockOfAnEarlierLeader(t *testing.T) {
 
 	retried, _ := p.RetryNow(0, func(int64) bool { return true })
 	require.EqualValues(t, 1, retried)
-	require.Equal(t, []Attempt{{At: 900, Deliveries: 1}}, p.Retrying(0, 10))
+	require.Equal(t, []Attempt{{At: 900, Deliveries: 1}}, p.Retrying(0, 0, 10))
 }

@@ -5,64 +5,56 @@ package share
 // Taking turns is not fair enough: it would let one quick job through for each retry that fails slowly. So a receiver
 // measures its handlers' time, over all partitions and brokers, and prefers the kind of message that has had less.
 //
-// Time that a kind has had long ago, or that a few long jobs keep taking, must not hold up the rest of that kind. So
-// only the first ChargeMax of a delivery counts, and neither kind is ever further ahead than that.
+// A few long jobs must not delay the other jobs of their kind. Two rules prevent that:
+//
+//   - A delivery is charged ChargeMax at most.
+//   - A delivery is charged when it ends, so the handler that it frees can pay the debt. If seven of eight handlers
+//     were charged while they run long jobs, the last handler would need six minutes to pay for them.
+//
+// A kind is never further ahead than ChargeMax for each handler. A tighter bound would forget most of the time that the
+// handlers spend when all of them fail slowly together.
 
-// ChargeMax is for how long a delivery counts as running. The caller then takes it out of the Balance.
-const ChargeMax = 10_000_000
+// ChargeMax is the most time that one delivery is charged, in microseconds.
+const ChargeMax = 60_000_000
 
 // Balance divides the time of a receiver's handlers equally between retries and new messages. Times are in
-// microseconds. It reads the clock only from the first retry until retries have run out.
+// microseconds. The zero value is ready for use, and measures nothing until the first retry.
 type Balance struct {
-	// Now returns the time.
-	Now func() int64
-
-	runningRetries, runningNew int
-	measuring                  bool
-	at                         int64 // lead is as of this time
-	lead                       int64 // how much more time retries have had than new messages
+	handlers  int   // the most deliveries that have run at a time
+	lead      int64 // how much more time retries have had than new messages
+	measuring bool  // retries have come, and have not run out since
+	// newLackedAt is when new messages last ran out while it was their turn. They lost their credit then, so those that
+	// were running are not charged later.
+	newLackedAt int64
 }
 
-// Running adds n to the running handlers of one kind.
-func (b *Balance) Running(retry bool, n int) {
-	b.advance(retry)
-	if retry {
-		b.runningRetries += n
-	} else {
-		b.runningNew += n
+// Running records how many deliveries run at once.
+func (b *Balance) Running(deliveries int) { b.handlers = max(b.handlers, deliveries) }
+
+// Charge adds the time of a delivery that has ended.
+func (b *Balance) Charge(retry bool, began, now int64) {
+	if retry || began >= b.newLackedAt {
+		b.Add(retry, min(now-began, ChargeMax))
 	}
 }
 
-// Waited adds time for which handlers have waited for a fetch of one kind. Retries that fail at once cost only that.
-func (b *Balance) Waited(retry bool, micros int64) {
-	b.advance(retry)
-	if retry {
-		b.addLead(micros)
-	} else if b.measuring {
-		b.addLead(-micros)
-	}
-}
-
-func (b *Balance) addLead(micros int64) {
-	b.lead = min(max(b.lead+micros, -ChargeMax), ChargeMax)
-}
-
-// advance brings lead up to date. With begin it starts to measure, if it has not yet.
-func (b *Balance) advance(begin bool) {
-	if !b.measuring && !begin {
+// Add adds time that one kind has had. The caller uses it for the time that idle handlers have waited for a fetch,
+// which is the only cost of retries that fail at once.
+func (b *Balance) Add(retry bool, micros int64) {
+	b.measuring = b.measuring || retry
+	if !b.measuring {
 		return
 	}
-	now := b.Now()
-	if b.measuring {
-		b.addLead(int64(b.runningRetries-b.runningNew) * (now - b.at))
+
+	if !retry {
+		micros = -micros
 	}
-	b.at = now
-	b.measuring = true
+	leadMax := int64(max(b.handlers, 1)) * ChargeMax
+	b.lead = min(max(b.lead+micros, -leadMax), leadMax)
 }
 
 // Preference returns which kind the next fetch should prefer. It is never NewOnly.
 func (b *Balance) Preference() Preference {
-	b.advance(false)
 	switch {
 	case b.lead > 0:
 		return NewFirst
@@ -73,10 +65,15 @@ func (b *Balance) Preference() Preference {
 }
 
 // Lacking records that no broker had a message of the kind that a fetch preferred. It resets the balance: otherwise a
-// kind without messages would build up credit, and later hold up the other kind.
-func (b *Balance) Lacking(preferred Preference) {
-	if b.Preference() == preferred {
-		b.lead = 0
-		b.measuring = b.runningRetries > 0
+// kind without messages would build up credit, and later delay the other kind.
+func (b *Balance) Lacking(preferred Preference, now int64) {
+	if b.Preference() != preferred {
+		return
+	}
+	b.lead = 0
+	if preferred == NewFirst {
+		b.newLackedAt = now
+	} else {
+		b.measuring = false
 	}
 }

@@ -89,7 +89,6 @@ type entry struct {
 	mode             Mode // locked: that of its fetch
 	crashes          Crashes
 	jobRule          bool // locked: its member has a job queue
-	waitEnded        bool // locked: an administrator had ended its wait as a suspect
 	waitReported     bool // a fetch has reported that it waits because of crashes; not saved
 	cancelled        bool // the record is not to be delivered again
 	retry            bool // locked: it was retryable
@@ -345,7 +344,7 @@ func (p *Partition) setFate(e *entry, fate Fate, due int64) {
 		fate = Done
 	}
 	// dueInThisRound is a time long past, for a retry that a member has given back unhandled.
-	if fate == Open && (due == noDue || due == dueInThisRound || due == dueAtOnce) { // the record needs no wait once it is saved
+	if fate == Open && (due == noDue || due == dueInThisRound) { // the record needs no wait once it is saved
 		p.requeueChange = p.sentChange + 1
 	}
 	if e.phase == free {

@@ -71,7 +71,7 @@ func (p *Partition) StatusOf(now int64, t Target) (Status, Attempt) {
 		a.At = e.since
 		a.Deliveries++ // the entry counts only the deliveries that have ended
 	} else if status == StatusRetrying {
-		a = p.nextAttempt(e)
+		a = p.nextAttempt(now, e)
 	}
 	return status, a
 }

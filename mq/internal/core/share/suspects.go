@@ -25,6 +25,8 @@ import (
 // with the one that keeps ending their process. A fetch in the mode StopAtSuspect reports a last try, and one in the
 // mode Alone takes it.
 //
+// RetryNow clears the count of a waiting suspect, since an administrator has vouched for the record.
+//
 // suspect_window.go explains how a new leader learns which records were in flight.
 
 // crashWaits has a job queue's wait for each count of crashes. The last one also serves higher counts.
@@ -97,9 +99,6 @@ type Worker struct {
 // ReasonCrashed is the LetterReason of a suspect that has crashed too often, or has used up its deliveries.
 const ReasonCrashed = "the receiver kept ending or losing its lock while the message ran"
 
-// dueAtOnce is a special entry.due, for a suspect whose wait an administrator has ended. As a time it is long past.
-const dueAtOnce = 2
-
 // suspectRule is what a Partition has learned from the last fetch that counts crashes.
 type suspectRule struct {
 	jobQueue      bool
@@ -162,7 +161,7 @@ func (p *Partition) crashedTooOften(e *entry) bool {
 
 // waitsForCrashes reports whether a suspect is free, but goes only to a member for which its wait is over.
 func (p *Partition) waitsForCrashes(e *entry) bool {
-	return e.phase == free && e.crashes.Count() >= CrashesToWait && e.due != dueAtOnce && !p.crashedTooOften(e)
+	return e.phase == free && e.crashes.Count() >= CrashesToWait && !p.crashedTooOften(e)
 }
 
 // crashWait returns a suspect's wait. It is up to a quarter longer than the table says, depending on the offset. So the
@@ -191,13 +190,17 @@ func (p *Partition) crashWaitEnd(e *entry) int64 {
 }
 
 // crashWaitReason tells users what a suspect waits for.
-func (p *Partition) crashWaitReason(e *entry) string {
-	reason := fmt.Sprintf("it was in flight during %d crashes, and waits until a receiver has run for %d s since the last",
-		e.crashes.Count(), p.crashWait(e)/second)
-	if p.isLastTry(e) {
-		reason += "; a client runs one such message at a time"
+func (p *Partition) crashWaitReason(now int64, e *entry) string {
+	const turn = "waits for its turn, because a client runs one final attempt at a time"
+	crashes := fmt.Sprintf("it was in flight during %d crashes", e.crashes.Count())
+	wait := fmt.Sprintf("waits until a receiver has run for %d s since the last crash", p.crashWait(e)/second)
+	switch {
+	case !p.isLastTry(e):
+		return crashes + ", and " + wait
+	case p.crashWaitEnd(e) > now:
+		return crashes + ", and " + wait + "; then it " + turn
 	}
-	return reason
+	return crashes + ", and " + turn
 }
 
 // skipsForCrashes reports whether a fetch leaves a free entry to a later fetch, because of the entry's crashes or the
@@ -229,7 +232,7 @@ func (p *Partition) reportWait(f *Fetch, e *entry) {
 	}
 	e.waitReported = true
 	if f.Held.Records == 0 {
-		f.Held = Held{First: e.offset, Reason: p.crashWaitReason(e)}
+		f.Held = Held{First: e.offset, Reason: p.crashWaitReason(f.Now, e)}
 	}
 	f.Held.Records++
 }

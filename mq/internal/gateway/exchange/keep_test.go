@@ -257,12 +257,12 @@ func TestExpiryIsNoWarning(t *testing.T) {
 		g.Close()
 		s.pass(15 * time.Second)
 		s.cluster.WaitQueueEmpty(cfg.Name)
-		require.NotRegexp(s, "gives? up|given up", out.Take())
+		require.NotRegexp(s, "dead-letter(s|ed) or drop", out.Take())
 
 		q, err := s.kafka.NewQueue(cfg)
 		require.NoError(s, err)
 		require.NoError(s, q.Send(s.ctx, &mq.Message{TTL: time.Second}))
-		s.eventually("the broker reports the message of an mq.Queue", func() bool { return strings.Contains(out.String(), "gives up") })
+		s.eventually("the broker reports the message of an mq.Queue", func() bool { return strings.Contains(out.String(), "dead-letters or drops") })
 	})
 }
 

@@ -40,7 +40,7 @@ func (f *failingTargets) logIfPersistent(log *slog.Logger, target delay.Target, 
 	lasted, report := streak.Failed(time.Now())
 	f.streaks[target] = streak
 	if report {
-		log.Warn("delayed messages cannot be appended, and are tried again", "topic", target.Topic, "partition", target.Partition,
+		log.Warn("delayed messages cannot be appended, and will be retried", "topic", target.Topic, "partition", target.Partition,
 			"for", lasted, "err", err, "cure", "start the partition's brokers that are down, and check the topic's limits")
 	}
 }

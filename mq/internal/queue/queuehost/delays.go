@@ -84,7 +84,7 @@ func (s *Service) runMovers(log backend.Partition, appender coordinator.Log, epo
 		if ended := s.forgetIfEnded(leadership{log, epoch}); ended {
 			return
 		}
-		s.cfg.Logger.Warn("delayed messages are held up", "err", err, "cure", cureUnavailable(delay.Topic))
+		s.cfg.Logger.Warn("delayed messages are stalled", "err", err, "cure", cureUnavailable(delay.Topic))
 	}
 }
 

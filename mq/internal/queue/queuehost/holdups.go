@@ -34,7 +34,7 @@ func (w *watch) noteEndOfScan() {
 	}
 
 	if lasted := now.Sub(w.heldSince); lasted >= transactionWait && w.heldWarnings.Due() {
-		w.s.cfg.Logger.Warn("an open transaction holds up a queue", "queue", w.group, "topic", w.topic.Name, "partition", w.Index,
+		w.s.cfg.Logger.Warn("an open transaction blocks a queue", "queue", w.group, "topic", w.topic.Name, "partition", w.Index,
 			"offset", stable, "for", lasted.Round(time.Second), "cure", "end the transaction; otherwise the brokers abort it after its timeout")
 	}
 }

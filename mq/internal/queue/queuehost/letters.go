@@ -94,7 +94,7 @@ func (p *partition) pauseAfterLetterFailure(set *share.Settings, err error) bool
 	p.letterFailures++
 	wait := writeBackoff.Delay(p.letterFailures + 1)
 	if wait > time.Second {
-		p.s.cfg.Logger.Warn("dead letters cannot be written, and are tried again", "group", p.group, "topic", set.DeadLetters, "err", err,
+		p.s.cfg.Logger.Warn("dead letters cannot be written, and will be retried", "group", p.group, "topic", set.DeadLetters, "err", err,
 			"cure", "correct the setting or right that the error names, or "+cureUnavailable(set.DeadLetters))
 	}
 	return retry.Sleep(p.s.ctx, wait) == nil

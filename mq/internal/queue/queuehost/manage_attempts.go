@@ -38,12 +38,14 @@ func (t *task) listAttempts(ctx context.Context, op queueadmin.Op, responseBytes
 		return
 	}
 
-	list := (*share.Partition).Retrying
-	if op == queueadmin.ListRunning {
-		list = (*share.Partition).Running
-	}
 	var attempts []share.Attempt
-	known := t.readState(ctx, func(core *share.Partition, _ int64) { attempts = list(core, t.part.Cursor, attemptsMax) })
+	known := t.readState(ctx, func(core *share.Partition, now int64) {
+		if op == queueadmin.ListRunning {
+			attempts = core.Running(t.part.Cursor, attemptsMax)
+		} else {
+			attempts = core.Retrying(now, t.part.Cursor, attemptsMax)
+		}
+	})
 	if known {
 		readable := t.readAttempts(attempts, responseBytes)
 		t.part.Unfinished = !readable
@@ -97,7 +99,7 @@ func (t *task) retryNow(ctx context.Context, rights backend.Rights) {
 	}
 
 	waits := false
-	if !t.readState(ctx, func(core *share.Partition, _ int64) { waits = len(core.Retrying(0, 1)) > 0 }) {
+	if !t.readState(ctx, func(core *share.Partition, now int64) { waits = len(core.Retrying(now, 0, 1)) > 0 }) {
 		return
 	}
 	if !waits {

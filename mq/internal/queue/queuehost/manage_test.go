@@ -135,7 +135,7 @@ func TestOpenTransactionHoldsUpTheQueueVisibly(t *testing.T) {
 		require.Equal(t, share.StatusBlocked, t.manage(queueadmin.Find, queueadmin.Queue{ID: "b"}).Messages[0].Status)
 		require.Contains(t, fmt.Sprint(t.manage(queueadmin.Cancel, chosenOffsets(1)).Refusal), "open transaction")
 		elapse(time.Minute)
-		require.Contains(t, t.logged(), "an open transaction holds up a queue")
+		require.Contains(t, t.logged(), "an open transaction blocks a queue")
 		require.Equal(t, "a", t.member("q", "m").fetch(9))
 	})
 }

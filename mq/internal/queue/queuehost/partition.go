@@ -321,9 +321,9 @@ func (p *partition) endFetchAndUnlock(w *backend.Waiter) (sure bool) {
 // logHeld logs the suspects that a fetch has found waiting.
 func (p *partition) logHeld(held share.Held) {
 	if held.Records > 0 {
-		p.s.cfg.Logger.Warn("messages wait because of crashes, and the others go on", "queue", p.group, "topic", p.topicName(),
+		p.s.cfg.Logger.Warn("messages wait because of crashes, while other messages are still delivered", "queue", p.group, "topic", p.topicName(),
 			"partition", p.Index, "messages", held.Records, "first offset", held.First, "reason", held.Reason,
-			"cure", "keep the process running; Queue.Retrying lists them, and Queue.RetryNow ends a wait")
+			"cure", "keep the process running; Queue.Retrying lists the messages, and Queue.RetryNow ends their wait and clears their crash count")
 	}
 }
 

@@ -260,7 +260,7 @@ func (p *partition) storeResponded(resp share.Response) {
 	p.unlock()        // p.mu.Unlock, which also wakes serve if it has work
 	p.notifySweeper() // the sweeper deletes the records that all groups have finished
 	for _, g := range givenUp {
-		p.s.cfg.Logger.Warn("the broker gives up messages", "queue", p.group, "topic", p.topicName(), "partition", p.Index,
+		p.s.cfg.Logger.Warn("the broker dead-letters or drops messages", "queue", p.group, "topic", p.topicName(), "partition", p.Index,
 			"messages", g.Records, "first offset", g.First, "reason", g.Reason)
 	}
 }
@@ -271,7 +271,7 @@ func (p *partition) storeFailed(failures *retry.Lasting, code kerr.Code) {
 		p.s.Refused(p.group, queueadmin.LimitGroups)
 	}
 	if lasted, report := failures.Failed(time.Now()); report {
-		p.s.cfg.Logger.Warn("a queue is held up, because its progress cannot be read or saved",
+		p.s.cfg.Logger.Warn("a queue is stalled, because its progress cannot be read or saved",
 			"group", p.group, "topic", p.topicName(), "partition", p.Index, "for", lasted, "err", code.String(), "cure", cureUnavailable(topicname.ShareState))
 	}
 }

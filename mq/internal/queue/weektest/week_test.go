@@ -44,7 +44,7 @@ type week struct {
 // connections break. The healthy jobs go on (R27).
 func TestBadWeek(t *testing.T) {
 	if testing.Short() {
-		t.Skip("it runs three nodes for half an hour of virtual time")
+		t.Skip("it runs three nodes for over an hour of virtual time")
 	}
 	for _, seed := range sim.Seeds(t, "1", "1") {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
@@ -254,7 +254,7 @@ func (w *week) moveLeaders() {
 // sendCrashingJob kills and restarts each process that runs the job, until the job is a dead letter.
 func (w *week) sendCrashingJob() {
 	w.send(w.processes[0].client, "mail", w.ledger.newJobs(crashing, 1))
-	for deadline := time.Now().Add(15 * time.Minute); ; {
+	for deadline := time.Now().Add(time.Hour); ; {
 		select {
 		case p := <-w.ledger.crashed:
 			w.kill(p.index)
@@ -263,26 +263,10 @@ func (w *week) sendCrashingJob() {
 			if w.deadLetters() > 0 {
 				return
 			}
-			w.endLongWait(w.ledger.ofKind(crashing)[0].id)
 		}
 		require.LessOrEqual(w, w.ledger.ofKind(crashing)[0].starts, 7)
 		require.True(w, time.Now().Before(deadline), "the job has no dead letter")
 	}
-}
-
-// endLongWait spares the test the minutes that a job in the queue mail waits because of crashes.
-func (w *week) endLongWait(id string) {
-	w.withQueue(w.processes[0].client, "mail", func(q *mq.Queue) error {
-		for m, err := range q.Find(w.Context(), id) {
-			if err == nil && m.State == mq.StateRetrying && time.Until(m.DeliverAt) > time.Minute {
-				_, err = q.RetryNow(w.Context(), m.Ref)
-			}
-			if err != nil {
-				return err
-			}
-		}
-		return nil
-	})
 }
 
 func (w *week) deadLetters() (n int64) {
