@@ -19,6 +19,7 @@ const fleetLockMillis = 9000
 type hosted struct {
 	*fleet
 	part          share.Part
+	priority      int
 	log           topic
 	jobs          []*fleetJob // by offset
 	store         *share.Store
@@ -28,10 +29,30 @@ type hosted struct {
 	readySince    int64
 }
 
-func newHosted(f *fleet, index int32) *hosted {
-	p := &hosted{fleet: f, part: share.Part{Index: index}, store: share.NewStore()}
+func newHosted(f *fleet, index int32, priority int) *hosted {
+	p := &hosted{fleet: f, part: share.Part{Index: index}, priority: priority, store: share.NewStore()}
+	p.inheritSuspects(f.cfg.suspects)
 	p.elect()
 	return p
+}
+
+// inheritSuspects stores n jobs that were running in crashes long ago. A run is too short for that many crashes.
+func (p *hosted) inheritSuspects(n int) {
+	state := share.State{Next: int64(n), Recall: int64(n)}
+	for range n {
+		offset := p.addJob(time.Duration(p.rng.IntN(4000)) * time.Millisecond).key.Offset
+		state.Runs = append(state.Runs, share.Run{First: offset, Last: offset, Crashes: share.Crashes(1 + p.rng.IntN(6)), Due: p.now() / 2})
+	}
+	p.call(share.Call{Op: share.Claim, End: int64(n), State: state})
+}
+
+// addJob appends a job that succeeds.
+func (p *hosted) addJob(takes time.Duration) *fleetJob {
+	j := &fleetJob{key: receive.Key{Part: p.part, Offset: int64(len(p.log))}, takes: takes, available: p.now()}
+	p.log.add(p.now(), nil, nil)
+	p.jobs = append(p.jobs, j)
+	p.fleet.jobs = append(p.fleet.jobs, j)
+	return j
 }
 
 func (p *hosted) call(c share.Call) share.State {
@@ -85,9 +106,10 @@ type connection struct {
 	session   *receive.Session
 	holder    share.Holder
 	latency   time.Duration
-	failed    bool
+	ended     bool
 	parts     []share.Part
 	mode      share.Mode
+	jobQueue  bool
 	exchanges []*exchange
 }
 
@@ -117,18 +139,23 @@ func newConnection(w *worker, s *receive.Session) *connection {
 func (c *connection) String() string { return c.id }
 
 func (c *connection) fail() {
-	c.failed = true
+	c.end()
+	c.after(c.latency, func() { c.disconnected(c.session) })
+}
+
+// end ends the session at the broker. A session that has closed in an orderly way holds no lock by now.
+func (c *connection) end() {
+	c.ended = true
 	c.connections = slices.DeleteFunc(c.connections, func(other *connection) bool { return other == c })
 	for _, p := range c.partitions {
-		p.core.Leave(c.now(), c.holder, false)
+		p.core.Leave(c.now(), c.holder, c.session.Closed())
 	}
-	c.after(c.latency, func() { c.disconnected(c.session) })
 }
 
 func (c *connection) send(req *receive.Request) {
 	verdicts := slices.Clone(req.Verdicts)
 	c.engine.After(c.latency, func() {
-		if !c.failed {
+		if !c.ended {
 			c.begin(req, verdicts)
 		}
 	})
@@ -147,6 +174,7 @@ func (c *connection) begin(req *receive.Request, verdicts []receive.Verdict) {
 	c.exchanges = append(c.exchanges, x)
 	if req.Mode != share.Plain {
 		c.mode = req.Mode
+		c.jobQueue = req.Worker.JobQueue
 	}
 	c.parts = slices.DeleteFunc(c.parts, func(part share.Part) bool { return slices.Contains(req.Forgotten, part) })
 	c.parts = slices.Compact(slices.SortedFunc(slices.Values(append(c.parts, req.Partitions...)), share.Part.Compare))
@@ -203,6 +231,9 @@ func (c *connection) reclaim(x *exchange, r share.Reclaim) {
 		return
 	}
 	c.engine.Mark("reclaimed")
+	if c.stage == draining {
+		c.engine.Mark("reclaimed in a drain")
+	}
 	x.resp.Outcomes[at] = p.epoch
 	x.saves = append(x.saves, pendingSave{p, p.epoch, change, func() { x.resp.Outcomes[at] = share.ReclaimLater }})
 }
@@ -212,7 +243,8 @@ func (c *connection) advance(x *exchange) {
 	if x.fetching {
 		c.fetch(x)
 		hasResults := len(x.resp.Leases)+len(x.resp.FetchErrs)+len(x.resp.VerdictErrs) > 0 || x.resp.Notice.Suspects
-		x.fetching = !hasResults && c.now() < x.deadline
+		awaitsRelease := slices.ContainsFunc(c.parts, func(part share.Part) bool { return c.partitions[part.Index].core.Requeuing() })
+		x.fetching = !hasResults && (c.now() < x.deadline || awaitsRelease)
 		x.resp.Waited = x.req.Wait - (x.deadline-c.now())*1000
 	}
 	x.saves = slices.DeleteFunc(x.saves, func(s pendingSave) bool {
@@ -227,7 +259,7 @@ func (c *connection) advance(x *exchange) {
 
 	c.exchanges = slices.DeleteFunc(c.exchanges, func(other *exchange) bool { return other == x })
 	c.after(c.latency, func() {
-		if !c.failed {
+		if !c.ended {
 			c.assert(c.session.Apply(c.clock(), x.req, &x.resp) == nil, "a session must end")
 			c.sendRequests(c.session)
 		}
@@ -253,7 +285,8 @@ func (c *connection) fetch(x *exchange) {
 func (c *connection) fetchFrom(x *exchange, p *hosted, prefers share.Preference) {
 	f := share.Fetch{
 		Holder: c.holder, Claimant: share.ClaimantOf(c.id), Mode: c.mode, Prefers: prefers, Now: c.now(),
-		Worker: share.Worker{Uptime: c.clock() / 1000}, Records: x.req.Records - len(x.resp.Leases), Bytes: 1 << 20, Strict: true,
+		Worker:  share.Worker{JobQueue: c.jobQueue, Uptime: c.clock() / 1000},
+		Records: x.req.Records - len(x.resp.Leases), Bytes: 1 << 20, Strict: true,
 	}
 	for from, ok := p.core.NextReadOffset(&f); ok && from < int64(len(p.log)); from, ok = p.core.NextReadOffset(&f) {
 		p.core.Acquire(c.now(), &f, p.log.page(c.rng, from))

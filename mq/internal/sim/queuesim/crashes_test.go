@@ -95,17 +95,15 @@ func TestRuleACrashGoesByTheRuleOfItsOwnMember(t *testing.T) {
 	require.False(t, b.p.HasLetters(), "the job has not had its long waits")
 }
 
-func TestRuleGivingASuspectBackDoesNotUndoRetryNow(t *testing.T) {
-	b := newBench(share.Settings{}, share.State{Next: 1, Recall: 1, Runs: []share.Run{{Crashes: 4}}})
+func TestRuleRetryNowClearsTheCrashes(t *testing.T) {
+	b := newBench(share.Settings{DeadLetters: "dead"}, share.State{Next: 1, Recall: 1, Runs: []share.Run{{Crashes: 6}}})
 	b.now = 1e9
 	b.add(1, "")
 	b.p.RetryNow(b.now, func(int64) bool { return true })
-	for range 2 {
-		got, _ := b.fetchAs(share.Worker{JobQueue: true})
-		require.Len(t, got, 1)
-		b.p.Acknowledge(b.now, 1, []share.Ack{{Verdicts: []int8{share.Release}, Remark: share.Remark{Untouched: true, Surplus: true}}})
-		b.accept()
-	}
+	require.Equal(t, []share.Run{{}}, b.accept().Runs)
+
+	waits, _ := b.crashUntilGivenUp(t, true, func(int64) int64 { return 1e8 })
+	require.Equal(t, []int64{0, 0, 5, 30, 120, 600, 1800}, waits)
 }
 
 func TestRuleWaitingSuspectsHoldUpNoRecordAndComeBackApart(t *testing.T) {
@@ -116,7 +114,7 @@ func TestRuleWaitingSuspectsHoldUpNoRecordAndComeBackApart(t *testing.T) {
 	require.EqualValues(t, 8, got[0].Offset)
 
 	due := map[int64]bool{}
-	for _, a := range b.p.Retrying(0, 9) {
+	for _, a := range b.p.Retrying(b.now, 0, 9) {
 		require.Contains(t, a.LastError, "4 crashes")
 		due[a.At/second] = true
 	}

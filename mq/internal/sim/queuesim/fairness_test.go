@@ -1,117 +1,113 @@
 package queuesim
 
 import (
-	"math/rand/v2"
+	"math"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// fairReceiver has one handler, on partitions without faults. A job with the key "fails" is due again at once.
-type fairReceiver struct {
-	partitions           []*bench
-	rng                  *rand.Rand
-	balance              share.Balance
-	now                  int64
-	failMillis, okMillis int64
-	finished             int
-	failedAt             map[[2]int64]int64 // by partition and offset
-}
+// These tests run one real receiver without faults, and check how it divides its handlers.
 
-func newFairReceiver(seed uint64) *fairReceiver {
-	w := &fairReceiver{rng: rand.New(rand.NewPCG(seed, 1)), failedAt: map[[2]int64]int64{}}
-	w.balance.Now = func() int64 { return w.now * 1000 }
-	w.failMillis = 4 << w.rng.IntN(7)
-	w.okMillis = 4 << w.rng.IntN(7)
-	for range 1 + w.rng.IntN(3) {
-		w.partitions = append(w.partitions, newBench(share.Settings{}, share.State{}))
+// calmFleet has one worker, and all its partitions on one broker.
+func calmFleet(seed uint64, cfg fleetConfig) *fleet {
+	e := sim.NewEngine(seed)
+	cfg.workers = 1
+	f := newFleet(&world{engine: e, faultsEnded: true}, e.Rand("fleet"), cfg)
+	for _, p := range f.partitions {
+		p.leader = 0
 	}
-	return w
+	return f
 }
 
-// step fetches and runs one job.
-func (w *fairReceiver) step() {
-	preferred := w.balance.Preference()
-	preferred.Passes(func(prefers share.Preference) (got, retriesLeft bool) {
-		for _, i := range w.rng.Perm(len(w.partitions)) {
-			b := w.partitions[i]
-			b.now = w.now
-			b.p.Tick(w.now)
-			f := share.Fetch{Mode: share.StopAtSuspect, Prefers: prefers, Records: 1}
-			if deliveries := b.take(&f); len(deliveries) > 0 {
-				if preferred != share.InTurn && prefers != preferred {
-					w.balance.Lacking(preferred)
-				}
-				w.run(i, deliveries[0])
-				return true, false
-			}
-			retriesLeft = retriesLeft || f.RetriesLeft
-		}
-		return false, retriesLeft
-	})
+func (f *fleet) runFor(t *testing.T, d time.Duration) {
+	require.NoError(t, f.engine.RunUntil(f.engine.Now()+d, func() error { return f.err }), "seed %d", f.engine.Seed())
 }
 
-func (w *fairReceiver) run(partition int, d share.Delivery) {
-	ack := share.Ack{First: d.Offset, Last: d.Offset, Verdicts: []int8{share.Accept}}
-	w.balance.Running(d.Retry, 1)
-	if string(d.Key) == "fails" {
-		w.now += w.failMillis
-		w.failedAt[[2]int64{int64(partition), d.Offset}] = w.now
-		ack.Verdicts[0] = share.Release
-		ack.Remark = share.Remark{Wait: 1, Untouched: true}
-	} else {
-		w.now += w.okMillis
-		w.finished++
-	}
-	w.balance.Running(d.Retry, -1)
-
-	b := w.partitions[partition]
-	b.p.Acknowledge(w.now, 1, []share.Ack{ack})
-	b.accept()
-}
-
-// New jobs finish in twice their own time, and each retry comes again within two rounds at half speed.
+// New jobs finish in about twice their own time, and each retry comes again within two rounds at half speed. Before the
+// new jobs come, the retries have had the handlers to themselves.
 func TestRuleEveryDeliverableJobsWaitIsBounded(t *testing.T) {
-	const failing, healthy = 10, 100
-	for seed := range uint64(20) {
-		w := newFairReceiver(seed)
-		w.partitions[0].add(failing, "fails")
-		for range 20 * failing {
-			w.step()
-		}
-		require.Len(t, w.failedAt, failing, "seed %d", seed)
+	const failing, healthy = 12, 100
+	for seed := range uint64(12) {
+		handlers := 1 + int(seed%3)
+		f := calmFleet(seed, fleetConfig{receiver: handlersConfig(handlers), priorities: 1, partitions: 1 + int(seed%2)})
+		failTakes := 250 * time.Millisecond << f.rng.IntN(4)
+		okTakes := 250 * time.Millisecond << f.rng.IntN(4)
+		round := failing * failTakes / time.Duration(handlers)
+		slack := 3 * max(failTakes, okTakes)
 
-		w.partitions[len(w.partitions)-1].add(healthy, "ok")
-		slack := 3 * max(w.failMillis, w.okMillis)
-		deadline := w.now + 2*healthy*w.okMillis + slack
-		for w.finished < healthy {
-			w.step()
-			require.LessOrEqual(t, w.now, deadline, "seed %d: new jobs starve", seed)
-			for job, at := range w.failedAt {
-				if w.now-at > 4*failing*w.failMillis+slack {
-					t.Fatalf("seed %d: the retry of %v starves", seed, job)
-				}
-			}
+		var retries []*fleetJob
+		for range failing {
+			j := f.partitions[0].addJob(failTakes)
+			j.failures = math.MaxInt
+			j.backoff = 1
+			retries = append(retries, j)
 		}
+		f.every(100*time.Millisecond, func() {
+			for _, j := range retries {
+				f.assert(f.now()-j.available < (4*round+slack).Milliseconds(), "the retry of %v starves", j)
+			}
+		})
+		f.runFor(t, 5*round)
+
+		for range healthy {
+			f.partitions[len(f.partitions)-1].addJob(okTakes)
+		}
+		last := f.jobs[len(f.jobs)-1]
+		ownTime := healthy * okTakes / time.Duration(handlers)
+		f.runFor(t, ownTime*7/4)
+		require.Nil(t, last.doneBy, "seed %d: retries get too little time", seed)
+		f.runFor(t, ownTime/2+slack)
+		require.NotNil(t, last.doneBy, "seed %d: new jobs get too little time", seed)
 	}
 }
 
-func TestRuleOneLongDeliveryPaysAnyDebt(t *testing.T) {
+func TestRuleOneLongDeliveryOfEachHandlerPaysAnyDebt(t *testing.T) {
+	const handlers = 8
 	for _, retriesLead := range []bool{false, true} {
-		now := int64(0)
-		b := share.Balance{Now: func() int64 { return now }}
-		b.Running(true, 0) // begins to measure
-		charge := func(retry bool, handlers int) {
-			b.Running(retry, handlers)
-			now += share.ChargeMax
-			b.Running(retry, -handlers)
+		var b share.Balance
+		b.Running(handlers)
+		b.Add(true, 0) // begins to measure
+		for range 100 {
+			b.Charge(retriesLead, 0, share.ChargeMax)
 		}
-		charge(retriesLead, 100)
-		require.NotEqual(t, share.InTurn, b.Preference())
-		charge(!retriesLead, 1)
+		for range handlers {
+			require.NotEqual(t, share.InTurn, b.Preference())
+			b.Charge(!retriesLead, 0, 10*share.ChargeMax)
+		}
 		require.Equal(t, share.InTurn, b.Preference())
+	}
+}
+
+// All three priorities have a backlog. Each leaves every ninth turn to the lower ones, unless priorities are strict.
+func TestRulePrioritiesTakeTurns(t *testing.T) {
+	const turns = 5 * 81
+	for _, takes := range []time.Duration{time.Millisecond, 200 * time.Millisecond} {
+		for strict, want := range map[bool][]int{false: {5, 40, 360}, true: {0, 0, turns}} {
+			cfg := fleetConfig{receiver: handlersConfig(4), priorities: 3, partitions: 1}
+			cfg.receiver.StrictPriorities = strict
+			f := calmFleet(1, cfg)
+			for _, p := range f.partitions {
+				for range 2 * turns {
+					p.addJob(takes)
+				}
+			}
+
+			got := make([]int, cfg.priorities)
+			started := 0
+			f.onStart = func(j *fleetJob) {
+				if started < turns {
+					got[j.key.Index]++
+				}
+				started++
+			}
+			f.runFor(t, 30*time.Second)
+			require.Equal(t, want, got, "jobs of %v, strict: %v", takes, strict)
+		}
 	}
 }
 

@@ -39,8 +39,6 @@ type queue struct {
 	epoch               int32
 	deadLetterProducers producers
 	isolatesSuspects    bool // the members know suspects
-	// receive, if set, takes the handling of each delivery, to run it in its turn.
-	receive func(handle func())
 }
 
 type fact struct {
@@ -90,8 +88,8 @@ type recordLock struct {
 	interrupted bool // it has ended without a verdict, and count says how that counts
 }
 
-func newQueue(w *world, receive func(func())) *queue {
-	q := &queue{world: w, receive: receive, deadLetterProducers: producers{}, store: &store{world: w, machine: share.NewStore()}, sent: map[string][]int64{}, lastKey: map[string]*fact{}}
+func newQueue(w *world) *queue {
+	q := &queue{world: w, deadLetterProducers: producers{}, store: &store{world: w, machine: share.NewStore()}, sent: map[string][]int64{}, lastKey: map[string]*fact{}}
 	q.settings = share.Settings{
 		DeliveriesMax: int16(2 + w.rng.IntN(4)), LockDuration: lockMillis, LocksMax: 10 + w.rng.IntN(50), Renew: true, DeadLetters: "dead", DurableLocks: sim.Chance(w.rng, 0.5),
 		Ordered: sim.Chance(w.rng, 0.5), DuplicateWindow: w.rng.Int64N(2) * 800, Filter: share.Filter{Subjects: []string{"orders.*.eu"}},
@@ -348,11 +346,7 @@ func (q *queue) deliverToMember(l *leader, h share.Holder, d share.Delivery, k *
 		}
 		f.lock = k
 	}
-	if q.receive == nil {
-		q.handle(l, h, d.Offset)
-	} else {
-		q.receive(func() { q.handle(l, h, d.Offset) })
-	}
+	q.handle(l, h, d.Offset)
 }
 
 // handle has a member give a verdict, perhaps too late.

@@ -32,10 +32,11 @@ func TestSim(t *testing.T) {
 			"fenced", "write failed", "compacted", "change in a slot", "lock ran out", "renewed", "refused", "waited", "letter 2", "letter 3", "letter 4",
 			"duplicate", "filtered", "behind its key", "round resumed", "moved", "clock set back", "batch id fenced", "batch id repeated", "lock inherited",
 			"confirmed",
-			"requeued", "adopted", "staged aborted", "turn left", "waited for urgent", "answered", "unheard", "dropped", "late answer",
+			"requeued", "adopted", "staged aborted", "answered", "unheard", "dropped", "late answer",
 			"thinned", "purged", "purge spared", "cancelled", "hidden",
 			"suspect waited", "alone", "alone after a leader", "retired", "backlog",
-			"worker crashed", "connection broke", "leader moved", "reclaimed", "last try",
+			"worker crashed", "connection broke", "leader moved", "reclaimed", "last try", "suspect retried",
+			"drained", "reclaimed in a drain", "job queue", "priorities", "in-flight limit", "credit",
 			"for one member", "receiver config waits", "receiver config lapsed", "keys restored", "skewed", "window not extended", "swept",
 		},
 	}.Test(t)
@@ -70,23 +71,24 @@ func run(e *sim.Engine) error {
 	}
 	var faults []sim.Fault
 	var finals []func()
-	if sim.Chance(w.rng, 0.2) { // these take longer, and have fewer ways to go wrong
-		p, h := newPriorities(w), newRelays(w)
+	if sim.Chance(w.rng, 0.2) { // these have fewer ways to go wrong
+		h := newRelays(w)
 		u := newPurges(w)
-		finals, faults = []func(){p.final, h.final, u.final}, []sim.Fault{
+		finals, faults = []func(){h.final, u.final}, []sim.Fault{
 			fault("purged leader", time.Second, u.elect), fault("purged store", time.Second, u.store.failOver),
-			fault("leader", time.Second, p.elect), fault("hub", time.Second/2, h.move), fault("connection", time.Second, h.disconnect),
+			fault("hub", time.Second/2, h.move), fault("connection", time.Second, h.disconnect),
 		}
 	} else {
-		q, d, r := newQueue(w, nil), newDelays(w), newRegistry(w)
+		q, d, r := newQueue(w), newDelays(w), newRegistry(w)
 		finals, faults = []func(){q.final, d.final, newThinning(q, d).final, r.final}, []sim.Fault{
 			fault("coordinator", 3*time.Second, r.move),
 			fault("leader", time.Second, q.elect), fault("store", time.Second, q.store.failOver), fault("compaction", time.Second, q.store.compact),
 			fault("mover", time.Second, d.load), fault("clock", 2*time.Second, d.stepClock),
 		}
 	}
-	if rng := e.Rand("fleet"); sim.Chance(rng, 0.3) {
-		w.fleet = newFleet(w, rng)
+	if rng := e.Rand("fleet"); sim.Chance(rng, 0.5) {
+		w.fleet = newFleet(w, rng, drawFleetConfig(e, rng))
+		w.fleet.startLoadAndFaults()
 		finals = append(finals, w.fleet.final)
 	}
 	nemesis := sim.NewNemesis(e, faultPhase, 60, faults)

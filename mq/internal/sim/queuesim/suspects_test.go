@@ -19,7 +19,6 @@ type suspicion struct {
 	inFlightSince    int64 // when the last of those was locked; a lock that has reached no member earns no wait
 	lastAloneCount   int16 // the count of the last delivery that has begun alone, unless it was given back
 	blamedDeliveries int16 // deliveries that may count against the record
-	retriedNow       bool  // an administrator has tried to end a wait of the record
 }
 
 // ended notes a verdict.
@@ -48,15 +47,17 @@ func (q *queue) uptime() int64 {
 	return q.now()
 }
 
-// retrySuspects ends the waits of most suspects, which would otherwise outlast the faults.
+// retrySuspects clears the crashes of most waiting suspects, whose waits would otherwise outlast the faults.
 func (q *queue) retrySuspects() {
 	p := q.leaders[0].partition
 	if p == nil || q.faultsEnded {
 		return
 	}
-	for _, a := range p.Retrying(0, len(q.log)) {
+	for _, a := range p.Retrying(q.now(), 0, len(q.log)) {
 		if strings.Contains(a.LastError, "crashes") && a.Offset%4 > 0 {
-			q.facts[a.Offset].retriedNow = true
+			f := q.facts[a.Offset]
+			f.inFlight = 0
+			f.last = nil // a delivery that reaches its member only now counts no more
 			p.RetryNow(q.now(), func(offset int64) bool { return offset == a.Offset })
 		}
 	}
@@ -134,7 +135,7 @@ func (q *queue) checkChange(l *leader, change *share.State) {
 func (q *queue) checkSuspect(by *share.Fetch, d share.Delivery, k *recordLock) {
 	f := q.facts[d.Offset]
 	q.assert(f.inFlight == 0 || d.Crashes > 0, "%d was in flight, and is no suspect", d.Offset)
-	if f.inFlight >= share.CrashesToWait && !f.retriedNow {
+	if f.inFlight >= share.CrashesToWait {
 		q.assert(by.Uptime >= share.CrashWaitMin, "%d was in flight twice, and goes to a member that has just started", d.Offset)
 		q.assert(q.now() >= f.inFlightSince+share.CrashWaitMin, "%d was in flight twice, and has not waited", d.Offset)
 		q.engine.Mark("suspect waited")
