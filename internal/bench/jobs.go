@@ -5,14 +5,17 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/internal/bench/replica"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -28,50 +31,58 @@ func jobRows() []Row {
 		{Name: "two files at once", Role: Ceiling, Start: startTwoBareSyncs},
 	}
 	return []Row{
-		{Name: "jobs/senders-1", Title: "jobs on disk from one sender", Unit: "jobs/s", Subjects: append(jobLoad{senders: 1}.subjects(), bare...)},
-		{Name: "jobs/senders-64", Title: "jobs on disk from 64 senders", Unit: "jobs/s", Subjects: jobLoad{senders: 64}.subjects()},
+		{Name: "jobs/senders-1", Title: "jobs on disk from one sender", Unit: "jobs/s", Subjects: append(jobLoad{senders: 1, queues: 1}.subjects(), bare...)},
+		{Name: "jobs/senders-64", Title: "jobs on disk from 64 senders", Unit: "jobs/s", Subjects: jobLoad{senders: 64, queues: 1}.subjects()},
+		{Name: "jobs/queues-10", Title: "jobs on disk from 64 senders, in 10 queues", Unit: "jobs/s", Subjects: jobLoad{senders: 64, queues: 10}.subjects()},
+		{Name: "jobs/queues-100", Title: "jobs on disk from 64 senders, in 100 queues", Unit: "jobs/s", Subjects: jobLoad{senders: 64, queues: 100}.subjects()},
 		{
 			Name: "jobs/p99-64", Title: "from one of 64 senders to the handler, p99", Unit: "µs",
-			Lower: true, Subjects: jobLoad{senders: 64, p99: true}.subjects(),
+			Lower: true, Subjects: jobLoad{senders: 64, queues: 1, p99: true}.subjects(),
 		},
 	}
 }
 
-// jobQueue is a queue on disk whose handlers are running.
+// jobQueue is a number of queues on disk whose handlers are running.
 type jobQueue struct {
-	send  func(ctx context.Context, job []byte) error
+	send  func(ctx context.Context, queue int, job []byte) error
 	close func() error
 }
 
 // openJobQueue starts a jobQueue on an empty directory.
-type openJobQueue func(ctx context.Context, env *Env, handle func(job []byte)) (*jobQueue, error)
+type openJobQueue func(ctx context.Context, env *Env, queues int, handle func(job []byte)) (*jobQueue, error)
 
 // jobLoad is a workload. Its figure is the rate until the last job is handled, or the p99 of the jobs' delays.
 type jobLoad struct {
 	senders int
+	queues  int // each job goes to a random one
 	p99     bool
 }
 
 func (l jobLoad) subjects() []Subject {
-	return []Subject{
+	subjects := []Subject{
 		{Name: "vivarium", Role: Ours, Start: l.start(openOurJobs)},
 		{Name: "JetStream synced", Role: Peer, Start: l.start(openJetStreamJobs(true))},
 		{Name: "JetStream not synced", Role: Peer, Start: l.start(openJetStreamJobs(false))},
-		{Name: "River on SQLite", Role: Peer, Start: l.start(openRiverJobs)},
 	}
+	if l.queues == 1 {
+		subjects = append(subjects, Subject{Name: "River on SQLite", Role: Peer, Start: l.start(openRiverJobs)})
+	}
+	return subjects
 }
 
 func (l jobLoad) start(open openJobQueue) func(context.Context, *Env) (*Bench, error) {
 	return func(ctx context.Context, env *Env) (*Bench, error) {
 		delays := &jobDelays{template: payload(jobBytes), began: time.Now(), handled: make(chan struct{}, 1)}
-		queue, err := open(ctx, env, delays.handle)
+		queue, err := open(ctx, env, l.queues, delays.handle)
 		if err != nil {
 			return nil, err
 		}
 
-		// The first job creates files and waits for the receiver, so it is not measured.
-		if err := queue.send(ctx, delays.newJob()); err != nil {
-			return nil, errors.Join(err, queue.close())
+		// A queue's first job creates files and waits for the receiver, so it is not measured.
+		for i := range l.queues {
+			if err := queue.send(ctx, i, delays.newJob()); err != nil {
+				return nil, errors.Join(err, queue.close())
+			}
 		}
 		if _, err := delays.take(ctx); err != nil {
 			return nil, errors.Join(err, queue.close())
@@ -82,7 +93,9 @@ func (l jobLoad) start(open openJobQueue) func(context.Context, *Env) (*Bench, e
 
 func (l jobLoad) run(ctx context.Context, env *Env, queue *jobQueue, delays *jobDelays) (float64, error) {
 	seconds := env.stopwatch()
-	_, err := together(ctx, env, l.senders, func(ctx context.Context, _, _ int) error { return queue.send(ctx, delays.newJob()) })
+	_, err := together(ctx, env, l.senders, func(ctx context.Context, _, _ int) error {
+		return queue.send(ctx, rand.IntN(l.queues), delays.newJob())
+	})
 	if err != nil {
 		return 0, err
 	}
@@ -186,7 +199,7 @@ func startTwoBareSyncs(ctx context.Context, env *Env) (*Bench, error) {
 	}, nil
 }
 
-func openOurJobs(ctx context.Context, env *Env, handle func([]byte)) (*jobQueue, error) {
+func openOurJobs(ctx context.Context, env *Env, queues int, handle func([]byte)) (*jobQueue, error) {
 	dir, remove, err := env.TempDir()
 	if err != nil {
 		return nil, err
@@ -195,32 +208,37 @@ func openOurJobs(ctx context.Context, env *Env, handle func([]byte)) (*jobQueue,
 	if err != nil {
 		return nil, errors.Join(err, remove())
 	}
-	cfg := mq.JobQueue(mqTopic)
-	cfg.Concurrency = jobHandlers
-	jobs, err := client.NewQueue(cfg)
-	if err != nil {
-		return nil, errors.Join(err, client.Close(), remove())
-	}
 
 	ctx, stop := context.WithCancel(ctx)
-	received := make(chan error, 1)
-	go func() {
-		received <- jobs.Receive(ctx, func(_ context.Context, m *mq.Message) error {
-			handle(m.Value)
-			return nil
+	var receivers errgroup.Group
+	closeAll := func() error {
+		stop()
+		return errors.Join(receivers.Wait(), client.Close(), remove())
+	}
+	var jobs []*mq.Queue
+	for _, name := range replica.Names(queues) {
+		cfg := mq.JobQueue(name)
+		cfg.Concurrency = jobHandlers
+		q, err := client.NewQueue(cfg)
+		if err != nil {
+			return nil, errors.Join(err, closeAll())
+		}
+		jobs = append(jobs, q)
+		receivers.Go(func() error {
+			return q.Receive(ctx, func(_ context.Context, m *mq.Message) error {
+				handle(m.Value)
+				return nil
+			})
 		})
-	}()
+	}
 	return &jobQueue{
-		send: func(ctx context.Context, job []byte) error { return jobs.Send(ctx, &mq.Message{Value: job}) },
-		close: func() error {
-			stop()
-			return errors.Join(<-received, client.Close(), remove())
-		},
+		send:  func(ctx context.Context, i int, job []byte) error { return jobs[i].Send(ctx, &mq.Message{Value: job}) },
+		close: closeAll,
 	}, nil
 }
 
 func openJetStreamJobs(synced bool) openJobQueue {
-	return func(ctx context.Context, env *Env, handle func([]byte)) (*jobQueue, error) {
+	return func(ctx context.Context, env *Env, queues int, handle func([]byte)) (*jobQueue, error) {
 		servers, err := startNATS(natsOf{servers: 1, inProcess: true, noPort: true, disk: true, fsync: synced, workQueue: true})(ctx, env)
 		if err != nil {
 			return nil, err
@@ -230,10 +248,6 @@ func openJetStreamJobs(synced bool) openJobQueue {
 		if err != nil {
 			return nil, errors.Join(err, servers.Close())
 		}
-		consumer, err := bus.fill(ctx, 0) // publishes no job, and only returns the consumer
-		if err != nil {
-			return nil, errors.Join(err, bus.Close())
-		}
 
 		var handlers sync.WaitGroup
 		ctx, stop := context.WithCancel(ctx)
@@ -242,22 +256,36 @@ func openJetStreamJobs(synced bool) openJobQueue {
 			handlers.Wait()
 			return bus.Close()
 		}
-		receiver, err := consumer.Consume(drain{workers: jobHandlers}.spread(ctx, &handlers, func(m jetstream.Msg) {
-			handle(m.Data())
-			_ = m.Ack() // the job would only come again
-		}))
-		if err != nil {
-			return nil, errors.Join(err, closeAll())
+		names := replica.Names(queues)
+		for _, name := range names {
+			receiver, err := consumeWorkQueue(ctx, bus.js, name, drain{workers: jobHandlers}.spread(ctx, &handlers, func(m jetstream.Msg) {
+				handle(m.Data())
+				_ = m.Ack() // the job would only be redelivered
+			}))
+			if err != nil {
+				return nil, errors.Join(err, closeAll())
+			}
+			bus.stops = append(bus.stops, receiver.Stop)
 		}
 		return &jobQueue{
-			send: func(ctx context.Context, job []byte) error {
-				_, err := bus.js.Publish(ctx, mqTopic, job)
+			send: func(ctx context.Context, i int, job []byte) error {
+				_, err := bus.js.Publish(ctx, names[i], job)
 				return err
 			},
-			close: func() error {
-				receiver.Stop()
-				return closeAll()
-			},
+			close: closeAll,
 		}, nil
 	}
+}
+
+// consumeWorkQueue creates a work queue in files, and starts its consumer.
+func consumeWorkQueue(ctx context.Context, js jetstream.JetStream, name string, handle jetstream.MessageHandler) (jetstream.ConsumeContext, error) {
+	stream, err := js.CreateStream(ctx, jetstream.StreamConfig{Name: name, Retention: jetstream.WorkQueuePolicy})
+	if err != nil {
+		return nil, err
+	}
+	consumer, err := stream.CreateConsumer(ctx, jetstream.ConsumerConfig{Durable: name})
+	if err != nil {
+		return nil, err
+	}
+	return consumer.Consume(handle)
 }

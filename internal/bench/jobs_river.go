@@ -18,8 +18,8 @@ type riverJob struct{ Value []byte }
 
 func (riverJob) Kind() string { return "job" }
 
-// openRiverJobs starts River on an SQLite that syncs each commit.
-func openRiverJobs(ctx context.Context, env *Env, handle func([]byte)) (*jobQueue, error) {
+// openRiverJobs starts River on an SQLite that syncs each commit. It has one queue.
+func openRiverJobs(ctx context.Context, env *Env, _ int, handle func([]byte)) (*jobQueue, error) {
 	dir, remove, err := env.TempDir()
 	if err != nil {
 		return nil, err
@@ -35,7 +35,7 @@ func openRiverJobs(ctx context.Context, env *Env, handle func([]byte)) (*jobQueu
 		return nil, errors.Join(err, db.Close(), remove())
 	}
 	return &jobQueue{
-		send: func(ctx context.Context, job []byte) error {
+		send: func(ctx context.Context, _ int, job []byte) error {
 			_, err := client.Insert(ctx, riverJob{job}, nil)
 			return err
 		},

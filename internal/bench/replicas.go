@@ -21,7 +21,7 @@ import (
 // replicaRows measure a service of three processes, each of which embeds a server and handles jobs.
 func replicaRows() []Row {
 	var (
-		ours     = serviceKind{"vivarium", Ours, startOurReplicas}
+		ours     = serviceKind{"vivarium", Ours, startOurReplicas()}
 		unsynced = serviceKind{"JetStream not synced", Peer, startJetStreamReplicas()}
 		synced   = serviceKind{"JetStream synced", Peer, startJetStreamReplicas("-sync")}
 		retrying = serviceKind{"JetStream not synced", Peer, startJetStreamReplicas("-patience", "250ms")}
@@ -33,9 +33,17 @@ func replicaRows() []Row {
 		}
 		return r
 	}
+	manyQueues := func(queues string) Row {
+		return row("queues-"+queues, "jobs on three replicas from 64 senders, in "+queues+" queues", "jobs/s", (*service).rateOf64Senders,
+			serviceKind{ours.name, Ours, startOurReplicas("-queues", queues)},
+			serviceKind{unsynced.name, Peer, startJetStreamReplicas("-queues", queues)},
+			serviceKind{synced.name, Peer, startJetStreamReplicas("-queues", queues, "-sync")})
+	}
 	return []Row{
 		row("senders-1", "jobs on three replicas from one sender", "jobs/s", (*service).rateOfOneSender, ours, unsynced, synced),
 		row("senders-64", "jobs on three replicas from 64 senders", "jobs/s", (*service).rateOf64Senders, ours, unsynced, synced),
+		manyQueues("10"),
+		manyQueues("100"),
 		row("send-p99", "the Send of one of 64 senders, p99", "ms", (*service).sendP99, ours, unsynced, synced),
 		row("kill", "the slowest Send through a kill of the leader", "ms", (*service).pauseAfterKill, ours, retrying),
 		row("idle", "an idle replica: processor time", "ms/s", (*service).idleProcessorTime, ours, unsynced),
@@ -76,19 +84,21 @@ func (k serviceKind) subject(work serviceWork) Subject {
 	}}
 }
 
-func startOurReplicas(ctx context.Context, env *Env, ps *processes) error {
-	program, err := env.build(ctx, "ourreplica")
-	if err != nil {
-		return err
+func startOurReplicas(flags ...string) func(context.Context, *Env, *processes) error {
+	return func(ctx context.Context, env *Env, ps *processes) error {
+		program, err := env.build(ctx, "ourreplica")
+		if err != nil {
+			return err
+		}
+		if err := env.buildCommand(ctx); err != nil {
+			return err
+		}
+		secret := filepath.Join(ps.dir, "secret")
+		if out, err := exec.CommandContext(ctx, env.Command, "secret", secret).CombinedOutput(); err != nil {
+			return fmt.Errorf("making a secret: %w: %s", err, out)
+		}
+		return startNodes(ps, program, slices.Concat([]string{"-secret-file", secret}, flags)...)
 	}
-	if err := env.buildCommand(ctx); err != nil {
-		return err
-	}
-	secret := filepath.Join(ps.dir, "secret")
-	if out, err := exec.CommandContext(ctx, env.Command, "secret", secret).CombinedOutput(); err != nil {
-		return fmt.Errorf("making a secret: %w: %s", err, out)
-	}
-	return startNodes(ps, program, "-secret-file", secret)
 }
 
 // startJetStreamReplicas starts servers that use TLS among them, as ours do.
@@ -123,6 +133,13 @@ func startNATSReplicas(ctx context.Context, env *Env, ps *processes, flags ...st
 func (s *service) connect(ctx context.Context) error {
 	if err := s.dial(ctx); err != nil {
 		return err
+	}
+	for _, r := range s.replicas { // a queue's first job creates files and waits for a receiver
+		var sent int
+		if err := r.Call("Service.SendToEach", struct{}{}, &sent); err != nil {
+			return err
+		}
+		s.sent += sent
 	}
 	if _, err := s.sendFromAll(ctx, 3, 100*time.Millisecond); err != nil {
 		return err

@@ -1,10 +1,11 @@
 // Package replica is one of the three processes of a service in the rows replicas/. The process embeds a server, and
-// handles the jobs of one queue. The benchmark tells it by RPC when to send jobs.
+// handles the jobs of one queue or of several. The benchmark tells it by RPC when to send jobs.
 package replica
 
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"net/rpc"
 	"slices"
@@ -16,19 +17,30 @@ import (
 )
 
 const (
-	// Name is the name of the queue.
+	// Name is the name of the first queue.
 	Name = "jobs"
-	// Handlers is how many handlers each replica runs.
+	// Handlers is how many handlers each replica runs for each queue.
 	Handlers = 16
 
 	jobBytes = 200
 )
 
-// Queue is a replicated queue of jobs.
+// Names returns the names of so many queues.
+func Names(queues int) []string {
+	names := []string{Name}
+	for len(names) < queues {
+		names = append(names, fmt.Sprint(Name, len(names)))
+	}
+	return names
+}
+
+// Queue is a set of replicated queues of jobs.
 type Queue interface {
-	// Send returns when the job is stored. It keeps trying through a change of leader.
-	Send(ctx context.Context, job []byte) error
-	// Leads reports whether this process leads the queue's log.
+	// Count returns the number of queues.
+	Count() int
+	// Send returns when the job is stored in one of them. It keeps trying through a change of leader.
+	Send(ctx context.Context, queue int, job []byte) error
+	// Leads reports whether this process leads the first queue's log.
 	Leads(ctx context.Context) (bool, error)
 }
 
@@ -57,7 +69,8 @@ func Serve(queue Queue, handled *atomic.Int64) error {
 	return nil
 }
 
-// Load is a number of goroutines, each of which sends one job at a time for Dur, and at least one.
+// Load is a number of goroutines, each of which sends one job at a time for Dur, and at least one. Each
+// job goes to a random queue.
 type Load struct {
 	Senders int
 	Dur     time.Duration
@@ -86,12 +99,22 @@ func (s *Service) sendUntil(ctx context.Context, end time.Time) (took []time.Dur
 	job := slices.Repeat([]byte("job "), jobBytes/4)
 	for len(took) == 0 || time.Now().Before(end) {
 		began := time.Now()
-		if err := s.queue.Send(ctx, job); err != nil {
+		if err := s.queue.Send(ctx, rand.IntN(s.queue.Count()), job); err != nil {
 			return nil, err
 		}
 		took = append(took, time.Since(began))
 	}
 	return took, nil
+}
+
+// SendToEach sends one job to each queue, and responds with their number.
+func (s *Service) SendToEach(_ struct{}, sent *int) error {
+	*sent = s.queue.Count()
+	var g errgroup.Group
+	for queue := range *sent {
+		g.Go(func() error { return s.queue.Send(context.Background(), queue, []byte("first")) })
+	}
+	return g.Wait()
 }
 
 // Handled responds with the number of jobs that this process has handled.

@@ -1,5 +1,5 @@
 // Command natsreplica is the peer in the rows replicas/ and latency/: one of three processes that embed nats-server,
-// with a stream of three replicas in files.
+// with streams of three replicas in files.
 package main
 
 import (
@@ -27,6 +27,7 @@ var (
 	routes    = flag.String("routes", "", "the URLs of the three servers")
 	dir       = flag.String("data", "", "the data directory")
 	synced    = flag.Bool("sync", false, "sync each message")
+	queues    = flag.Int("queues", 1, "how many streams there are")
 	events    = flag.Bool("events", false, "keep the messages and handle none; the default is a work queue")
 	patience  = flag.Duration("patience", 10*time.Second, "how long a sender waits before it sends its job again")
 	cert      = flag.String("cert", "", "a file with a key and a certificate, for TLS between the servers")
@@ -52,26 +53,30 @@ func run(ctx context.Context) error {
 		return err
 	}
 
-	cfg := jetstream.StreamConfig{Name: replica.Name, Replicas: 3, Retention: jetstream.WorkQueuePolicy}
-	if *events {
-		cfg.Retention = jetstream.LimitsPolicy
-	}
-	err = insist(ctx, time.Second, func(ctx context.Context) error {
-		_, err := js.CreateStream(ctx, cfg)
-		return err
-	})
-	if err != nil {
-		return err
-	}
-
+	names := replica.Names(*queues)
 	var handled atomic.Int64
-	if !*events {
-		if err := handleJobs(ctx, js, &handled); err != nil {
+	for _, name := range names {
+		if err := openStream(ctx, js, name, &handled); err != nil {
 			return err
 		}
 	}
 	fmt.Printf("ready nats=%s\n", embedded.ClientURL())
-	return replica.Serve(queue{embedded, js}, &handled)
+	return replica.Serve(queue{embedded, js, names}, &handled)
+}
+
+func openStream(ctx context.Context, js jetstream.JetStream, name string, handled *atomic.Int64) error {
+	cfg := jetstream.StreamConfig{Name: name, Replicas: 3, Retention: jetstream.WorkQueuePolicy}
+	if *events {
+		cfg.Retention = jetstream.LimitsPolicy
+	}
+	err := insist(ctx, time.Second, func(ctx context.Context) error {
+		_, err := js.CreateStream(ctx, cfg)
+		return err
+	})
+	if err != nil || *events {
+		return err
+	}
+	return handleJobs(ctx, js, name, handled)
 }
 
 func startServer() (*server.Server, error) {
@@ -111,10 +116,10 @@ func clusterOptions(own *url.URL) (server.ClusterOpts, error) {
 	return o, nil
 }
 
-func handleJobs(ctx context.Context, js jetstream.JetStream, handled *atomic.Int64) error {
+func handleJobs(ctx context.Context, js jetstream.JetStream, name string, handled *atomic.Int64) error {
 	var consumer jetstream.Consumer
 	err := insist(ctx, time.Second, func(ctx context.Context) (err error) {
-		consumer, err = js.CreateConsumer(ctx, replica.Name, jetstream.ConsumerConfig{Durable: replica.Name})
+		consumer, err = js.CreateConsumer(ctx, name, jetstream.ConsumerConfig{Durable: name})
 		return err
 	})
 	if err != nil {
@@ -153,11 +158,14 @@ func insist(ctx context.Context, timeout time.Duration, try func(context.Context
 type queue struct {
 	embedded *server.Server
 	js       jetstream.JetStream
+	names    []string
 }
 
-func (q queue) Send(ctx context.Context, job []byte) error {
+func (q queue) Count() int { return len(q.names) }
+
+func (q queue) Send(ctx context.Context, i int, job []byte) error {
 	return insist(ctx, *patience, func(ctx context.Context) error {
-		_, err := q.js.Publish(ctx, replica.Name, job)
+		_, err := q.js.Publish(ctx, q.names[i], job)
 		return err
 	})
 }

@@ -1,4 +1,4 @@
-// Command ourreplica is our subject in the rows replicas/: one of three replicas of a service with a job queue.
+// Command ourreplica is our subject in the rows replicas/: one of three replicas of a service with job queues.
 package main
 
 import (
@@ -17,41 +17,48 @@ func main() {
 	hosts := flag.String("hosts", "", "the three replicas")
 	dir := flag.String("data", "", "the data directory")
 	secret := flag.String("secret-file", "", "the cluster's secret")
+	queues := flag.Int("queues", 1, "how many queues there are")
 	flag.Parse()
 	address := fmt.Sprintf("node:%s?hosts=%s&id=%d&secret-file=%s", *dir, *hosts, *id, *secret)
-	log.Fatal(run(context.Background(), address, int32(*id)))
+	log.Fatal(run(context.Background(), address, int32(*id), *queues))
 }
 
-func run(ctx context.Context, address string, id int32) error {
+func run(ctx context.Context, address string, id int32, queues int) error {
 	client, err := mq.Open(ctx, address)
 	if err != nil {
 		return err
 	}
-	cfg := mq.JobQueue(replica.Name)
-	cfg.Concurrency = replica.Handlers
-	jobs, err := client.NewQueue(cfg)
-	if err != nil {
-		return err
-	}
 
+	var jobs []*mq.Queue
 	var handled atomic.Int64
-	go func() {
-		log.Fatal(jobs.Receive(ctx, func(context.Context, *mq.Message) error {
-			handled.Add(1)
-			return nil
-		}))
-	}()
+	for _, name := range replica.Names(queues) {
+		cfg := mq.JobQueue(name)
+		cfg.Concurrency = replica.Handlers
+		q, err := client.NewQueue(cfg)
+		if err != nil {
+			return err
+		}
+		jobs = append(jobs, q)
+		go func() {
+			log.Fatal(q.Receive(ctx, func(context.Context, *mq.Message) error {
+				handled.Add(1)
+				return nil
+			}))
+		}()
+	}
 	return replica.Serve(queue{client, jobs, id}, &handled)
 }
 
 type queue struct {
 	client *mq.Client
-	jobs   *mq.Queue
+	jobs   []*mq.Queue
 	id     int32
 }
 
-func (q queue) Send(ctx context.Context, job []byte) error {
-	return q.jobs.Send(ctx, &mq.Message{Value: job})
+func (q queue) Count() int { return len(q.jobs) }
+
+func (q queue) Send(ctx context.Context, i int, job []byte) error {
+	return q.jobs[i].Send(ctx, &mq.Message{Value: job})
 }
 
 // Leads fails unless all three replicas are in sync, so that no figure is of fewer.
