@@ -73,9 +73,8 @@ func (c *Client) requestRemoval(ctx context.Context, id int32, attempt int) (*km
 		others = []int32{id}
 	}
 
-	// Administrative changes share the producers' connections (ProduceClass).
 	req := &kmsg.RemoveRaftVoterRequest{VoterID: id}
-	resp, err := c.cluster.Request(ctx, others[attempt%len(others)], transport.ProduceClass, req, c.cfg.RequestTimeout)
+	resp, err := c.cluster.Request(ctx, others[attempt%len(others)], transport.AdminClass, req, c.cfg.RequestTimeout)
 	if err != nil {
 		return nil, err
 	}

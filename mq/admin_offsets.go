@@ -142,7 +142,7 @@ func (d *recordDeletion) request(ctx context.Context, leader int32, partitions [
 	}
 
 	req.Topics = append(req.Topics, t)
-	resp, err := d.c.cluster.Request(ctx, leader, transport.ProduceClass, req, d.c.cfg.RequestTimeout)
+	resp, err := d.c.cluster.Request(ctx, leader, transport.AdminClass, req, d.c.cfg.RequestTimeout)
 	if err != nil {
 		d.responseLost = d.responseLost || transport.WasSent(err)
 		return err

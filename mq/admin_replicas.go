@@ -56,7 +56,7 @@ func (c *Client) Reassignments(ctx context.Context) (map[TopicPartition]Reassign
 		}
 		req := kmsg.NewPtrListPartitionReassignmentsRequest()
 		req.TimeoutMillis = c.adminTimeoutMillis()
-		resp, err := c.cluster.Request(ctx, c.cluster.View().Controller, transport.ProduceClass, req, c.cfg.RequestTimeout)
+		resp, err := c.cluster.Request(ctx, c.cluster.View().Controller, transport.AdminClass, req, c.cfg.RequestTimeout)
 		if err != nil {
 			return err
 		}

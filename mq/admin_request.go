@@ -15,8 +15,8 @@ import (
 // This file sends the requests of the administrative methods. A read is simply retried. A change is retried only if it
 // certainly had no effect; if its response is lost, the caller gets ErrUnknownOutcome.
 //
-// Client.retry repeats an attempt after a temporary error, unless final wraps that error. Changes share the producers'
-// connection (transport.ProduceClass), where a broker may take long to respond. Reads have another (QuickClass).
+// Client.retry repeats an attempt after a temporary error, unless final wraps that error. A broker may take long over
+// a change, so changes have their own connection (transport.AdminClass). Reads have another (QuickClass).
 
 // adminTimeoutMillis is how long a broker may work on a change before it responds.
 func (c *Client) adminTimeoutMillis() int32 { return int32(c.cfg.RequestTimeout / time.Millisecond) }
@@ -71,7 +71,7 @@ func (c *Client) sendChange(ctx context.Context, req kmsg.Request) (kmsg.Respons
 		v = c.cluster.View()
 	}
 
-	resp, err := c.cluster.Request(ctx, v.Controller, transport.ProduceClass, req, c.cfg.RequestTimeout)
+	resp, err := c.cluster.Request(ctx, v.Controller, transport.AdminClass, req, c.cfg.RequestTimeout)
 	if err != nil {
 		c.cluster.RefreshSoon()
 		if transport.WasSent(err) {
@@ -191,7 +191,7 @@ func (c *Client) requestAtCommonVersion(ctx context.Context, broker int32, req k
 		return nil, ErrBrokerNotAvailable
 	}
 
-	conn, err := c.pool.Get(ctx, addr, transport.ProduceClass)
+	conn, err := c.pool.Get(ctx, addr, transport.AdminClass)
 	if err != nil {
 		return nil, err
 	}

@@ -82,7 +82,7 @@ func (q *Queue) declareInSteps(ctx context.Context, receiverConfig share.Receive
 
 	receiverConfig.Declares = true
 	// Step 2. The declaration travels as a member that joins, for the topic of priority 0, and leaves at once.
-	coordinator := &groupClient{c: q.c, group: q.cfg.Name, class: transport.ProduceClass}
+	coordinator := &groupClient{c: q.c, group: q.cfg.Name, class: transport.AdminClass}
 	req := &kmsg.ShareGroupHeartbeatRequest{GroupID: q.cfg.Name, MemberID: rand.Text(), SubscribedTopicNames: q.topics[:1]}
 	req.UnknownTags.Set(wire.ReceiverConfigTag, []byte(share.JSON(&receiverConfig)))
 	var agreed share.Agreement

@@ -85,8 +85,7 @@ func (q *Queue) atAllBrokers(ctx context.Context, what string, op queueadmin.Op,
 
 // atCoordinator sends an operation to the coordinator of a group.
 func (q *Queue) atCoordinator(ctx context.Context, what, group string, op queueadmin.Op, queue queueadmin.Queue) (r queueadmin.Result, _ error) {
-	// Administrative changes use the same connections as producers.
-	coordinator := &groupClient{c: q.c, group: group, class: transport.ProduceClass}
+	coordinator := &groupClient{c: q.c, group: group, class: transport.AdminClass}
 	request := &queueadmin.Request{Op: op, Queues: []queueadmin.Queue{queue}}
 	err := coordinator.do(ctx, request.Message(), func(resp kmsg.Response) error { return readSingleResult(what, resp, &r) })
 	return r, err
@@ -117,7 +116,7 @@ func (q *Queue) tryAtCoordinator(ctx context.Context, op queueadmin.Op, queue qu
 
 	queue.Name = queueadmin.Name(q.cfg.Name)
 	request := &queueadmin.Request{Op: op, Queues: []queueadmin.Queue{queue}}
-	coordinator := &groupClient{c: q.c, group: q.cfg.Name, queue: true, class: transport.ProduceClass}
+	coordinator := &groupClient{c: q.c, group: q.cfg.Name, queue: true, class: transport.AdminClass}
 	return coordinator.once(ctx, 0, request.Message(), func(resp kmsg.Response) error {
 		return readSingleResult(string(op), resp, new(queueadmin.Result))
 	})
