@@ -22,6 +22,7 @@ type sluggishCluster struct {
 	*mq.Cluster
 	log      testlog.Buffer
 	syncTime atomic.Int64
+	client   *mq.Client
 	producer *mq.Producer
 }
 
@@ -41,10 +42,10 @@ func startSluggishCluster(t *testing.T) *sluggishCluster {
 		_ = c.Close()
 	})
 
-	client, err := c.Connect(t.Context())
+	c.client, err = c.Connect(t.Context())
 	require.NoError(t, err)
-	require.NoError(t, client.CreateTopic(t.Context(), mq.TopicSpec{Name: "t", Partitions: 24, Replicas: 3}))
-	c.producer, err = client.NewProducer(mq.ProducerConfig{})
+	require.NoError(t, c.client.CreateTopic(t.Context(), mq.TopicSpec{Name: "t", Partitions: 24, Replicas: 3}))
+	c.producer, err = c.client.NewProducer(mq.ProducerConfig{})
 	require.NoError(t, err)
 	c.sendFor(t, 10*time.Second)
 	return c
@@ -104,5 +105,34 @@ func TestDiskThatStaysSlowIsNamed(t *testing.T) {
 		require.Empty(t, c.Broker(1).HealthDetails())
 		require.NoError(t, c.Health())
 		require.Equal(t, []int32{1, 2, 3}, c.InSync("t", 0))
+	})
+}
+
+// Broker 3 needs over a second to delete. The call waits for that, and the same client's other records do not.
+func TestDeleteRecordsWaitsForFollowersAndDelaysNoSend(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startSluggishCluster(t)
+		topics := []mq.TopicSpec{{Name: "old", Assignment: [][]int32{{1, 2, 3}}}, {Name: "live", Assignment: [][]int32{{1, 2}}}}
+		require.NoError(t, c.client.CreateTopics(t.Context(), topics...))
+		require.NoError(t, c.producer.SendSync(t.Context(), &mq.Record{Topic: "old"}, &mq.Record{Topic: "old"}, &mq.Record{Topic: "live"}))
+		c.syncTime.Store(int64(time.Second))
+
+		var sent atomic.Bool
+		time.AfterFunc(100*time.Millisecond, func() {
+			began := time.Now()
+			err := c.producer.SendSync(t.Context(), &mq.Record{Topic: "live"})
+			sent.Store(err == nil && time.Since(began) < 100*time.Millisecond)
+		})
+		_, err := c.client.DeleteRecords(t.Context(), "old", map[int32]int64{0: 1})
+		require.NoError(t, err)
+		require.True(t, sent.Load())
+
+		for _, replica := range c.Broker(3).Stats().Replicas {
+			if replica.Topic == "old" {
+				require.EqualValues(t, 1, replica.LogStart)
+				return
+			}
+		}
+		require.Fail(t, "broker 3 has no replica")
 	})
 }

@@ -34,6 +34,8 @@ var rows = []row{
 	{jobsBesideSlowFailures, oneProcess, costs{wait: 3 * time.Minute}},
 
 	{fiftyQueues, oneProcess, costs{syncs: 11}},
+	{fiftyQueues, distantMachines, costs{send: 40 * usualDisk.perSync}},
+	{fiftyQueues, rollingDeploy, costs{send: 100 * usualDisk.perSync}},
 
 	{eventsWithASlowGroup, oneProcess, costs{network: 14_000, wait: 10 * time.Millisecond}},
 	{eventsWithASlowGroup, threeReplicas, costs{network: 24_000}},

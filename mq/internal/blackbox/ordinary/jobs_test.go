@@ -19,6 +19,10 @@ func serveQueues(count int, jobTakes time.Duration) func(*day, *process) func(un
 			cfg := mq.JobQueue(fmt.Sprint("jobs-", i))
 			cfg.Concurrency = 8
 			queues[i] = must(p.client.NewQueue(cfg))(d)
+			// A queue's first job creates its files, which is no part of a steady day.
+			if !d.restarting.Load() {
+				d.background.Go(func() { d.expectSuccess(queues[i].Send(d.Context(), &mq.Message{Value: make(unit, 8)})) })
+			}
 			d.run(func() error {
 				return queues[i].Receive(d.Context(), func(_ context.Context, job *mq.Message) error {
 					testwait.Sleep(jobTakes)

@@ -101,22 +101,15 @@ func (p *Replica) logFollowError(err error) {
 		"cure", "check the free space and the health of this broker's disk, and the leader's log")
 }
 
-// followStart deletes the records that the leader has deleted (KIP-107), which would otherwise come back when this
-// replica leads. The log is locked.
+// followStart has the records deleted that the leader has deleted (KIP-107), which would otherwise come back when this
+// replica leads. That takes four syncs, for which the fetcher's other partitions must not wait (R32). The next fetch
+// after the deletion reports the new start to the leader. The log is locked.
 func (p *Replica) followStart(start int64) {
 	start = min(start, p.highWatermark())
-	if start <= p.log.LogStart() {
-		return
+	if start > p.log.LogStart() {
+		p.log.Retention.NoteLeadersStart(start)
+		p.shared.upkeep.FollowStartSoon(&p.upkeep)
 	}
-	if err := p.log.Retention.DeleteRecordsBefore(start); err != nil {
-		if !p.reportDamage(err) {
-			p.shared.log.Warn("deleting what the leader deleted failed", "topic", p.topic, "partition", p.key.Index, "before", start, "err", err)
-		}
-		return
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.mu.core.SetLogStart(start)
 }
 
 // applyAction carries out the core's action on the log, and reports the result to the core. The log is locked.

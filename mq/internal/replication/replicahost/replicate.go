@@ -423,6 +423,7 @@ func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
 	// partition itself. It does not with several data directories, where a hung disk would hold up the other disks'
 	// partitions.
 	withRecordsLeft := f.warm(resp)
+	var outOfRange []response
 	for i := range resp.Topics {
 		t := &resp.Topics[i]
 		for j := range t.Partitions {
@@ -432,16 +433,48 @@ func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
 				withRecordsLeft--
 			}
 			syncNow := withRecordsLeft == 0 && len(f.cfg.ExtraDataDirs) == 0
-			if q := f.sent[key]; q != nil {
+			q := f.sent[key]
+			if q == nil {
+				continue
+			}
+			if kerr.Code(rp.ErrorCode) == kerr.OffsetOutOfRange {
+				outOfRange = append(outOfRange, response{q, rp})
+			} else {
 				f.takePartition(q, rp, syncNow)
 			}
 		}
 	}
+	f.resetTogether(outOfRange)
 
 	if f.sessionID == noSessionID {
 		f.resendAll()
 	}
 	return nil
+}
+
+// response is what a leader has sent for a position.
+type response struct {
+	*position
+	partition *kmsg.FetchResponseTopicPartition
+}
+
+// resetTogether concurrently applies responses that say OffsetOutOfRange. A log that ends below its leader's start is
+// emptied, which takes several syncs. After an absence that is true of every busy queue, and the partitions that are in
+// sync again wait for this loop.
+func (f *fetchLoop) resetTogether(responses []response) {
+	var resets bulkio.Group
+	resets.Expect(len(responses))
+	for _, r := range responses {
+		const syncNow = false
+		resets.Go(func() { r.p.takeFetched(r.req, r.partition, syncNow) })
+	}
+	resets.Wait()
+
+	for _, r := range responses {
+		delete(f.sent, r.p.key) // inspect adds the next position
+		f.markDirty(r.p)
+		f.pauses.add(r.p, r.req.LeaderEpoch, kerr.OffsetOutOfRange)
+	}
 }
 
 // warm concurrently prepares the logs that need new files for the records of a response. It returns how many partitions

@@ -48,6 +48,39 @@ func (s *Scheduler) retainGrown() {
 	}
 }
 
+// FollowStartSoon queues a follower whose log has noted its leader's log start.
+func (s *Scheduler) FollowStartSoon(p *Replica) { s.behindLeadersStart.Add(p) }
+
+// followStarts deletes the records that the followers' leaders have deleted. It takes one log at a time, so that these
+// syncs never crowd out those of appends.
+func (s *Scheduler) followStarts() {
+	added := make(chan struct{}, 1)
+	for {
+		s.behindLeadersStart.Added.Arm(added) // before Take, so that no addition is missed
+		for p := range s.behindLeadersStart.Take() {
+			if s.ctx.Err() == nil {
+				s.followStart(p)
+			}
+		}
+		if !wake.Wait(s.ctx, added) {
+			return
+		}
+	}
+}
+
+func (s *Scheduler) followStart(p *Replica) {
+	before := p.Log.LogStart()
+	err := p.Log.Retention.FollowLeadersStart()
+	if start := p.Log.LogStart(); start > before {
+		const byRetention = false
+		p.Retained(start, byRetention)
+	}
+	if p.isNewError(err) && !p.ReportDamage(err) {
+		s.log.Warn("a follower cannot delete the records that its leader has deleted", "topic", p.Topic, "partition", p.Key.Index,
+			"err", err, "cure", logdir.DiskCure)
+	}
+}
+
 // BeganLeading queues retention for a new leader that was a follower at the last check. Where brokers are restarted in
 // turn, each replica might be a follower whenever its broker checks.
 func (s *Scheduler) BeganLeading(p *Replica) {

@@ -80,9 +80,10 @@ type Scheduler struct {
 	cfg Config
 	log *slog.Logger
 
-	toCheckpoint    wake.Set[*Replica] // read or written since the last checkpoint
-	flushCandidates wake.Set[*Replica] // their topics may set flush.ms
-	thinCandidates  wake.Set[*Replica] // their topics may delete finished messages
+	toCheckpoint       wake.Set[*Replica] // read or written since the last checkpoint
+	flushCandidates    wake.Set[*Replica] // their topics may set flush.ms
+	thinCandidates     wake.Set[*Replica] // their topics may delete finished messages
+	behindLeadersStart wake.Set[*Replica] // followers with records that their leaders have deleted
 	// grown are the replicas that RetainSoon has queued, usually because they have grown by a segment.
 	grown struct {
 		sync.Mutex
@@ -110,12 +111,13 @@ func New(ctx context.Context, cfg Config) *Scheduler {
 // Start starts the scheduler's goroutines in wg.
 func (s *Scheduler) Start(wg *spawn.Group) {
 	wg.Go(s.run)
-	wg.Go(s.expire)      // forgets idle producers
-	wg.Go(s.settleLogs)  // bounds what a start after a kill has to read
-	wg.Go(s.retainGrown) // applies retention to fast-growing logs between the regular checks
-	wg.Go(s.eraser.run)  // removes the bytes of deleted records from the files
-	wg.Go(s.flush)       // applies flush.ms
-	wg.Go(s.thinLogs)    // removes the records that all queues have finished
+	wg.Go(s.expire)       // forgets idle producers
+	wg.Go(s.settleLogs)   // bounds what a start after a kill has to read
+	wg.Go(s.retainGrown)  // applies retention to fast-growing logs between the regular checks
+	wg.Go(s.followStarts) // deletes what the leaders have deleted
+	wg.Go(s.eraser.run)   // removes the bytes of deleted records from the files
+	wg.Go(s.flush)        // applies flush.ms
+	wg.Go(s.thinLogs)     // removes the records that all queues have finished
 	if s.cfg.Broker.LogCleanerEnable {
 		wg.Go(s.compactor.run)
 	}

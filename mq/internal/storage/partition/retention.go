@@ -27,6 +27,9 @@ type Retention struct {
 	times       *segmentTimes
 
 	grown atomic.Int64 // bytes appended since Due last returned true
+	// leadersStart is the offset for the next FollowLeadersStart. A truncation clears it while it holds upkeepMu, since
+	// other records may then get the offsets below it.
+	leadersStart atomic.Int64
 
 	// upkeepMu guards these fields.
 	oldest      timestampScan // what has been read of the oldest segment
@@ -45,6 +48,17 @@ func (ret *Retention) DeleteRecordsBefore(offset int64) error {
 	ret.store.upkeepMu.lock()
 	defer ret.store.upkeepMu.unlock()
 	return ret.raiseStart(offset)
+}
+
+// NoteLeadersStart notes where the log of a follower's leader starts, without waiting for the disk. The caller keeps
+// the offset at or below the high watermark, and must not truncate the log concurrently.
+func (ret *Retention) NoteLeadersStart(offset int64) { ret.leadersStart.Store(offset) }
+
+// FollowLeadersStart is DeleteRecordsBefore for the offset that was noted last, unless a truncation has followed.
+func (ret *Retention) FollowLeadersStart() error {
+	ret.store.upkeepMu.lock()
+	defer ret.store.upkeepMu.unlock()
+	return ret.raiseStart(ret.leadersStart.Load())
 }
 
 // raiseStart does the work of DeleteRecordsBefore. The caller holds upkeepMu.

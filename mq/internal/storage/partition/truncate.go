@@ -40,6 +40,8 @@ func (p *Partition) TruncateTo(epoch int32, offset int64) (int64, error) {
 		p.live.mu.Unlock()
 		return p.live.leo.Load(), nil
 	}
+
+	p.Retention.leadersStart.Store(0)
 	if offset <= p.live.logStart.Load() {
 		return offset, p.startAt(offset, p.live.state.producersBelow(offset))
 	}
@@ -67,6 +69,8 @@ func (p *Partition) TruncateFullyAndStartAt(epoch int32, offset, erased int64, p
 	if offset < 0 {
 		return fmt.Errorf("%w: truncation to %d", ErrOffsetOutOfRange, offset)
 	}
+
+	p.Retention.leadersStart.Store(0)
 	if err := p.startAt(offset, p.leadersProducers(offset, producers)); err != nil {
 		return err
 	}

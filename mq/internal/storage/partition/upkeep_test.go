@@ -92,6 +92,32 @@ func TestTimeIndex(t *testing.T) {
 	require.EqualValues(t, 450, got.Offset)
 }
 
+// After an unclean election, other records take the offsets below the start of the former leader.
+func TestTruncationForgetsTheLeadersStart(t *testing.T) {
+	for name, truncate := range map[string]func(b *bench) error{
+		"a part": func(b *bench) error {
+			_, err := b.TruncateTo(1, 2)
+			return err
+		},
+		"all": func(b *bench) error { return b.TruncateFullyAndStartAt(1, 0, 0, nil) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := newBench(t, vfs.NewMem(), nil).lead(0)
+			b.add(0, plain(2, 10, 0))
+			b.add(0, plain(8, 10, 0))
+			b.follow(1).Retention.NoteLeadersStart(6)
+			require.NoError(t, truncate(b))
+			b.lead(2).add(2, plain(10, 10, 0))
+			require.NoError(t, b.Retention.FollowLeadersStart())
+			require.Zero(t, b.LogStart())
+
+			b.follow(3).Retention.NoteLeadersStart(4)
+			require.NoError(t, b.Retention.FollowLeadersStart())
+			require.EqualValues(t, 4, b.LogStart())
+		})
+	}
+}
+
 func TestDeleteRecords(t *testing.T) {
 	fsys := vfs.NewMem()
 	b := newBench(t, fsys, nil).lead(0)
