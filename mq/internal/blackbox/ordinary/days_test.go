@@ -25,17 +25,17 @@ type row struct {
 }
 
 var rows = []row{
-	{shortJobs, oneProcess, costs{syncs: 4.5, wait: 60 * time.Millisecond}},
-	{shortJobs, distantMachines, costs{send: 120 * time.Millisecond, network: 9000}},
-	{shortJobs, slowSyncs, costs{send: 700 * time.Millisecond}},
+	{shortJobs, oneProcess, costs{syncs: 4.5, wait: 30 * time.Millisecond}},
+	{shortJobs, distantMachines, costs{send: 40 * time.Millisecond, network: 9000}},
+	{shortJobs, slowSyncs, costs{send: 450 * time.Millisecond}},
 	{shortJobs, rollingDeploy, costs{wait: 300 * time.Millisecond}},
 	{shortJobs, fullStop, costs{wait: 30 * time.Second}},
 	{longJobs, rollingDeploy, costs{wait: time.Minute}},
 	{jobsBesideSlowFailures, oneProcess, costs{wait: 3 * time.Minute}},
 
 	{fiftyQueues, oneProcess, costs{syncs: 11}},
-	{fiftyQueues, distantMachines, costs{send: 40 * usualDisk.perSync}},
-	{fiftyQueues, rollingDeploy, costs{send: 100 * usualDisk.perSync}},
+	{fiftyQueues, distantMachines, costs{send: 30 * usualDisk.perSync}},
+	{fiftyQueues, rollingDeploy, costs{send: 75 * usualDisk.perSync}},
 
 	{eventsWithASlowGroup, oneProcess, costs{network: 14_000, wait: 10 * time.Millisecond}},
 	{eventsWithASlowGroup, threeReplicas, costs{network: 24_000}},
