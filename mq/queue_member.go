@@ -53,10 +53,10 @@ func (r *receiver) addMemberLocked() *shareMember {
 	_, _ = rand.Read(id[:])
 	c := r.q.c
 	priority := len(r.members)
-	// Heartbeats share the client's common connections of ProduceClass; only the sessions get a new class.
+	// Heartbeats share the client's common connections of AdminClass; only the sessions get a new class.
 	m := &shareMember{
 		r: r, priority: priority, topic: share.LevelTopic(r.q.cfg.Topic, priority), id: base64.RawURLEncoding.EncodeToString(id[:]),
-		class: c.pool.NewClass(), coordinator: groupClient{c: c, group: r.q.cfg.Name, queue: true, class: transport.ProduceClass},
+		class: c.pool.NewClass(), coordinator: groupClient{c: c, group: r.q.cfg.Name, queue: true, class: transport.AdminClass},
 	}
 	r.members = append(r.members, m)
 	r.core.AddMember(r.now())

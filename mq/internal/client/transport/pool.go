@@ -58,8 +58,8 @@ type Class int32
 
 // The common connection classes. Pool.NewClass returns private ones, and Link has its own.
 const (
-	ProduceClass Class = iota // for all producers, and for the heartbeats of queues
-	AdminClass                // for administrative changes, which may take a broker long
+	ProduceClass Class = iota // for all producers
+	AdminClass                // for administrative changes, which may take a broker long, and for queues' heartbeats
 	QuickClass                // for requests that brokers respond to at once
 )
 
