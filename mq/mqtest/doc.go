@@ -8,7 +8,8 @@
 //	invoices := c.WaitRecords("invoices", 2)
 //
 // Brokers and their ensemble are in this process and in memory, and end with the test. A method that fails ends the
-// test, and says what it found instead. See [the page on testing].
+// test, and says what it found instead. When a method returns, every healthy broker that can reach ZooKeeper knows the
+// topic, the leader or the restarted broker that the method has made or awaited. See [the page on testing].
 //
 // [Cluster.For] binds a cluster to a subtest, and [StartShared] starts one in TestMain for all tests. [KafkaDefaults]
 // suits tests that were written for Apache Kafka.

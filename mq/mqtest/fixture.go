@@ -86,6 +86,7 @@ func (c *Cluster) CreateTopic(name string, partitions int) {
 	c.mustDo("create topic", func(ctx context.Context, client *mq.Client) error {
 		return client.CreateTopic(ctx, mq.TopicSpec{Name: name, Partitions: partitions})
 	})
+	c.awaitTopicsEverywhere(name)
 }
 
 // createWithoutClient lets a lone broker create a topic, and reports whether it has. Many tests bring their own clients
@@ -132,6 +133,12 @@ func (c *Cluster) ProduceRecords(records ...*mq.Record) {
 		defer p.Close()
 		return p.SendSync(ctx, records...)
 	})
+
+	topics := map[string]bool{}
+	for _, r := range records {
+		topics[r.Topic] = true
+	}
+	c.awaitTopicsEverywhere(slices.Collect(maps.Keys(topics))...)
 }
 
 func (c *Cluster) createMissingTopics(ctx context.Context, client *mq.Client, records []*mq.Record) error {

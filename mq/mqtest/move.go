@@ -119,6 +119,12 @@ func (c *Cluster) elect(what string, preferred map[mq.TopicPartition]int32) {
 		}
 		return nil
 	})
+
+	topics := map[string]bool{}
+	for tp := range preferred {
+		topics[tp.Topic] = true
+	}
+	c.awaitTopicsEverywhere(slices.Collect(maps.Keys(topics))...)
 }
 
 // deniesLeading reports whether a broker responds that it does not lead a partition. Until an elected broker knows of

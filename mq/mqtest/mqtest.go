@@ -102,7 +102,7 @@ func (c *Cluster) Stop(id int32) {
 	}
 }
 
-// Restart starts a broker that was killed or stopped, and waits until it is registered.
+// Restart starts a broker that was killed or stopped, and waits until the other brokers know it.
 func (c *Cluster) Restart(id int32) {
 	c.t.Helper()
 	ctx, cancel := c.context()
@@ -110,6 +110,7 @@ func (c *Cluster) Restart(id int32) {
 	if err := c.Cluster.Restart(ctx, id); err != nil {
 		c.t.Fatalf("mqtest: restart: %v", err)
 	}
+	c.awaitBrokerEverywhere(id)
 }
 
 // restartAfterTest is called before a broker is killed or stopped. If c is a result of For, the broker is restarted
@@ -149,7 +150,7 @@ func (c *Cluster) Isolate(id int32) {
 	}
 	if ens := c.Ensemble(); ens != nil {
 		for _, s := range ens.IDs() {
-			c.partition(Host(id), "zk-"+strconv.FormatInt(s, 10))
+			c.partition(Host(id), serverHost(s))
 		}
 	}
 }
@@ -250,4 +251,5 @@ func (c *Cluster) waitForPartition(what, topic string, partition int32, ok func(
 	if err != nil {
 		c.t.Fatalf("mqtest: waited %v for %s of %s-%d: %v", c.patience(), what, topic, partition, err)
 	}
+	c.awaitTopicsEverywhere(topic)
 }

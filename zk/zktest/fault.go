@@ -192,8 +192,9 @@ func (f effect) indexInMulti(r *Request) int {
 	return slices.IndexFunc(r.Ops, func(op Request) bool { return f.selectsOp(op.Op, op.Path) || f.selectsOp(Multi, op.Path) })
 }
 
-// ExpireSession ends the session of any client, also one of another library or process. When it returns, the leader
-// has deleted the session's ephemerals. The client is disconnected, and learns of the expiry when it reconnects.
+// ExpireSession ends the session of any client, also one of another library or process. When it returns, the session's
+// ephemerals are gone on every reachable server. The client is disconnected, and learns of the expiry when it
+// reconnects.
 func (e *Ensemble) ExpireSession(id int64) {
 	e.t.Helper()
 	ctx, cancel := e.context()

@@ -17,7 +17,8 @@ import (
 // requests.
 const ownHost = "zktest"
 
-// await repeats a check until the check returns nil. The check's error describes the state that it found.
+// await repeats a check until the check returns nil, and then waits until all servers show what the check has seen. The
+// check's error describes the state that it found.
 func (e *Ensemble) await(what string, check func(ctx context.Context) error) {
 	e.t.Helper()
 	ctx, cancel := e.context()
@@ -26,6 +27,46 @@ func (e *Ensemble) await(what string, check func(ctx context.Context) error) {
 	if err != nil {
 		e.t.Fatalf("zktest: waited %v for %s: %v", e.patience(), what, err)
 	}
+	e.awaitApplied()
+}
+
+// awaitApplied waits until every server that follows the leader has applied what any server has applied by now. The
+// code under test may read from any of them. A server that does not serve catches up before it serves again.
+func (e *Ensemble) awaitApplied() {
+	e.t.Helper()
+	ctx, cancel := e.context()
+	defer cancel()
+	newest := e.newestStatus()
+	err := inject.Await(ctx, memnet.Pace(e.Memory), inject.MemoryPeriod, func() error {
+		leader := e.newestStatus().Leader // not e.Leader, which may return a deposed leader that is cut off
+		for _, id := range e.IDs() {
+			server := e.Server(id)
+			if server == nil || server.Err() != nil || !memnet.Of(e.Memory).Connects(Host(id), Host(leader)) {
+				continue
+			}
+			if status := server.Status(); status.Serving && status.Zxid < newest.Zxid {
+				return fmt.Errorf("server %d is at %#x", id, status.Zxid)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		e.t.Fatalf("zktest: waited %v for all servers to apply zxid %#x: %v", e.patience(), newest.Zxid, err)
+	}
+}
+
+// newestStatus returns the status of the running server that has applied most.
+func (e *Ensemble) newestStatus() (newest zk.ServerStatus) {
+	for _, id := range e.IDs() {
+		server := e.Server(id)
+		if server == nil || server.Err() != nil {
+			continue
+		}
+		if status := server.Status(); status.Zxid > newest.Zxid {
+			newest = status
+		}
+	}
+	return newest
 }
 
 // ownClient returns the client of Put and the Wait methods, after a sync with the leader. It connects again if the
@@ -44,7 +85,8 @@ func (e *Ensemble) ownClient(ctx context.Context) (*zk.Client, error) {
 	return client, client.Sync(ctx, "/")
 }
 
-// Put gives a znode its data. It creates the znode and its parents as persistent ones if they are missing.
+// Put gives a znode its data. It creates the znode and its parents as persistent ones if they are missing. When it
+// returns, a client of any server reads that data, unless the server is cut off from the leader.
 func (e *Ensemble) Put(znode, data string) {
 	e.t.Helper()
 	ctx, cancel := e.context()
@@ -52,6 +94,7 @@ func (e *Ensemble) Put(znode, data string) {
 	if err := e.put(ctx, znode, []byte(data)); err != nil {
 		e.t.Fatalf("zktest: put %s: %v", znode, err)
 	}
+	e.awaitApplied()
 }
 
 func (e *Ensemble) put(ctx context.Context, znode string, data []byte) error {

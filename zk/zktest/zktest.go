@@ -23,8 +23,8 @@
 // # Fixtures and checks
 //
 // [Ensemble.Put] writes a znode. [Ensemble.WaitData], [Ensemble.WaitChildren] and [Ensemble.WaitGone] wait for one, and
-// show what was there instead. [RealPorts] serves clients that take only addresses. The manual is
-// [the page on testing].
+// show what was there if they time out. When these methods return, every server that runs and can reach the leader
+// shows their result. [RealPorts] serves clients that take only addresses. The manual is [the page on testing].
 //
 // [the page on testing]: https://github.com/vivarium-go/vivarium/blob/main/zk/docs/guides/testing.md
 package zktest
@@ -388,6 +388,7 @@ func (e *Ensemble) Expire(c *zk.Client) {
 	for {
 		thief, err := zk.Connect(ctx, zk.ClientConfig{Servers: e.Addrs(), Network: e.Memory.Host(ownHost), Session: &session})
 		if errors.Is(err, zk.ErrSessionExpired) {
+			e.awaitApplied()
 			return
 		}
 		if err != nil {

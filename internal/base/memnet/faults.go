@@ -16,6 +16,14 @@ func (n *Network) PartitionOneWay(from, to string) {
 	n.setLinks(func(l *link) { l.blocked = true }, direction{from, to})
 }
 
+// Connects reports whether traffic passes between two hosts in both directions.
+func (n *Network) Connects(a, b string) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	partitioned := n.mu.links[direction{a, b}].blocked || n.mu.links[direction{b, a}].blocked
+	return !partitioned && !n.mu.down[a] && !n.mu.down[b]
+}
+
 // Join ends a partition between a and b.
 func (n *Network) Join(a, b string) {
 	n.setLinks(func(l *link) { l.blocked = false }, direction{a, b}, direction{b, a})

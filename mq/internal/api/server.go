@@ -157,7 +157,7 @@ func New(cfg Config, b backend.Backend) *Server {
 	s.wg.Go(s.janitor)
 
 	if cfg.Hook != nil {
-		cfg.Hook.Started(b.Metadata.Self(), intercept.Broker{EndFetches: s.cutFetches, CreateTopicAlone: s.createTopicAlone})
+		cfg.Hook.Started(b.Metadata.Self(), intercept.Broker{EndFetches: s.cutFetches, CreateTopicAlone: s.createTopicAlone, Image: b.Metadata.Image})
 	}
 	return s
 }

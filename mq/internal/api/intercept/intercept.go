@@ -5,6 +5,8 @@ import (
 	"reflect"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 )
 
 // FixtureHost is the host, on a network in memory, of a test's fixtures. A broker with a Hook admits it beyond the
@@ -33,6 +35,8 @@ type Broker struct {
 	// CreateTopicAlone creates a topic with the default settings if this is the cluster's only live broker, and reports
 	// whether it has. With several brokers it takes a client to find the controller that the others follow.
 	CreateTopicAlone func(ctx context.Context, name string, partitions int32) bool
+	// Image returns the broker's copy of the metadata.
+	Image func() *metadata.Image
 }
 
 // Serve has the broker execute a request, and returns its response, or nil if the connection has ended. Only the
