@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"io/fs"
 	"net"
 	"path/filepath"
 	"strconv"
@@ -44,6 +45,10 @@ func (n *unixNetwork) DialContext(ctx context.Context, _, address string) (net.C
 		return nil, err
 	}
 	c, err := new(net.Dialer).DialContext(ctx, "unix", n.socket(port))
+	if errors.Is(err, fs.ErrNotExist) {
+		// A closed listener has removed its file. Brokers fail over at once only if the dial is refused.
+		return nil, &net.OpError{Op: "dial", Net: "unix", Addr: loopback(port), Err: syscall.ECONNREFUSED}
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -31,16 +31,31 @@ type Network interface {
 // Test runs every rule on n as a subtest, listening on port 0 of host. It accepts a connection only after its dial has
 // returned, so a listener needs a backlog. A rule fails if it takes more than 20 s. The last rule runs three servers in
 // memory, without TLS.
+//
+// If writes have no buffer, as with net.Pipe, Test fails within seconds and skips the other rules, most of which would
+// block. If a refused dial does not wrap syscall.ECONNREFUSED, Test passes, and logs a hint that go test -v shows.
 func Test(t *testing.T, n Network, host string) {
 	for _, r := range rules {
+		var err error
 		t.Run(r.name, func(t *testing.T) {
 			t.Log(r.why)
-			if err := r.check(t.Context(), n, host); err != nil {
+			err = r.check(t.Context(), n, host)
+			if h, isHint := errors.AsType[hint](err); isHint {
+				t.Log("hint:", h)
+			} else if err != nil {
 				t.Error(err)
 			}
 		})
+		if errors.Is(err, errUnbuffered) {
+			return
+		}
 	}
 }
+
+// hint is the result of a rule that a transport keeps, but at a price. A rule that gives one has no other failure.
+type hint string
+
+func (h hint) Error() string { return string(h) }
 
 type rule struct {
 	name string

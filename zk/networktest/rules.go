@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"net"
@@ -14,10 +15,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/syserr"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
 var rules = []rule{
+	{"WritesAreBuffered", "a small write returns before the other end reads: both ends of a connection may write first", writesAreBuffered},
 	{"RoundTrip", "bytes arrive in order, in both directions", roundTrip},
 	{"BulkAndBackpressure", "a stream larger than any buffer arrives whole while its reader keeps up", bulk},
 	{"FreePorts", "port 0 picks different free ports, and Addr tells which: servers advertise it", freePorts},
@@ -39,6 +42,54 @@ var rules = []rule{
 	{"Duplex", "a write that blocks holds up no read of the same connection, and no other connection: heartbeats go on", duplex},
 	{"Buffers", "a read may take a part of a write, and the writer reuses its buffer at once", buffers},
 	{"Ensemble", "three servers elect a leader, serve a client, and take a restarted one back", ensemble},
+}
+
+var errUnbuffered = errors.New("a write of one byte blocks until the other end reads it: " +
+	"connections need a buffer in each direction, which net.Pipe lacks")
+
+// writesAreBuffered accepts during the dial, since a transport without buffers often has no backlog either.
+func writesAreBuffered(f *fixture) {
+	l := f.listen(f.ctx, f.address)
+	var far net.Conn
+	accept := begin(func() (err error) {
+		far, err = l.Accept()
+		return err
+	})
+	near, err := f.net.DialContext(f.ctx, "tcp", l.Addr().String())
+	require.NoError(f, err)
+	f.closeAtEnd(near)
+	require.NoError(f, accept())
+	f.closeAtEnd(far)
+
+	for _, way := range [][2]net.Conn{{near, far}, {far, near}} {
+		// One slow write proves nothing: the machine may be busy, or the transport may connect at its first use.
+		if f.writeAwaitsRead(way[0], way[1]) && f.writeAwaitsRead(way[0], way[1]) {
+			f.Errorf("%w", errUnbuffered)
+			return
+		}
+	}
+}
+
+// writeAwaitsRead passes a byte, and reports whether its write had not returned after a second without a reader.
+func (f *fixture) writeAwaitsRead(from, to net.Conn) (blocked bool) {
+	var err error
+	written := make(chan struct{})
+	go func() {
+		defer close(written)
+		_, err = from.Write([]byte("x"))
+	}()
+	select {
+	case <-written:
+		require.NoError(f, err)
+	case <-time.After(time.Second):
+		blocked = true
+	}
+
+	_, readErr := io.ReadFull(to, make([]byte, 1))
+	require.NoError(f, readErr)
+	<-written
+	require.NoError(f, err)
+	return blocked
 }
 
 func roundTrip(f *fixture) {
@@ -105,6 +156,10 @@ func refused(f *fixture) {
 	var op *net.OpError
 	require.ErrorAs(f, err, &op)
 	require.Equal(f, "dial", op.Op)
+	if !syserr.Refused.Has(err) {
+		f.Errorf("%w", hint(fmt.Sprintf("the error %q of a dial without a listener does not wrap syscall.ECONNREFUSED, "+
+			"so a dead broker is replaced only when its ZooKeeper session expires: after seconds, instead of milliseconds", err)))
+	}
 }
 
 func dialContext(f *fixture) {

@@ -2,6 +2,8 @@ package networktest
 
 import (
 	"context"
+	"errors"
+	"io"
 	"net"
 	"slices"
 	"testing"
@@ -10,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/failing"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -126,4 +129,68 @@ func TestRulesFindPlantedFaults(t *testing.T) {
 			})
 		})
 	}
+}
+
+// pipes is a network of net.Pipe with one listener, which has no backlog.
+type pipes struct {
+	net.Listener
+	accepted chan net.Conn
+}
+
+func (p pipes) Listen(context.Context, string, string) (net.Listener, error) { return p, nil }
+
+func (p pipes) DialContext(context.Context, string, string) (net.Conn, error) {
+	near, far := net.Pipe()
+	p.accepted <- far
+	return near, nil
+}
+
+func (p pipes) Accept() (net.Conn, error) { return <-p.accepted, nil }
+func (pipes) Addr() net.Addr              { return &net.TCPAddr{Port: 1} }
+func (pipes) Close() error                { return nil }
+
+func TestUnbufferedWritesEndTheSuite(t *testing.T) {
+	output := failing.Output(t, func() { Test(t, pipes{accepted: make(chan net.Conn)}, "a") })
+	require.Contains(t, output, "net.Pipe lacks")
+	require.NotContains(t, output, "RoundTrip")
+}
+
+// lazyConn takes long for its first write, as a tunnel does that connects only then.
+type lazyConn struct {
+	net.Conn
+	connected *bool
+}
+
+func (c lazyConn) Write(p []byte) (int, error) {
+	if !*c.connected {
+		time.Sleep(5 * time.Second)
+		*c.connected = true
+	}
+	return c.Conn.Write(p)
+}
+
+func TestSlowFirstWriteIsNoMissingBuffer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		lazy := flawed{Network: zk.NewMemoryNetwork(), dialed: func(_ context.Context, c net.Conn) net.Conn { return lazyConn{c, new(bool)} }}
+		require.NoError(t, rule{test: writesAreBuffered}.check(t.Context(), lazy, "a"))
+	})
+}
+
+// ownErrors is a network whose failed dials wrap no errno.
+type ownErrors struct{ Network }
+
+func (n ownErrors) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	c, err := n.Network.DialContext(ctx, network, address)
+	if err != nil {
+		return nil, &net.OpError{Op: "dial", Err: io.ErrUnexpectedEOF}
+	}
+	return c, nil
+}
+
+func TestRefusalWithoutItsErrnoIsOnlyAHint(t *testing.T) {
+	r := rule{test: refused}
+	require.NoError(t, r.check(t.Context(), zk.NewMemoryNetwork(), "a"))
+	h, isHint := errors.AsType[hint](r.check(t.Context(), ownErrors{zk.NewMemoryNetwork()}, "a"))
+	require.True(t, isHint)
+	require.ErrorContains(t, h, "syscall.ECONNREFUSED")
 }
