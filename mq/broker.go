@@ -26,6 +26,9 @@ type Broker struct{ broker brokerImpl }
 // bounds only the start. A broker that restarts before its previous session has expired waits for that, also while
 // the ensemble has no quorum.
 //
+// Brokers may start one after another. A topic that was created while fewer than three ran, without a replication
+// factor from its creator or from Config, gets more replicas when more brokers have started. So do the internal topics.
+//
 // Errors: those of Config.Validate; the ensemble cannot be reached, or is older than 3.6; an address is in use; the
 // data directory is locked, or belongs to another broker or cluster; another broker is registered under this id.
 func StartBroker(ctx context.Context, cfg Config) (*Broker, error) {

@@ -89,7 +89,8 @@ type Config struct {
 	// controller. 0: 200,000.
 	ClusterPartitionsMax int
 	// DefaultReplicationFactor (default.replication.factor) of topics created without one. 0: three, or the number of
-	// live brokers if fewer. In a cluster of nodes, those that are down count too.
+	// live brokers if fewer. In a cluster of nodes, those that are down count too. Brokers of StartBroker add the
+	// missing replicas when more brokers start; that also holds for the factors of the internal topics.
 	DefaultReplicationFactor int16
 	// MinInsyncReplicas (min.insync.replicas) is how many replicas must hold a batch sent with acks=all before it is
 	// acknowledged. 0: 2 for topics with three replicas or more, else 1.

@@ -160,6 +160,9 @@ func (b *Broker) start(ctx context.Context) error {
 
 	b.wg.Go(func() { b.keepAlive(session) })
 	b.wg.Go(func() { b.admin.KeepFoldingACLs(b.ctx) })
+	if b.cfg.Owner.IsStandalone() {
+		b.wg.Go(func() { b.admin.KeepAddingReplicas(b.ctx) })
+	}
 	if err := b.view.Await(ctx, b.IsRegisteredIn); err != nil {
 		return err
 	}

@@ -151,16 +151,7 @@ func (n *Node) reassign(ctx context.Context, moves []controller.Move) error {
 
 // defaultFactor is how many replicas a topic gets by default where there are enough brokers.
 func defaultFactor(c *brokercfg.Config, topic string) int {
-	factor := c.DefaultReplicationFactor
-	switch {
-	case topic == topicname.Offsets:
-		factor = c.OffsetsTopicReplicationFactor
-	case topic == topicname.Transactions:
-		factor = c.TxnTopicReplicationFactor
-	case topicname.Internal(topic):
-		factor = cmp.Or(c.ShareTopicReplicationFactor, c.OffsetsTopicReplicationFactor)
-	}
-	return int(cmp.Or(factor, brokercfg.DefaultReplicas))
+	return int(cmp.Or(c.ConfiguredFactor(topic), brokercfg.DefaultReplicas))
 }
 
 // wantedFactors returns the replication factor of each topic whose partitions may be due more replicas.

@@ -447,6 +447,7 @@ func (b *Builder) rebuild(next *Image, name string) {
 	}
 	t.Adding = n.topic.Adding
 	t.Removing = n.topic.Removing
+	t.FactorOrigin = n.topic.FactorOrigin
 	if t.Config == nil {
 		t.Config = map[string]string{}
 		t.ConfigMissing = true

@@ -79,6 +79,7 @@ type Topic struct {
 	Partitions []Partition
 	// Adding and Removing are the replicas that reassignments add and remove, by partition.
 	Adding, Removing map[int32][]int32
+	FactorOrigin     zklayout.FactorOrigin
 	// Config is the topic's own configuration; never nil.
 	Config map[string]string
 	// ConfigMissing says that the znode of Config does not exist, or has a value that cannot be read.

@@ -169,11 +169,13 @@ type topicJSON struct {
 	Partitions map[string][]int32 `json:"partitions"`
 	Adding     map[string][]int32 `json:"adding_replicas"`
 	Removing   map[string][]int32 `json:"removing_replicas"`
+
+	FactorOrigin FactorOrigin `json:"factor_origin,omitempty"`
 }
 
 // EncodeTopic returns the value of /brokers/topics/T: version 3, or 2 for a topic without an id.
 func EncodeTopic(t Topic) []byte {
-	v := topicJSON{Version: 3, TopicID: t.ID.String()}
+	v := topicJSON{Version: 3, TopicID: t.ID.String(), FactorOrigin: t.FactorOrigin}
 	if t.ID.IsZero() {
 		v.Version = 2
 		v.TopicID = ""
@@ -194,7 +196,7 @@ func DecodeTopic(data []byte) (Topic, error) {
 		return Topic{}, decodeError("topic", data, errUnversioned)
 	}
 
-	var t Topic
+	t := Topic{FactorOrigin: v.FactorOrigin}
 	var err error
 	if v.TopicID != "" {
 		if t.ID, err = ParseID(v.TopicID); err != nil {

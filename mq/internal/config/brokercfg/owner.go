@@ -38,3 +38,6 @@ type Owner struct {
 	// retention, since only whole segments are freed.
 	RollsForRetention bool
 }
+
+// IsStandalone reports whether the broker belongs to neither a cluster in one process nor a node.
+func (o *Owner) IsStandalone() bool { return !o.Cluster && o.IsNode == nil }

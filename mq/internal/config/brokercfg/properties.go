@@ -1,6 +1,7 @@
 package brokercfg
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -72,6 +73,19 @@ func (c *Config) StateTopicMinISR(topic string) (value string, set bool) {
 		value, set = c.Properties["share.coordinator.state.topic.min.isr"]
 	}
 	return value, set
+}
+
+// ConfiguredFactor returns the replication factor that the broker's settings give a new topic, or 0 if they give none.
+func (c *Config) ConfiguredFactor(topic string) int16 {
+	switch {
+	case topic == topicname.Offsets:
+		return c.OffsetsTopicReplicationFactor
+	case topic == topicname.Transactions:
+		return c.TxnTopicReplicationFactor
+	case topicname.Internal(topic):
+		return cmp.Or(c.ShareTopicReplicationFactor, c.OffsetsTopicReplicationFactor)
+	}
+	return c.DefaultReplicationFactor
 }
 
 // number converts a validated integer.

@@ -128,11 +128,13 @@ const brokerDefault = -1
 // CreateTopic implements backend.Topics.
 func (a *Admin) CreateTopic(ctx context.Context, t backend.NewTopic) backend.Outcome {
 	a.awaitBrokers(ctx)
-	return a.createOnKnownBrokers(ctx, t)
+	const requested = true
+	return a.createOnKnownBrokers(ctx, t, requested)
 }
 
-// createOnKnownBrokers is CreateTopic for a caller that has called awaitBrokers.
-func (a *Admin) createOnKnownBrokers(ctx context.Context, t backend.NewTopic) backend.Outcome {
+// createOnKnownBrokers is CreateTopic for a caller that has called awaitBrokers. requested is false if this broker
+// creates the topic by itself.
+func (a *Admin) createOnKnownBrokers(ctx context.Context, t backend.NewTopic, requested bool) backend.Outcome {
 	spec := controller.TopicSpec{
 		Name: t.Name, Partitions: int(t.Partitions), Replicas: int(t.Replicas), Assignment: t.Assignment,
 		Config: a.initialConfig(t), ValidateOnly: t.ValidateOnly, Internal: topicname.Internal(t.Name),
@@ -142,6 +144,9 @@ func (a *Admin) createOnKnownBrokers(ctx context.Context, t backend.NewTopic) ba
 	}
 	if t.Replicas == brokerDefault {
 		spec.Replicas = a.defaultReplicas()
+	}
+	if spec.Replicas < brokercfg.DefaultReplicas {
+		spec.FactorOrigin = a.factorOrigin(t, requested)
 	}
 	out := outcome(a.askController(ctx, func(c *controller.Controller, token uint64) { c.CreateTopic(token, spec) }))
 	if out.Code == kerr.None && !t.ValidateOnly {

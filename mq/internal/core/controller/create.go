@@ -145,8 +145,9 @@ func (c *Controller) writeCreation(t *topic, r *creation) {
 	if m, ok := c.znodeVersions[zklayout.TopicConfigPath(t.name)]; ok {
 		ops[0] = zklayout.Set(zklayout.TopicConfigPath(t.name), config, m.version)
 	}
+	value := zklayout.Topic{ID: r.topic.ID, Replicas: r.topic.Replicas, FactorOrigin: r.spec.FactorOrigin}
 	ops = append(ops,
-		zklayout.Create(zklayout.TopicPath(t.name), zklayout.EncodeTopic(zklayout.Topic{ID: r.topic.ID, Replicas: r.topic.Replicas})),
+		zklayout.Create(zklayout.TopicPath(t.name), zklayout.EncodeTopic(value)),
 		zklayout.Create(zklayout.TopicIDPath(t.name, r.topic.ID), nil),
 		zklayout.Create(zklayout.PartitionsPath(t.name), nil))
 	for p, replicas := range r.topic.Replicas[:min(len(r.topic.Replicas), c.cfg.ChunkMax)] {

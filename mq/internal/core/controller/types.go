@@ -38,6 +38,8 @@ type TopicSpec struct {
 	ValidateOnly bool
 	// Internal topics are created even in a cluster that has reached ClusterPartitionsMax.
 	Internal bool
+	// FactorOrigin is stored with the topic.
+	FactorOrigin zklayout.FactorOrigin
 }
 
 // Election says how a leader is chosen on request.

@@ -1,0 +1,155 @@
+package server_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// lateBrokers starts brokers of StartBroker one after another.
+type lateBrokers struct {
+	*testing.T
+	ctx      context.Context
+	ensemble *zk.Ensemble
+	log      testlog.Buffer
+	client   *mq.Client
+}
+
+func withLateBrokers(t *testing.T, fn func(*lateBrokers)) {
+	harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+		ensemble := harness.Must(zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1}))
+		t.Cleanup(func() { _ = ensemble.Close() })
+		fn(&lateBrokers{T: t, ctx: ctx, ensemble: ensemble})
+	})
+}
+
+func (t *lateBrokers) start(id int32, cfg mq.Config) *mq.Broker {
+	cfg.BrokerID = id
+	cfg.Network = t.ensemble.Network()
+	cfg.Zookeeper = t.ensemble.ClientConfig()
+	cfg.Listeners = []mq.Listener{{Address: fmt.Sprintf("mq-%d:9092", id)}}
+	cfg.Logger = t.log.Logger()
+	broker := harness.Must(mq.StartBroker(t.ctx, cfg))
+	t.Cleanup(func() { _ = broker.Close() })
+	if t.client == nil {
+		t.client = harness.Must(mq.Connect(t.ctx, mq.ClientConfig{Seeds: broker.Addrs(), Network: cfg.Network}))
+		t.Cleanup(func() { _ = t.client.Close() })
+	}
+	return broker
+}
+
+// useInternalTopics makes the brokers create all four, and the topics "jobs" and "dlq.jobs".
+func (t *lateBrokers) useInternalTopics() {
+	jobs := harness.JobQueueWith(t.ctx, t.T, t.client, "jobs", "first")
+	require.NoError(t, jobs.Send(t.ctx, &mq.Message{Delay: time.Hour}))
+	require.NoError(t, harness.TxnProducer(t.T, t.client).Transact(t.ctx, func(*mq.Transaction) error { return nil }))
+	require.Equal(t, []string{"first"}, harness.TakeJobs(t.ctx, t.T, t.client, "jobs"))
+}
+
+// factors waits for the copying, and returns the topics by their number of replicas, all of which must be in sync.
+func (t *lateBrokers) factors() map[int][]string {
+	testwait.Sleep(20 * time.Second)
+	require.Empty(t, harness.Must(t.client.Reassignments(t.ctx)))
+	byFactor := map[int][]string{}
+	for _, topic := range harness.Must(t.client.Topics(t.ctx)) {
+		factor := len(topic.Partitions[0].Replicas)
+		for _, p := range topic.Partitions {
+			require.Len(t, p.ISR, factor, topic.Name)
+		}
+		byFactor[factor] = append(byFactor[factor], topic.Name)
+		slices.Sort(byFactor[factor])
+	}
+	return byFactor
+}
+
+func (t *lateBrokers) reassign(topic string, replicas ...int32) {
+	moves := map[mq.TopicPartition][]int32{}
+	for _, p := range harness.Must(t.client.DescribeTopic(t.ctx, topic)).Partitions {
+		moves[mq.TopicPartition{Topic: topic, Partition: p.Partition}] = replicas
+	}
+	require.NoError(t, t.client.Reassign(t.ctx, moves))
+}
+
+func TestLateBrokersGetTheReplicasThatTopicsLack(t *testing.T) {
+	withLateBrokers(t, func(t *lateBrokers) {
+		first := t.start(1, mq.Config{})
+		t.useInternalTopics()
+		require.NoError(t, t.client.CreateTopics(t.ctx,
+			mq.TopicSpec{Name: "default", Partitions: 150}, // more than are copied at a time
+			mq.TopicSpec{Name: "one", Replicas: 1}, mq.TopicSpec{Name: "placed", Assignment: [][]int32{{1}}}))
+		require.NoError(t, harness.Must(t.client.NewProducer(mq.ProducerConfig{})).SendSync(t.ctx, &mq.Record{Topic: "jobs", Value: []byte("second")}))
+		growing := []string{"__consumer_offsets", "__delayed_messages", "__share_group_state", "__transaction_state", "default", "dlq.jobs", "jobs"}
+
+		t.start(2, mq.Config{})
+		require.Equal(t, map[int][]string{1: {"one", "placed"}, 2: growing}, t.factors())
+		require.NoError(t, t.client.CreateTopics(t.ctx, mq.TopicSpec{Name: "later"}, mq.TopicSpec{Name: "two", Replicas: 2}))
+
+		t.start(3, mq.Config{})
+		t.start(4, mq.Config{})
+		require.Equal(t, map[int][]string{1: {"one", "placed"}, 2: {"two"}, 3: append(growing, "later")}, t.factors())
+		require.NotContains(t, t.log.String(), "level=WARN")
+
+		require.NoError(t, first.Close())
+		require.Equal(t, []string{"second"}, harness.TakeJobs(t.ctx, t.T, t.client, "jobs"))
+	})
+}
+
+// An operator who retires a broker reassigns its partitions while it still runs.
+func TestLateBrokersLeaveAReducedFactor(t *testing.T) {
+	withLateBrokers(t, func(t *lateBrokers) {
+		t.start(1, mq.Config{})
+		t.useInternalTopics()
+		t.start(2, mq.Config{})
+		t.start(3, mq.Config{})
+		require.Len(t, t.factors()[3], 6)
+
+		t.reassign("jobs", 1, 2)
+		t.reassign("__consumer_offsets", 1, 2)
+		require.Equal(t, []string{"__consumer_offsets", "jobs"}, t.factors()[2])
+	})
+}
+
+// Only the first broker has the settings, and it is no longer the controller at the end.
+func TestLateBrokersLeaveConfiguredFactors(t *testing.T) {
+	withLateBrokers(t, func(t *lateBrokers) {
+		cfg := mq.Config{DefaultReplicationFactor: 1, OffsetsTopicReplicationFactor: 1, DataDir: t.TempDir()}
+		first := t.start(1, cfg)
+		t.useInternalTopics()
+		t.start(2, mq.Config{})
+		t.start(3, mq.Config{})
+		require.Equal(t, []string{"__transaction_state"}, t.factors()[3])
+
+		require.NoError(t, first.Shutdown(t.ctx))
+		t.start(1, cfg)
+		require.Len(t, t.factors()[1], 5)
+	})
+}
+
+// An mq.Cluster writes its topics' znodes as earlier releases do.
+func TestLateBrokersGrowOnlyTheInternalTopicsOfEarlierReleases(t *testing.T) {
+	withLateBrokers(t, func(t *lateBrokers) {
+		dir := t.TempDir()
+		cluster := harness.StartCluster(t.ctx, t.T, mq.ClusterConfig{Brokers: 1, Ensemble: t.ensemble, DataDir: dir})
+		t.client = harness.Must(cluster.Connect(t.ctx))
+		t.useInternalTopics()
+		require.NoError(t, cluster.Shutdown(t.ctx))
+
+		t.client = nil
+		t.start(1, mq.Config{DataDir: dir + "/mq-1"})
+		t.start(2, mq.Config{})
+		t.start(3, mq.Config{})
+		factors := t.factors()
+		require.Equal(t, []string{"dlq.jobs", "jobs"}, factors[1])
+		require.Len(t, factors[3], 4)
+	})
+}
