@@ -73,7 +73,9 @@ func runDay(t *testing.T, work load, c condition) figures {
 		work.prepare(d, started[0].client)
 	}
 	for _, p := range started {
-		d.serve(p)
+		if p.accept == nil { // a condition's start may have started the service itself
+			d.serve(p)
+		}
 	}
 	testwait.Sleep(warmUp)
 

@@ -30,6 +30,7 @@ var rows = []row{
 	{shortJobs, slowSyncs, costs{send: 450 * time.Millisecond}},
 	{shortJobs, rollingDeploy, costs{wait: 300 * time.Millisecond}},
 	{shortJobs, fullStop, costs{wait: 30 * time.Second}},
+	{shortJobs, lateBrokers, costs{wait: 15 * time.Second}},
 	{longJobs, rollingDeploy, costs{wait: time.Minute}},
 	{jobsBesideSlowFailures, oneProcess, costs{wait: 3 * time.Minute}},
 
@@ -39,6 +40,7 @@ var rows = []row{
 
 	{eventsWithASlowGroup, oneProcess, costs{network: 14_000, wait: 10 * time.Millisecond}},
 	{eventsWithASlowGroup, threeReplicas, costs{network: 24_000}},
+	{anHourOfEventsAndJobs, inMemory, costs{wait: 10 * time.Millisecond}},
 
 	{bulkImport, smallVolumes, costs{wait: 18 * time.Second, disk: 450_000}},
 	{relaxedBurst, oneSmallVolume, costs{wait: 100 * time.Millisecond}},
