@@ -18,6 +18,9 @@
 //	consumer, err := client.NewConsumer(mq.ConsumerConfig{Group: "billing", Topics: []string{"orders"}})
 //	err = consumer.Handle(ctx, mq.HandleConfig{}, bill)
 //
+// [Client.WaitIdle] returns when all jobs and events that are ready have been handled. Under "mem:" nothing outlasts
+// Shutdown, so call WaitIdle first.
+//
 // A test opens "mem:", or takes three brokers from [github.com/vivarium-go/vivarium/mq/mqtest]:
 //
 //	cluster := mqtest.Start(t)

@@ -22,6 +22,7 @@ type backlog struct {
 	// mayAwaitMarkers is set if some records may be hidden behind a transaction, and markersDue if a transaction that has
 	// ended still lacks its markers.
 	mayAwaitMarkers, markersDue bool
+	estimated                   bool // the brokers have not yet read all of some queue's backlog
 }
 
 // sourceBacklog counts the messages of a queue, or a group's records in one topic.
@@ -53,7 +54,7 @@ func (b *backlog) hasWork() bool {
 			return true
 		}
 	}
-	return b.markersDue
+	return b.markersDue || b.estimated
 }
 
 // idleSince reports whether no handler has run or had work since an earlier count, which may be nil.
@@ -174,6 +175,7 @@ func (b *backlog) addQueue(info *queueadmin.Info, hasLoop bool) {
 	b.sources["queue "+info.Name] = s
 	b.progress[progressKey{name: info.Name}] = progress{deliveries: info.Handled + info.Failed, retrying: info.Retrying, blocked: info.Blocked}
 	b.mayAwaitMarkers = b.mayAwaitMarkers || info.Blocked > 0
+	b.estimated = b.estimated || (info.Estimated && !info.Paused)
 }
 
 // groupCount counts the work of a client's consumers in one group. It takes them together, because a rebalance may be
