@@ -42,9 +42,9 @@ const (
 // messages behind any of those, or for other clients' open transactions. Nor does it wait for relays, or for consumers
 // without a Group. Under AcksLeader or AcksNone it can miss a record that is not replicated yet.
 //
-// If ctx ends first, as it may while others keep sending, the error wraps ctx's error and says what is left. From one of
-// the client's handlers or callbacks WaitIdle fails at once. Other errors: ErrClosed once Shutdown or Close has begun;
-// errors.ErrUnsupported if the client receives from a queue on Apache Kafka; an ACL's refusal.
+// If ctx ends first, as it may while others keep sending, the error wraps ctx's error and says what is left. From one
+// of the client's handlers or callbacks WaitIdle fails at once. Other errors: ErrClosed once Shutdown or Close has
+// begun; errors.ErrUnsupported if the client receives from a queue on Apache Kafka; an ACL's refusal.
 func (c *Client) WaitIdle(ctx context.Context) error {
 	const op = "wait until idle"
 	if c.calledFromHandler() {

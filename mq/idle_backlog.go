@@ -19,8 +19,8 @@ import (
 type backlog struct {
 	sources  map[string]sourceBacklog // by description, such as "queue mail"
 	progress map[progressKey]progress
-	// mayAwaitMarkers is set if some records may be hidden behind a transaction, and markersDue if a transaction that has
-	// ended still lacks its markers.
+	// mayAwaitMarkers is set if some records may be hidden behind a transaction, and markersDue if a transaction that
+	// has ended still lacks its markers.
 	mayAwaitMarkers, markersDue bool
 	estimated                   bool // the brokers have not yet read all of some queue's backlog
 }

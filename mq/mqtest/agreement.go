@@ -11,8 +11,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 )
 
-// Each broker learns of a change from ZooKeeper at its own pace, and the code under test may ask any broker. So a method
-// that has made or seen a change waits until the brokers agree on it. That takes no time if they already do.
+// Each broker learns of a change from ZooKeeper at its own pace, and the code under test may ask any broker. So a
+// method that has made or seen a change waits until the brokers agree on it. That takes no time if they already do.
 
 // awaitTopicsEverywhere waits until the reachable brokers have the same assignments, leaders and ISRs of some topics.
 func (c *Cluster) awaitTopicsEverywhere(topics ...string) {

@@ -10,8 +10,8 @@ import (
 
 var lateBrokers = condition{name: "late brokers, and the first is lost", start: startBrokerInTurn, machines: 3, disk: usualDisk, event: loseFirstBroker}
 
-// startBrokerInTurn starts a machine's ZooKeeper server at once, and its broker 200 ms after the previous machine's. The
-// service starts as soon as its own broker runs, so the first one creates all topics.
+// startBrokerInTurn starts a machine's ZooKeeper server at once, and its broker 200 ms after the previous machine's.
+// The service starts as soon as its own broker runs, so the first one creates all topics.
 func startBrokerInTurn(d *day, machine int) *process {
 	host := hosts[machine]
 	network := countedNetwork{d.network.Host(host), &d.traffic}

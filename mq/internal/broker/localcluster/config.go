@@ -36,8 +36,8 @@ type Config struct {
 
 	MemoryBytesMax int64
 
-	// Only mq.Open sets these. ExpireSessions is for the cluster's own ensemble; see zk.EnsembleConfig. MemoryAddress says
-	// that the cluster is that of a mem: address.
+	// Only mq.Open sets these. ExpireSessions is for the cluster's own ensemble; see zk.EnsembleConfig. MemoryAddress
+	// says that the cluster is that of a mem: address.
 	ExpireSessions, MemoryAddress bool
 }
 
