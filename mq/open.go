@@ -157,8 +157,9 @@ func openEmbedded(ctx context.Context, addr address.Address, cfg ClientConfig) (
 	clusterConfig := ClusterConfig{Brokers: 1, Servers: 1, DataDir: dir, Logger: cfg.Logger}.internal()
 	clusterConfig.Broker.AutoCreateTopicsEnable = true // as on Apache Kafka, for a producer that asks
 	clusterConfig.ExpireSessions = dir != ""           // no port is open, so nobody can resume one
-	clusterConfig.MemoryAddress = dir == ""
+	clusterConfig.Broker.Owner.WarnsOfMemory = dir == ""
 	if addr.Retention > 0 {
+		clusterConfig.Broker.Owner.RollsForRetention = true
 		clusterConfig.Broker.LogRetention = addr.Retention
 		clusterConfig.Broker.LogRetentionCheckInterval = min(max(addr.Retention/10, time.Second), 5*time.Minute)
 	}

@@ -36,9 +36,8 @@ type Config struct {
 
 	MemoryBytesMax int64
 
-	// Only mq.Open sets these. ExpireSessions is for the cluster's own ensemble; see zk.EnsembleConfig. MemoryAddress
-	// says that the cluster is that of a mem: address.
-	ExpireSessions, MemoryAddress bool
+	// Only mq.Open sets this, for the cluster's own ensemble. See zk.EnsembleConfig.
+	ExpireSessions bool
 }
 
 // reconcileNested reconciles the nested Broker configuration with the cluster's. It adopts Broker.DataDir if the
@@ -154,8 +153,7 @@ func (c *Cluster) owner() brokercfg.Owner {
 		Token: c.token, Cluster: true, Running: c.runningTime, Holds: c.holds,
 		OwnNetwork: c.cfg.Network == nil && c.cfg.Ensemble == nil && c.cfg.Listen == nil,
 
-		WarnsOfMemory:     c.cfg.MemoryAddress,
-		RollsForRetention: c.cfg.MemoryAddress && c.cfg.Broker.LogRetention > 0,
+		WarnsOfMemory: c.cfg.Broker.Owner.WarnsOfMemory, RollsForRetention: c.cfg.Broker.Owner.RollsForRetention, // from mq.Open
 	}
 	// Root is set only if "vivarium repair" could read the files of both the brokers and ZooKeeper there.
 	if c.ownsEnsemble && cmp.Or(c.cfg.FS, vfs.OS) == vfs.OS {
