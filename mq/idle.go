@@ -37,6 +37,7 @@ const (
 //     sends is left out: if it has such messages, WaitIdle first waits up to a second for a receiver to start on it.
 //   - A consumer is idle when it has handled its partitions to their ends. It counts even if no loop reads it, so close
 //     a consumer that you no longer read.
+//   - Table.Process opens its consumer itself, a few requests after it is called, and counts only from then on.
 //
 // WaitIdle does not wait for delayed messages, for retries that are not due, for a paused queue, for the records and
 // messages behind any of those, or for other clients' open transactions. Nor does it wait for relays, or for consumers

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -17,6 +18,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
+	"github.com/vivarium-go/vivarium/mq/table"
 )
 
 // idleTest is a client in a bubble, with a count of what its handlers have finished.
@@ -182,6 +184,27 @@ func TestWaitIdleFollowsTransactions(t *testing.T) {
 			}))
 			t.requireIdleAfter(2 * round)
 		}
+	})
+}
+
+func TestWaitIdleFollowsATablesProcess(t *testing.T) {
+	inMemory(t, "mem:", func(t *idleTest) {
+		t.topic("purchases", 2)
+		stamps := harness.Must(table.Open(t.ctx, t.client, table.Config[int]{Topic: "stamps"}))
+		defer stamps.Close()
+		vouchers := t.queue(mq.JobQueue("vouchers"))
+		go vouchers.Receive(t.ctx, t.job)
+		cfg := table.ProcessConfig{Input: "purchases", HandleConfig: mq.HandleConfig{DeadLetters: "dlq.purchases"}}
+		go stamps.Process(t.ctx, cfg, func(tx *mq.Transaction, _ *mq.Record, n *int) error {
+			*n++
+			return vouchers.SendIn(tx, &mq.Message{})
+		})
+		synctest.Wait()
+
+		t.produce("purchases", 20)
+		t.requireIdleAfter(20)
+		require.NoError(t, t.client.Shutdown(t.ctx))
+		require.NotContains(t, t.log.String(), "Shutdown discards")
 	})
 }
 
