@@ -41,12 +41,13 @@
 //
 // # An ensemble in this process
 //
-// [Open] takes one address, for a server in memory or on disk, a member of an ensemble inside each replica of a
-// service, or any ZooKeeper. Its [Connector] hands out sessions. Package recipes has locks, elections and caches, and
-// its SharedSession replaces a session that has expired.
+// [Open] takes an address, which selects a server in memory or on disk, an ensemble with one member in each replica of
+// a service, or any existing ZooKeeper. It returns a [Connector], which starts sessions. Package recipes has locks,
+// elections and caches, and its SharedSession replaces a session that has expired.
 //
-// [StartEnsemble] starts several servers, by default in memory and on an in-process network. [Ensemble.Connect] opens a
-// client of them; [Connect] opens a client of any ensemble. Package zktest does both for tests.
+// [StartEnsemble] starts several servers, by default in memory and on an in-process network. [Ensemble.Connect] returns
+// a client of those servers, and [Connect] returns a client of any ensemble. In tests, package zktest starts an
+// ensemble and connects to it.
 //
 // # Individual servers
 //
@@ -61,29 +62,31 @@
 // Config.SuperDigest, X509SuperUser or SASLSuperUsers names one.
 //
 // Servers that hold the data of different ensembles refuse each other, so that neither truncates what the other's
-// clients wrote. [Import] and [Restore] seed an ensemble with data from elsewhere, and [Recover] with the data of a
-// surviving server. Seeding one server is enough: those that start empty copy its data. In the same way one server
-// grows to three, when all are started with three members in Config.Servers. [Export] writes data from which Apache
-// ZooKeeper can start.
+// clients wrote. [Import] and [Restore] seed an ensemble with data from elsewhere, and [Recover] seeds it with the data
+// of a surviving server. Seeding one server is enough, because servers that start empty copy its data. In the same way,
+// you can grow one server to three by starting all of them with three members in Config.Servers. [Export] writes data
+// from which Apache ZooKeeper can start.
 //
 // [LoadConfig] reads an Apache ZooKeeper zoo.cfg; [FileConfig.ServerConfig] turns it into a Config.
 //
-// # Sick disks and damaged files
+// # Failing disks and damaged files
 //
-// An ensemble needs no person for one sick server:
+// An ensemble recovers from one server's disk fault without an operator:
 //
-//   - If a write hangs, finds the disk full or fails, the server keeps running and repeats it. Once the others have
-//     committed without it for 2 seconds, it steps aside: it stops leading and disconnects its clients, which move to
-//     other servers. The session of a client that knows no other server expires. When the write succeeds, the server
-//     returns. If nobody can take over, it keeps its role and its sessions and serves reads, while writes wait.
-//   - A server that finds its files damaged at its start renames them to aside-TIME.NAME, and copies the znodes from a
-//     leader that is elected without it. Until it has read that copy back it has no vote, whatever Config.Bootstrap
-//     says. The damaged files stay for 7 days, and for as long as the repair lasts.
-//   - A running server reads its files in the background (Config.ScrubBytesPerSecond), and replaces damaged ones from
+//   - If a write hangs, fails, or finds the disk full, the server keeps running and retries the write. Once the other
+//     servers have been committing without it for 2 seconds, it stops leading and disconnects its clients, which move
+//     to other servers. The session of a client that knows no other server expires. When the write succeeds, the server
+//     rejoins. If the other servers cannot form a quorum without it, the server keeps its role and its sessions, and
+//     serves reads while writes wait.
+//   - A server that finds its files damaged when it starts renames them to aside-TIME.NAME, and copies the znodes from
+//     a leader that the other servers elect. The server does not vote until it has verified that copy on disk, even
+//     with Config.Bootstrap. The damaged files are kept for 7 days, and at least until the repair is complete.
+//   - A running server checks its files in the background (Config.ScrubBytesPerSecond), and rewrites damaged files from
 //     memory.
 //
-// A lone server with damaged files does not start, and an ensemble without a whole majority elects no leader. Their
-// errors name the command vivarium repair, which is [RepairDataDir]. [Server.Health] and [Stats] show all these states.
+// A standalone server with damaged files does not start, and an ensemble elects no leader unless a majority has intact
+// files. In both cases the error names the command vivarium repair, which in Go is [RepairDataDir]. [Server.Health] and
+// [Stats] report all these states.
 //
 // # Monitoring
 //
@@ -93,33 +96,36 @@
 //
 // # Guarantees
 //
-//   - A write that was acknowledged is in the synced log of a majority, and is
-//     never lost while a majority's disks survive.
-//   - That also holds if a minority returns from an outage with an older copy of its data directory or a shortened log:
-//     a server that has just started delays an election until it has heard from all voters, for at most 3 seconds. A
-//     server that arrives later with writes that the others lack saves them for 7 days in the folder set-aside of its
-//     data directory, logs an error, counts the event in [Stats].HistoriesSetAside and joins the others.
+//   - An acknowledged write is in the synced log of a majority, and is never lost as long as a majority of the disks
+//     survives.
+//   - Acknowledged writes also survive if a minority comes back from an outage with an older copy of its data
+//     directory, or with a truncated log. For that, a server that has just started delays an election for up to 3
+//     seconds, until it has heard from all voters. If a server arrives later with writes that the others lack, it saves
+//     those writes for 7 days in the folder set-aside of its data directory, logs an error, counts the event in
+//     [Stats].HistoriesSetAside, and joins the others.
 //   - Writes are linearizable. The requests of one session take effect in order, and the zxids that the session sees
 //     never decrease, on any server.
 //   - A read shows the state at the zxid that its reply carries. A read after [Client.Sync] shows at least what was
 //     committed when Sync was called.
-//   - An ephemeral is deleted with its session, on every server, exactly once.
-//   - [Client.WhileConnected] ends before the session can expire, under any partition, if clocks run at about equal
-//     rates. Apache ZooKeeper does not promise that.
-//   - A watch fires before its session can read the change that triggered it.
-//   - A write whose response was lost with a connection has an unknown outcome, and fails with [ErrConnectionLoss].
+//   - An ephemeral znode is deleted with its session, on every server, exactly once.
+//   - The context from [Client.WhileConnected] is cancelled before the session can expire, in any network partition, as
+//     long as clocks run at about the same rate. Apache ZooKeeper does not promise that.
+//   - A client gets a watch's event before any response that shows the change which triggered the watch.
+//   - If a connection breaks before the response to a write arrives, the write may or may not have happened, and the
+//     call fails with [ErrConnectionLoss].
 //
 // # Limits
 //
-// The path of a new znode has 4,096 bytes at most and an ACL 1,024 entries ([ErrBadArguments], [ErrInvalidACL]). A
-// connection may watch some 450,000 paths (Config.WatchBytesMax); a read that asks for one more fails with
-// [ErrQuotaExceeded]. The other limits are fields of [Config] too.
+// The path of a new znode has at most 4,096 bytes, and an ACL at most 1,024 entries ([ErrBadArguments],
+// [ErrInvalidACL]). A connection may watch about 450,000 paths (Config.WatchBytesMax); beyond that, a read that sets a
+// watch fails with [ErrQuotaExceeded]. The other limits are fields of [Config] too.
 //
-// A server holds back disk space in the file reserve of its data directory: 2 to 16 MiB, plus the size of a snapshot.
-// On a full disk it keeps only its newest snapshot, unless Config.PurgeInterval forbids purging. When a majority runs
-// out of space nevertheless, writes other than deletions fail with [ErrQuotaExceeded] until there is space. So do
-// writes that would grow the znodes beyond Config.TreeBytesMax. Clients of all servers and brokers in a process get
-// half of its file descriptors at most, and are refused beyond that; see also ClientConfig.Reserved.
+// A server reserves disk space in the file "reserve" in its data directory: 2 to 16 MiB, plus the size of a snapshot.
+// On a full disk it keeps only its newest snapshot, unless Config.PurgeInterval turns purging off. If a majority still
+// runs out of space, writes other than deletions fail with [ErrQuotaExceeded] until there is space again. Writes that
+// would grow the tree beyond Config.TreeBytesMax fail with the same error. The clients of all servers and brokers in a
+// process may together use half of the process's file descriptors, and further clients are refused; see also
+// ClientConfig.Reserved.
 //
 // # Errors
 //
@@ -128,16 +134,19 @@
 //
 // # Coming from go-zookeeper or Curator
 //
-// Every call takes a context, and none returns a channel. GetW, ExistsW and ChildrenW are [Client.Get], [Client.Exists]
-// and [Client.Children] with the option [Watch]; AddWatch is [Client.AddWatch]. For a missing znode Exists returns
-// ErrNoNode, not false. Session events go to ClientConfig.OnState and [Client.WatchState]: [StateConnecting] is
-// Curator's SUSPENDED. No state is Curator's LOST, which a timer declares: [StateExpired] comes only from a server, so
-// a client that is cut off stays in StateConnecting. Stop acting on locks there ([Client.WhileConnected]). A client is
-// one session and ends with it ([Client.Done]); recipes.SharedSession starts a new one.
+// Every call takes a context, and none returns a channel. GetW, ExistsW and ChildrenW correspond to [Client.Get],
+// [Client.Exists] and [Client.Children] with the option [Watch], and AddWatch to [Client.AddWatch]. For a missing
+// znode, Exists returns ErrNoNode instead of false.
 //
-// Curator's inBackground is [Client.Go], its transactions are [Client.Multi], and
-// its recipes are in package recipes, with the same znodes where Curator has the recipe. There is no retry policy:
-// unsent requests are sent on the next connection, and a write that may have been executed says so in its error.
+// Session events go to ClientConfig.OnState and [Client.WatchState]. [StateConnecting] corresponds to Curator's
+// SUSPENDED. There is no equivalent of Curator's LOST, which Curator declares after a timeout: [StateExpired] is
+// reported only when a server says so, and a client that is cut off stays in StateConnecting. So stop acting on locks
+// as soon as the client is in that state ([Client.WhileConnected]). A client has exactly one session, and is finished
+// when that session ends ([Client.Done]); recipes.SharedSession starts a new session automatically.
+//
+// Curator's inBackground corresponds to [Client.Go], and its transactions to [Client.Multi]. Package recipes has
+// Curator's recipes, with the same layout of znodes. There is no retry policy: requests that were not sent yet are sent
+// on the next connection, and a write that may have been executed says so in its error.
 //
 // go-zookeeper itself can reach an in-memory ensemble with two options: WithDialer, to dial through the Network of
 // [Ensemble.ClientConfig], and WithHostProvider, with a provider that returns that config's Servers unchanged, because

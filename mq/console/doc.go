@@ -1,12 +1,14 @@
-// Package console is a web page that shows a Kafka cluster and its ZooKeeper ensemble: topics, groups and their lag,
-// records, queues, the clients of gateways, AMQP's exchanges and bindings, brokers, sessions and znodes. The cluster
-// runs in this process or on other machines.
+// Package console is a web console for a Kafka cluster and its ZooKeeper ensemble. It shows topics, groups and their
+// lag, records, queues, the gateways' clients, AMQP exchanges and bindings, brokers, sessions and znodes. The cluster
+// may run in this process or on other machines.
 //
-// [New] returns an http.Handler to mount at any path that ends in a slash. It answers this machine only and changes
-// nothing, unless its [Config] says otherwise. It has no login: every viewer sees what the console's own clients may
-// see. While nobody looks it has no connection and no goroutine.
+// [New] returns an http.Handler, which you can mount at any path that ends in a slash. By default the console is
+// read-only, and serves only requests from this machine; its [Config] can change both. It has no login, so every viewer
+// sees everything that the console's own clients may see. While no page is open, the console holds no connection and
+// runs no goroutine.
 //
-// See [the page on the console]. The routes below api/ belong to the page, and change with it.
+// See [the page on the console]. The routes below api/ are private to the console's web page, and may change in any
+// release.
 //
 // [the page on the console]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/guides/console.md
 package console

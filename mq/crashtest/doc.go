@@ -9,13 +9,13 @@
 //	})
 //
 // Each seed is a subtest with its own cluster, in the virtual time of a testing/synctest bubble. While the load runs,
-// processes of the service are crashed, deployed and cut off, their requests fail, and brokers die. A failure prints
-// these faults, and the command that runs the seed again. A seed fixes the plan of faults but not Go's scheduling, so a
-// failure that depends on a race may take several runs to come again.
+// the package crashes, redeploys and disconnects the service's processes, fails their requests, and kills brokers. A
+// failed test prints those faults, and the command that reruns the seed. A seed determines the faults but not Go's
+// scheduling, so a failure that depends on a race may take several runs to reproduce.
 //
-// Go cannot kill goroutines. A crashed process loses its network and its context, but it can still write to a fake
-// database in the test's memory. Make such a fake begin each request with [Process.Call], which fails in a dead
-// process, and which faults also fail and stall.
+// Go cannot kill goroutines. A crashed process loses its network and its context is cancelled, but it can still write
+// to a fake database in the test's memory. So begin each operation of such a fake with [Process.Call], which returns an
+// error in a crashed process. Injected faults can also make Call fail or stall.
 //
 // The service may use package mq, kafka-go, or franz-go 1.21 or newer with go test -tags synctests. sarama, older
 // franz-go and real databases need Config.RealTime. See [the page on crash tests].

@@ -1,4 +1,4 @@
-// Package mqtest starts a cluster for a test in one line, fills it, injects faults into it, and checks it.
+// Package mqtest starts a cluster for a test, and has methods to fill its topics, inject faults, and check the results.
 //
 //	c := mqtest.Start(t)
 //	c.Produce("orders", "one", "two")
@@ -7,9 +7,10 @@
 //	c.WaitCaughtUp("billing")
 //	invoices := c.WaitRecords("invoices", 2)
 //
-// Brokers and their ensemble are in this process and in memory, and end with the test. A method that fails ends the
-// test, and says what it found instead. When a method returns, every healthy broker that can reach ZooKeeper knows the
-// topic, the leader or the restarted broker that the method has made or awaited. See [the page on testing].
+// The brokers and their ZooKeeper ensemble run in this process and in memory, and stop when the test ends. A method
+// that fails stops the test, and reports what it found instead. When a method returns, every healthy broker that can
+// reach ZooKeeper knows the topic, the leader or the restarted broker that the method has created or waited for. See
+// [the page on testing].
 //
 // [Cluster.For] binds a cluster to a subtest, and [StartShared] starts one in TestMain for all tests. [KafkaDefaults]
 // suits tests that were written for Apache Kafka.
@@ -25,20 +26,21 @@
 //
 // # Other clients
 //
-// A client whose dialer can be set reaches the brokers through Cluster.Network.DialContext. Any other, also in another
-// process, needs [RealPorts]. Inside a testing/synctest bubble kafka-go works, and so does franz-go 1.21 or newer with
-// go test -tags synctests; sarama does not. [MaxVersions] makes the brokers look like an older Kafka.
+// A client with a configurable dialer can reach the brokers through Cluster.Network.DialContext. Any other client,
+// including one in another process, needs [RealPorts]. Inside a testing/synctest bubble, kafka-go works, and so does
+// franz-go 1.21 or newer with go test -tags synctests; sarama does not. [MaxVersions] makes the brokers look like an
+// older Kafka.
 //
-// [Cluster.MQTT], [Cluster.AMQP] and [Cluster.STOMP] add gateways for those protocols, on the same terms, and
-// [Cluster.AMQPURL] stands in for a RabbitMQ.
+// [Cluster.MQTT], [Cluster.AMQP] and [Cluster.STOMP] start gateways for those protocols, which clients reach in the
+// same two ways. [Cluster.AMQPURL] returns a URL to use in place of RabbitMQ's.
 //
 // # Time
 //
 // Inside a bubble, a cluster in which nothing has happened for a minute enters idle mode: its periodic timers slow
-// down, so that time.Sleep can pass a week in a second or two. A write or a fault restores them at once.
+// down, so that a time.Sleep of a week takes only a second or two. A write or a fault ends idle mode at once.
 //
-// A goroutine that waits for a mutex or a socket stops a bubble's time. That goroutine and the cure are printed after
-// about 10 s of real time.
+// A goroutine that waits for a mutex or a socket freezes a bubble's virtual time. After about 10 s of real time, the
+// package prints that goroutine and how to fix the problem.
 //
 // [the page on testing]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/guides/testing.md
 package mqtest

@@ -1,9 +1,9 @@
 // Package typed sends and handles Go values instead of bytes.
 //
-// An [Adapter] encodes the values of one type, as JSON unless it has a [Codec]. It holds no connection, so one variable
-// serves queues, relays, requests, producers and consumers. A message that cannot be decoded never reaches the handler:
-// it is rejected, and its dead letter and the client's log have the reason. A struct of which JSON encodes or decodes
-// nothing causes a warning.
+// An [Adapter] encodes the values of one type, as JSON unless it has a [Codec]. It holds no connection, so one adapter
+// works for queues, relays, requests, producers and consumers. A message that cannot be decoded never reaches the
+// handler: the adapter rejects it, and the reason appears in its dead letter and in the client's log. The adapter logs
+// a warning if JSON encodes or decodes none of a struct's fields.
 package typed
 
 import (

@@ -1,5 +1,6 @@
-// Package vfs is the file system interface of this module's logs. [OS] is the operating system's file system, and [Mem]
-// is one in memory that can simulate a power loss. [Inject] calls a hook before every operation, which may fail it.
+// Package vfs is the file system interface that this module's logs use. [OS] is the operating system's file system, and
+// [Mem] is an in-memory file system that can simulate a power loss. [Inject] calls a hook before every operation, and
+// the hook may fail the operation.
 //
 // [FS] and [File] have the few operations that a durable log needs. Two of them make changes durable: [File] Sync for a
 // file's content, and [FS] SyncDir for a directory's entries. Nothing else is durable on all systems, and SyncDir does
@@ -9,13 +10,13 @@
 //
 // # Crashes
 //
-// [Mem.CrashClone] returns a random state that the disk may be in after a power loss now, and [Mem.Crashes] yields the
-// possible states one by one. In the fault model, each unsynced 512-byte sector holds the old bytes, zeros, garbage or
-// the new bytes. Each unsynced creation, removal or rename may be lost. A truncation may be undone, and a file's size
-// may be ahead of its data. A write never harms the bytes next to it (powersafe overwrite). [NameSync] models systems
-// that make directory entries durable in other ways.
+// [Mem.CrashClone] returns a random state that the disk could be in if power were lost now, and [Mem.Crashes] yields
+// the possible states one by one. In the fault model, each unsynced 512-byte sector holds the old bytes, zeros, garbage
+// or the new bytes. Each unsynced creation, removal or rename may be lost. A truncation may be undone, and a file's
+// size may be ahead of its data. A write never harms the bytes next to it (powersafe overwrite). [NameSync] models
+// systems that make directory entries durable in other ways.
 //
-// # Sick disks
+// # Hanging and full disks
 //
 // [Mem.Hang] blocks writes and syncs until [Mem.Resume]. [Mem.SetCapacity] and [Mem.Fill] make writes fail as on a full
 // disk. [Space] reports the free space of a Mem or of the operating system's volume.

@@ -1,5 +1,5 @@
-// Package networktest is the conformance suite of a Network: what servers, brokers and clients of zk and mq rely on.
-// Each rule says why it is there. See [the page on transports].
+// Package networktest is a conformance test suite for a custom Network. It tests the behaviour that the servers,
+// brokers and clients of zk and mq rely on, and a failing rule explains why it is needed. See [the page on transports].
 //
 // [the page on transports]: https://github.com/vivarium-go/vivarium/blob/main/zk/docs/guides/transports.md
 package networktest

@@ -1,30 +1,32 @@
-// Package zktest gives tests an ensemble in a line, and the faults to try it with.
+// Package zktest starts a ZooKeeper ensemble for a test, and injects faults into it.
 //
 //	e := zktest.Start(t)
 //	c := e.Connect()
 //	e.Kill(e.Leader())
 //
-// Everything is in this process and in memory, ends with the test, and works inside and outside of testing/synctest
-// bubbles. A method that fails ends the test. [Ensemble.For] binds an ensemble to a subtest, and [StartShared] starts
-// one in TestMain for all tests.
+// The ensemble runs in this process and in memory, stops when the test ends, and works both inside and outside
+// testing/synctest bubbles. A method that fails stops the test. [Ensemble.For] binds an ensemble to a subtest, and
+// [StartShared] starts one in TestMain for all tests.
 //
 // # Faults
 //
-//   - Requests of any client: [Ensemble.Inject] fails, delays, holds or drops them, or loses their replies, and counts
-//     the hits. [Ensemble.ExpireSession] ends any session.
-//   - Servers: [Ensemble.Kill], [Ensemble.Restart], [Ensemble.Isolate],
-//     [Ensemble.Partition].
-//   - Their disks: [Ensemble.SlowDisk], [Ensemble.FailDisk], [Ensemble.HangDisk], [Ensemble.FillDisk],
+//   - Requests of any client: [Ensemble.Inject] fails, delays, holds or drops requests, or loses their replies, and
+//     counts the affected requests. [Ensemble.ExpireSession] expires any session.
+//   - Servers: [Ensemble.Kill], [Ensemble.Restart], [Ensemble.Isolate], [Ensemble.Partition].
+//   - The servers' disks: [Ensemble.SlowDisk], [Ensemble.FailDisk], [Ensemble.HangDisk], [Ensemble.FillDisk],
 //     [Ensemble.HealDisk].
-//   - Clients, made by [Ensemble.Connect] or [Ensemble.ConnectConfig], each a host of its own: [Ensemble.CutOff],
-//     [Ensemble.Reset], [Ensemble.LoseReply], [Ensemble.Expire].
-//   - [Ensemble.Heal] ends all that can be ended; Ensemble.Memory has the network's own faults.
+//   - Clients from [Ensemble.Connect] or [Ensemble.ConnectConfig], each of which is a separate host on the network:
+//     [Ensemble.CutOff], [Ensemble.Reset], [Ensemble.LoseReply], [Ensemble.Expire].
+//   - The network: the methods of Ensemble.Memory.
+//
+// [Ensemble.Heal] removes the faults that can be undone.
 //
 // # Fixtures and checks
 //
-// [Ensemble.Put] writes a znode. [Ensemble.WaitData], [Ensemble.WaitChildren] and [Ensemble.WaitGone] wait for one, and
-// show what was there if they time out. When these methods return, every server that runs and can reach the leader
-// shows their result. [RealPorts] serves clients that take only addresses. The manual is [the page on testing].
+// [Ensemble.Put] writes a znode. [Ensemble.WaitData], [Ensemble.WaitChildren] and [Ensemble.WaitGone] wait until a
+// znode is in the expected state, and report its actual state if they time out. When these methods return, their result
+// is visible on every running server that can reach the leader. Use [RealPorts] for clients that accept only TCP
+// addresses. See [the page on testing].
 //
 // [the page on testing]: https://github.com/vivarium-go/vivarium/blob/main/zk/docs/guides/testing.md
 package zktest
