@@ -185,8 +185,7 @@
 // [the page on tracing]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/guides/tracing.md
 // [the page on faults]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/faults.md
 // [The design]: https://github.com/vivarium-go/vivarium/blob/main/mq/DESIGN.md
-//
-// [the page on embedding]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/guides/embedded.md
+// [The page on embedding]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/guides/embedded.md
 package mq
 
 // The files of this package lie in layers, the highest first. A file uses only its own layer and those below.
