@@ -250,7 +250,7 @@ func TestIdleQueuesCostLittle(t *testing.T) {
 			require.NoError(t, l.Close())
 		}
 		synctest.Wait()
-		require.Equal(t, int64(2), network.Open.Load())
+		require.Equal(t, int64(3), network.Open.Load(), "for metadata, for sends and for administrative changes")
 		require.Zero(t, t.Client.Metadata().View().Topics.Len())
 	})
 }
