@@ -113,6 +113,7 @@ type Client struct {
 	inMemory      bool                  // embedded is in memory, so no work outlasts the client
 	sessions      sessionSource         // nil unless ConnectZookeeper works
 	checkServers  func() error          // Serving of the servers in this process; nil without any
+	lacksMajority func() bool           // whether the server of the client's node has no leader; nil without a node
 	nodeErr       atomic.Pointer[error] // see Err
 
 	mu struct {
@@ -135,7 +136,6 @@ type clientChild interface {
 // embeddedCluster is what Open has started for a client. A field of the concrete type would link the broker into
 // programs that only connect.
 type embeddedCluster interface {
-	lacksMajority() bool
 	Shutdown(ctx context.Context) error
 	Close() error
 }

@@ -89,9 +89,6 @@ func (c *Client) closeAfterNode(cause error) {
 	_ = c.Close()
 }
 
-// lacksMajority reports whether the cluster stands for a node whose server has no leader.
-func (c *Cluster) lacksMajority() bool { return c.node != nil && c.node.server.Status().Leader == 0 }
-
 // nodeAsCluster is the clusterImpl of Client.Embedded under a node: address. Its one broker is the node's.
 type nodeAsCluster struct{ *node.Node }
 

@@ -451,6 +451,8 @@ func (r *receiver) end() error {
 	}
 	if r.q.c.stopping() { // the client's Shutdown has a deadline of its own
 		timeout = max(closeTimeout, r.q.c.cfg.RequestTimeout)
+		stopWatching := r.q.c.afterLostMajority(r.cancelNet)
+		defer stopWatching()
 	}
 	defer r.q.c.running().AfterFunc(timeout, r.cancelNet).Stop() // bounds the wait below; running is the client's clock
 	r.wg.Wait()

@@ -235,33 +235,44 @@ const majorityWait = 2 * time.Second
 func (s *shutdown) stopReceivingWhilePossible(ctx context.Context) {
 	c := s.client
 	storing, giveUp := context.WithCancel(ctx)
-	var watch sync.WaitGroup
-	if c.embedded != nil {
-		watch.Go(func() {
-			defer giveUp()
-			awaitLostMajority(storing, c.embedded)
-		})
-	}
+	defer giveUp()
+	stopWatching := c.afterLostMajority(giveUp)
 	earlierErrs := len(s.errs)
 	s.stopReceiving(storing, childrenOf[*Queue](c), childrenOf[*Consumer](c))
-	giveUp()
-	watch.Wait()
+	stopWatching()
 
-	if len(s.errs) > earlierErrs && ctx.Err() == nil && c.embedded != nil && c.embedded.lacksMajority() {
+	if len(s.errs) > earlierErrs && ctx.Err() == nil && c.lacksMajority != nil && c.lacksMajority() {
 		c.cfg.Logger.Warn("the other nodes have stopped, so the latest progress is not stored: its records and messages will be redelivered",
 			"err", oneLine(s.errs[earlierErrs:]...))
 		s.errs = s.errs[:earlierErrs]
 	}
 }
 
-// awaitLostMajority returns when the cluster has lacked its majority for majorityWait, or ctx ends.
-func awaitLostMajority(ctx context.Context, cluster embeddedCluster) {
-	const poll = 100 * time.Millisecond
-	for lacked := time.Duration(0); lacked < majorityWait && retry.Sleep(ctx, poll) == nil; {
-		lacked += poll
-		if !cluster.lacksMajority() {
-			lacked = 0
+// afterLostMajority calls giveUp once the client's node has lacked its majority for majorityWait, unless stop is called
+// first. When all nodes stop together, the last one can store nothing, and should not wait to be killed.
+func (c *Client) afterLostMajority(giveUp func()) (stop func()) {
+	if c.lacksMajority == nil {
+		return func() {}
+	}
+
+	ctx, cancel := context.WithCancel(context.Background())
+	var watch sync.WaitGroup
+	watch.Go(func() {
+		const poll = 100 * time.Millisecond
+		for lacked := time.Duration(0); retry.Sleep(ctx, poll) == nil; {
+			lacked += poll
+			if !c.lacksMajority() {
+				lacked = 0
+			}
+			if lacked >= majorityWait {
+				giveUp()
+				return
+			}
 		}
+	})
+	return func() {
+		cancel()
+		watch.Wait()
 	}
 }
 

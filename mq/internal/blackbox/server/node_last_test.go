@@ -1,0 +1,40 @@
+package server_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+)
+
+// All nodes are stopped together, and one of them still runs a job. It cannot store the job's result any more.
+func TestLastNodeDoesNotWaitForAMajorityThatHasStopped(t *testing.T) {
+	harness.WithMachines(t, func(m *harness.Machines) {
+		m.Start(1, 2, 3)
+		require.NoError(m, m.Nodes[1].Ready(m.Ctx))
+		client := harness.Must(m.Nodes[1].Connect(m.Ctx))
+		jobs := harness.JobQueueWith(m.Ctx, m.T, client, "mail", "one")
+		started, othersStopped := make(chan struct{}), make(chan struct{})
+		go func() {
+			_ = jobs.Receive(m.Ctx, func(context.Context, *mq.Message) error {
+				close(started)
+				<-othersStopped
+				testwait.Sleep(time.Second)
+				return nil
+			})
+		}()
+		<-started
+
+		require.NoError(m, m.Nodes[2].Shutdown(m.Ctx))
+		require.NoError(m, m.Nodes[3].Shutdown(m.Ctx))
+		close(othersStopped)
+		began := time.Now()
+		require.NoError(m, client.Shutdown(m.Ctx))
+		require.Less(m, time.Since(began), 8*time.Second, "in the bubble's time")
+	})
+}
