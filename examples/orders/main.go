@@ -17,7 +17,7 @@ func main() {
 	check(jobs.Receive(ctx, func(_ context.Context, job *mq.Message) error {
 		fmt.Printf("order %d: %s\n", job.Offset, job.Value)
 		stop()     // a service would go on
-		return nil // after an error the job comes again
+		return nil // after an error the job is retried
 	}))
 	check(client.Shutdown(context.Background()))
 }

@@ -16,11 +16,11 @@ func TestREADMEShowsATestedProgram(t *testing.T) {
 	readme, err := os.ReadFile(filepath.Join(root, "README.md"))
 	require.NoError(t, err)
 	blocks := strings.Split(string(readme), "```go\n")[1:]
-	examples := []string{"orders", "leader"}
+	examples := []string{"orders/main.go", "orders/failover_test.go", "leader/main.go"}
 	require.Len(t, blocks, len(examples))
 	for i, example := range examples {
 		shown, _, _ := strings.Cut(blocks[i], "```")
-		program, err := os.ReadFile(filepath.Join(root, "examples", example, "main.go"))
+		program, err := os.ReadFile(filepath.Join(root, "examples", example))
 		require.NoError(t, err)
 		require.Equal(t, string(program), shown)
 	}

@@ -23,9 +23,9 @@ func TestREADME(t *testing.T) {
 	readme, err := os.ReadFile(harness.Root + "/README.md")
 	require.NoError(t, err)
 	blocks := regexp.MustCompile("(?ms)^```\\w+\n(.*?)^```$").FindAllStringSubmatch(string(readme), -1)
-	require.Len(t, blocks, 5) // the first is for a clone
-	get, program, election := blocks[1][1], blocks[2][1], blocks[3][1]
-	commands := strings.Split(strings.TrimSpace(blocks[4][1]), "\n")
+	require.Len(t, blocks, 6) // the third is for a clone
+	get, program, test, election := blocks[0][1], blocks[1][1], blocks[3][1], blocks[4][1]
+	commands := strings.Split(strings.TrimSpace(blocks[5][1]), "\n")
 	require.Len(t, commands, 2)
 
 	dir, home := t.TempDir(), t.TempDir()
@@ -51,6 +51,8 @@ func TestREADME(t *testing.T) {
 			t.Skip("compiles the module anew")
 		}
 		require.Equal(t, "order 0: one tea", sh(t, "go run ."))
+		require.NoError(t, os.WriteFile(filepath.Join(dir, "main_test.go"), []byte(test), 0o600))
+		require.Contains(t, sh(t, "go test -v ."), "--- PASS")
 		require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), []byte(election), 0o600))
 		sh(t, "go build .")
 		sh(t, commands[0])
