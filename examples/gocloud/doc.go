@@ -9,8 +9,8 @@
 // until the process ends. To give each test its own bus, or to stop one in order, use a [URLOpener].
 // Shut subscriptions down before their client, which waits for the messages that Go CDK has fetched ahead.
 //
-// A subscription is an [mq.JobQueue], named "orders" or "orders--billing". A message is redelivered after a Nack, with a
-// growing wait, or when its subscription closes without an Ack. The topic keeps a message until all its subscriptions
+// A subscription is an [mq.JobQueue], named "orders" or "orders--billing". A message is redelivered after a Nack, with
+// a growing wait, or when its subscription closes without an Ack. The topic keeps a message until all its subscriptions
 // have finished it, so a new subscription begins with what the others have left.
 //
 // As converts a topic and a subscription to *mq.Queue, a message to *mq.Message, and an error as errors.As does.
