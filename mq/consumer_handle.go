@@ -34,7 +34,8 @@ type HandleConfig struct {
 	// DeadLetters is the topic for records that are given up, with the headers of a Queue's dead letters. It is created
 	// if it is missing. Empty: Handle returns the record's error, and the consumer stays at the record.
 	DeadLetters string
-	// RetryBackoff and RetryBackoffMax are as in QueueConfig.
+	// RetryBackoff is the wait after a record's first failure; it doubles with each further one, up to RetryBackoffMax.
+	// 0: 1 s, and 10 minutes or RetryBackoff if that is more.
 	RetryBackoff, RetryBackoffMax time.Duration
 }
 
@@ -254,7 +255,7 @@ func (h *recordHandler) giveUp(ctx context.Context, r *Record, state retryState,
 		return h.stopAt(state, oneLine(failure, err))
 	}
 	h.consumer.client.alerts.Warn("a record is given up", "group", h.consumer.cfg.Group, "record", state.recordName(),
-		"deliveries", state.deliveries, "err", failure)
+		"deliveries", state.deliveries, "err", failure, "dead-lettered to", h.cfg.DeadLetters)
 	return nil
 }
 
@@ -291,8 +292,11 @@ func (h *recordHandler) logIfPersistent(state *retryState, failure error) {
 	}
 
 	state.warnAt = state.retryAt.Add(time.Minute)
+	cure := "fix the cause, or return mq.Reject to dead-letter the record at once"
+	if h.cfg.DeadLetters == "" {
+		cure = "fix the cause, or set HandleConfig.DeadLetters and return mq.Reject"
+	}
 	h.consumer.client.cfg.Logger.Warn("mq consumer: a record fails, and holds up its partition",
 		"group", h.consumer.cfg.Group, "partition", state.tp.String(), "offset", state.offset,
-		"deliveries", state.deliveries, "next try", state.retryAt, "err", failure,
-		"cure", "mend the cause, or set HandleConfig.DeadLetters and return mq.Reject")
+		"deliveries", state.deliveries, "next try", state.retryAt, "err", failure, "cure", cure)
 }

@@ -298,8 +298,9 @@ func (f *consumerFetcher) acceptLookupLocked(items []fetchItem, topic string, pa
 // handleOutOfRangeLocked applies AutoOffsetReset to a partition whose fetch offset is out of range.
 func (c *Consumer) handleOutOfRangeLocked(pp *consumerPartition) {
 	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: offset out of range",
-		slog.String("partition", pp.tp.String()), slog.Int64("offset", pp.fetchOffset),
-		slog.String("cure", "if retention has removed unread records, raise the topic's retention.ms or retention.bytes"))
+		slog.String("partition", pp.tp.String()), slog.Int64("offset", pp.fetchOffset), slog.String("group", c.cfg.Group),
+		slog.String("cure", "if retention has removed unread records, raise the topic's retention.ms or retention.bytes, "+
+			"or the retention of a mem: address"))
 
 	// A commit of the new start would also cover the records that were yielded and not committed. So the reset is
 	// committed automatically only if there are none.

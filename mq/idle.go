@@ -43,9 +43,13 @@ const (
 // messages behind any of those, or for other clients' open transactions. Nor does it wait for relays, or for consumers
 // without a Group. Under AcksLeader or AcksNone it can miss a record that is not replicated yet.
 //
-// If ctx ends first, as it may while others keep sending, the error wraps ctx's error and says what is left. From one
-// of the client's handlers or callbacks WaitIdle fails at once. Other errors: ErrClosed once Shutdown or Close has
-// begun; errors.ErrUnsupported if the client receives from a queue on Apache Kafka; an ACL's refusal.
+// So after one failure of a handler of Consumer.Handle, WaitIdle can return nil while the rest of that partition is
+// unhandled. Under mem:, where Shutdown discards those records, retry inside the handler and set DeliveriesMax to 1.
+//
+// If ctx ends first, as it may while others keep sending, the error wraps ctx's error and says what is left. Give
+// Shutdown a later deadline than ctx's, so that running handlers can still finish. From one of the client's handlers or
+// callbacks WaitIdle fails at once. Other errors: ErrClosed once Shutdown or Close has begun; errors.ErrUnsupported if
+// the client receives from a queue on Apache Kafka; an ACL's refusal.
 func (c *Client) WaitIdle(ctx context.Context) error {
 	const op = "wait until idle"
 	if c.calledFromHandler() {
@@ -162,8 +166,15 @@ func (c *Client) warnOfDiscardedWork(ctx context.Context, sources map[clientChil
 	ctx, cancel := c.running().WithTimeout(ctx, closeTimeout)
 	defer cancel()
 	b, _ := c.countBacklog(ctx, queues, consumers, sources) // after a failure, the warning covers what was counted
-	if count, left := b.unfinished(); count > 0 {
-		c.cfg.Logger.Warn("Shutdown discards unfinished work, because the broker is in memory", "count", count, "left", left,
-			"cure", "call Client.WaitIdle before Shutdown; to keep delayed, retrying or paused work, open a file: address")
+	count, left := b.unfinished()
+	if count == 0 {
+		return
 	}
+
+	cure := "call Client.WaitIdle before Shutdown, with enough time; to keep delayed, retrying or paused work, open a file: address"
+	if !b.hasWork() {
+		cure = "Client.WaitIdle does not wait for delayed, retrying or paused work, nor for what is behind it; " +
+			"retry inside the handler, or open a file: address"
+	}
+	c.cfg.Logger.Warn("Shutdown discards unfinished work, because the broker is in memory", "count", count, "left", left, "cure", cure)
 }

@@ -255,6 +255,7 @@ func TestWaitIdleLeavesWhatIsNotReady(t *testing.T) {
 		require.NoError(t, t.client.Shutdown(t.ctx))
 		require.Equal(t, 1, t.log.Count("Shutdown discards"))
 		require.Contains(t, t.log.String(), `count=15 left="group billing on topic orders has 7, of which 7 are not ready; queue ordered has 3, of which 3`)
+		require.Contains(t, t.log.String(), `cure="Client.WaitIdle does not wait for`)
 	})
 }
 
@@ -320,10 +321,26 @@ func TestShutdownInMemoryCountsWhatItDiscards(t *testing.T) {
 		run(t)
 		require.Equal(t, 1, t.log.Count("level=WARN"), t.log.String())
 		require.Contains(t, t.log.String(), fmt.Sprintf("count=%d ", 101-t.handled.Load()))
-		require.Contains(t, t.log.String(), "Client.WaitIdle")
+		require.Contains(t, t.log.String(), `cure="call Client.WaitIdle`)
 	})
 	inMemory(t, "file:"+t.TempDir(), func(t *idleTest) {
 		run(t)
 		require.NotContains(t, t.log.String(), "level=WARN")
+	})
+}
+
+// A subscriber's warnings say where its records went, and advise nothing that the program already does.
+func TestWarningsOfASubscriberInMemory(t *testing.T) {
+	inMemory(t, "mem:?retention=20s", func(t *idleTest) {
+		t.topic("orders", 1)
+		t.produce("orders", 2)
+		cfg := mq.HandleConfig{DeadLetters: "dead", DeliveriesMax: 2, RetryBackoff: time.Minute}
+		go t.consumer("behind", "orders").Handle(t.ctx, cfg, func(context.Context, *mq.Record) error { return errors.New("no database") })
+		go t.consumer("rejecting", "orders").Handle(t.ctx, cfg, func(context.Context, *mq.Record) error { return mq.Reject(nil) })
+		require.NoError(t, retry.Sleep(t.ctx, 2*time.Minute))
+
+		require.Regexp(t, `group=rejecting .*"dead-lettered to"=dead`, t.log.String())
+		require.Regexp(t, `a record fails.*group=behind .*cure="fix the cause, or return mq.Reject`, t.log.String())
+		require.Regexp(t, `offset out of range.* group=behind .*retention of a mem: address`, t.log.String())
 	})
 }
