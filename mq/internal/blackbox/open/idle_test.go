@@ -7,7 +7,6 @@ import (
 	"strconv"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
@@ -199,9 +199,10 @@ func TestWaitIdleFollowsATablesProcess(t *testing.T) {
 			*n++
 			return vouchers.SendIn(tx, &mq.Message{})
 		})
-		synctest.Wait()
+		t.produce("purchases", 1)
+		testwait.Within(t, time.Minute, "Process has opened its consumer", func() bool { return t.handled.Load() == 1 })
 
-		t.produce("purchases", 20)
+		t.produce("purchases", 19)
 		t.requireIdleAfter(20)
 		require.NoError(t, t.client.Shutdown(t.ctx))
 		require.NotContains(t, t.log.String(), "Shutdown discards")
