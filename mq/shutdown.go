@@ -5,10 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
-
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
 // A loop is a running call that passes work to the program's code, such as Receive, Handle or Records. A client's
@@ -228,9 +225,6 @@ func (s *shutdown) flush(ctx context.Context, producers []*Producer) bool {
 	return s.run(ctx, tasks...)
 }
 
-// majorityWait is how long a stopping node waits for a majority, which an election may have taken only for a moment.
-const majorityWait = 2 * time.Second
-
 // stopReceivingWhilePossible is stopReceiving, but gives up if the client's node has lost its majority.
 func (s *shutdown) stopReceivingWhilePossible(ctx context.Context) {
 	c := s.client
@@ -245,34 +239,6 @@ func (s *shutdown) stopReceivingWhilePossible(ctx context.Context) {
 		c.cfg.Logger.Warn("the other nodes have stopped, so the latest progress is not stored: its records and messages will be redelivered",
 			"err", oneLine(s.errs[earlierErrs:]...))
 		s.errs = s.errs[:earlierErrs]
-	}
-}
-
-// afterLostMajority calls giveUp once the client's node has lacked its majority for majorityWait, unless stop is called
-// first. When all nodes stop together, the last one can store nothing, and should not wait to be killed.
-func (c *Client) afterLostMajority(giveUp func()) (stop func()) {
-	if c.lacksMajority == nil {
-		return func() {}
-	}
-
-	ctx, cancel := context.WithCancel(context.Background())
-	var watch sync.WaitGroup
-	watch.Go(func() {
-		const poll = 100 * time.Millisecond
-		for lacked := time.Duration(0); retry.Sleep(ctx, poll) == nil; {
-			lacked += poll
-			if !c.lacksMajority() {
-				lacked = 0
-			}
-			if lacked >= majorityWait {
-				giveUp()
-				return
-			}
-		}
-	})
-	return func() {
-		cancel()
-		watch.Wait()
 	}
 }
 
