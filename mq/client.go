@@ -113,7 +113,7 @@ type Client struct {
 	inMemory      bool                  // embedded is in memory, so no work outlasts the client
 	sessions      sessionSource         // nil unless ConnectZookeeper works
 	checkServers  func() error          // Serving of the servers in this process; nil without any
-	lacksMajority func() bool           // whether the server of the client's node has no leader; nil without a node
+	lacksMajority func() bool           // whether the server of the client's node is outside a quorum; nil without a node
 	nodeErr       atomic.Pointer[error] // see Err
 
 	mu struct {

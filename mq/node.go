@@ -146,7 +146,7 @@ func (n *Node) ConnectWith(ctx context.Context, cfg ClientConfig) (*Client, erro
 	client.timestampClock = n.broker.broker.Clock()
 	if len(cfg.Seeds) == 0 {
 		client.checkServers = n.Serving
-		client.lacksMajority = func() bool { return n.server.Status().Leader == 0 }
+		client.lacksMajority = func() bool { return !n.server.Status().Serving }
 	}
 	return client, nil
 }
