@@ -1,8 +1,11 @@
 package address
 
 import (
+	"log/slog"
 	"math/rand/v2"
 	"net/url"
+	"os"
+	"runtime"
 	"testing"
 	"time"
 
@@ -110,4 +113,24 @@ func FuzzParse(f *testing.F) {
 		}
 		checkPassword(t, text, more)
 	})
+}
+
+func TestHostsInPlaceOfTheDirectory(t *testing.T) {
+	t.Chdir(t.TempDir())
+	check := func(text string) error {
+		a, err := MQ.Parse(text)
+		require.NoError(t, err)
+		return a.CheckSpelling(slog.New(slog.DiscardHandler))
+	}
+	for _, hosts := range []string{"a:9092,b:9092,c:9092", "a,b,c", "a, -, 10.0.0.3:1:2:3", "[::1]:9092,[::1]:9093,", "localhost:9092"} {
+		require.ErrorContains(t, check("node:"+hosts), "write node:DIR?hosts="+hosts)
+	}
+	for _, text := range []string{"node:data", "node:data.v2", "node:./a,b", "node:/var/a:9092", "file:a,b"} {
+		require.NoError(t, check(text))
+	}
+
+	if runtime.GOOS != "windows" { // whose names have no colons
+		require.NoError(t, os.MkdirAll("a:9092,b:9092/mq-1", 0o700))
+		require.NoError(t, check("node:a:9092,b:9092"), "the directory has data")
+	}
 }

@@ -10,8 +10,9 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// Almost any text is a valid path. So a blank, a quote or a comment that has slipped into an address would start an
-// empty bus in a new directory, usually outside the volume. Such a directory is refused, unless it has data already.
+// Almost any text is a valid path. So a blank, a quote or a comment that has slipped into an address, or hosts in place
+// of the directory, would start an empty cluster in a new directory, usually outside the volume. Such a directory is
+// refused, unless it has data already.
 
 // strayCharacters are those that are seldom meant as the first or last of a path.
 const strayCharacters = " \t\r\n\u00a0\"'`‘’“”"
@@ -35,12 +36,28 @@ func probablyMeant(scheme, rest string) string {
 		return "mem:"
 	case schemePattern.Get().MatchString(dir):
 		return dir
+	case scheme == "node:" && looksLikeHosts(dir):
+		return "node:DIR?hosts=" + dir
 	case dir == written:
 		return ""
 	case dir == "":
 		return scheme + "DIR"
 	}
 	return scheme + dir
+}
+
+// looksLikeHosts reports whether text is a list of hosts, or one host with a port.
+func looksLikeHosts(text string) bool {
+	entries := strings.Split(strings.TrimSuffix(text, ","), ",")
+	hasPort := false
+	for _, entry := range entries {
+		host, err := ParseHost(entry)
+		if err != nil {
+			return false
+		}
+		hasPort = hasPort || len(host.Ports) > 0
+	}
+	return len(entries) > 1 || hasPort
 }
 
 // CheckSpelling returns an error if the address's directory looks mistyped. If that directory has data, it only warns.
