@@ -3,7 +3,9 @@ package secret
 import (
 	"bytes"
 	"crypto/tls"
+	"crypto/x509"
 	"encoding/hex"
+	"errors"
 	"net"
 	"os"
 	"path/filepath"
@@ -82,7 +84,7 @@ func TestOnlyNeighbouringStepsOfAChangeConnect(t *testing.T) {
 func TestNamesAreVerifiedAndDatesDoNotCount(t *testing.T) {
 	text := New()
 	server, client := load(t, text, "A.example.", "192.0.2.1", "shop_1"), load(t, text)
-	server.Time = func() time.Time { return time.Date(1601, 1, 1, 0, 0, 0, 0, time.UTC) }
+	server.Time = func() time.Time { return time.Date(1970, 1, 1, 0, 0, 0, 0, time.UTC) }
 	client.Time = func() time.Time { return time.Date(9000, 1, 1, 0, 0, 0, 0, time.UTC) }
 	for _, name := range []string{"a.example", "a.example.", "192.0.2.1", "shop_1", "localhost", "::1"} {
 		_, err := connect(t, server, client, name)
@@ -96,6 +98,33 @@ func TestNamesAreVerifiedAndDatesDoNotCount(t *testing.T) {
 	client.MinVersion, client.MaxVersion = tls.VersionTLS12, tls.VersionTLS12
 	_, err = connect(t, server, client, "localhost")
 	require.ErrorContains(t, err, "protocol version")
+}
+
+// Clients on rustls refuse a date before 1970. Earlier releases wrote the year 1, in their nodes and their PEM files.
+func TestCertificatesBeginIn1970AndAcceptEarlierOnes(t *testing.T) {
+	text := New()
+	current := load(t, text, "a")
+	require.Equal(t, time.Unix(0, 0).UTC(), current.Certificates[0].Leaf.NotBefore)
+
+	authorities, err := readAuthorities(save(t, text))
+	require.NoError(t, err)
+	a := authorities[0]
+	require.Equal(t, time.Unix(0, 0).UTC(), a.cert.NotBefore)
+	root, holder := *a.cert, holderTemplate([]string{"a"})
+	root.NotBefore = time.Date(1, 1, 1, 0, 0, 0, 0, time.UTC)
+	holder.NotBefore = root.NotBefore
+	a.cert, err = a.sign(&root, a.key.Public())
+	require.NoError(t, err)
+	leaf, err := a.sign(holder, current.Certificates[0].Leaf.PublicKey)
+	require.NoError(t, err)
+
+	earlier := current.Clone()
+	earlier.Certificates = []tls.Certificate{{Certificate: [][]byte{leaf.Raw}, PrivateKey: current.Certificates[0].PrivateKey}}
+	earlier.RootCAs = x509.NewCertPool()
+	earlier.RootCAs.AddCert(a.cert)
+	earlier.ClientCAs = earlier.RootCAs
+	require.NoError(t, errors.Join(connect(t, current, earlier, "a")))
+	require.NoError(t, errors.Join(connect(t, earlier, current, "a")))
 }
 
 func TestFiles(t *testing.T) {

@@ -128,12 +128,12 @@ func (a authority) sign(template *x509.Certificate, key crypto.PublicKey) (*x509
 	return x509.ParseCertificate(der)
 }
 
-// newTemplate returns a certificate that is valid at any date. Whoever has its key could read the secret, or was
-// given all its rights. So a change of the secret ends a certificate, and no date does.
+// newTemplate returns a certificate that is valid at any date from 1970 on. The holder of its key could read the
+// secret, or was given all its rights. So a change of the secret ends a certificate, and no date does.
 func newTemplate(name string, usage x509.KeyUsage) *x509.Certificate {
 	return &x509.Certificate{
 		Subject:               pkix.Name{CommonName: name},
-		NotBefore:             time.Date(1, 1, 1, 0, 0, 0, 0, time.UTC),
+		NotBefore:             time.Date(1970, 1, 1, 0, 0, 0, 0, time.UTC),      // rustls refuses an earlier date
 		NotAfter:              time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC), // RFC 5280's "no expiration date"
 		KeyUsage:              usage,
 		BasicConstraintsValid: true,
