@@ -28,14 +28,27 @@ const (
 	noLeaderLogInterval = time.Minute
 )
 
-// startWait is how long a newly started server delays an election for voters that it has not heard from.
-const startWait = 3 * time.Second
+// A newly started server delays an election for voters that it has not heard from, since they may have the best log. A
+// node's server waits as long as its broker does by default: if it decided sooner, a late node would be refused for its
+// diverged history, and its broker could not bring the best logs either.
+const (
+	startWait     = 3 * time.Second
+	nodeStartWait = 10 * time.Second
+)
+
+// voterWait returns how long this server waits for missing voters at its start.
+func (s *loop) voterWait() time.Duration {
+	if s.cfg.InNode {
+		return nodeStartWait
+	}
+	return startWait
+}
 
 // logAwaitedVoters logs that an election waits for voters.
 func (s *loop) logAwaitedVoters() {
 	awaited := s.zab.Awaited()
 	if len(awaited) > 0 && len(s.awaited) == 0 {
-		s.log.Info("this server has just started, and waits for all voters before it helps to elect a leader", "missing", awaited, "at most", startWait)
+		s.log.Info("this server has just started, and waits for all voters before it helps to elect a leader", "missing", awaited, "at most", s.voterWait())
 	}
 	s.awaited = awaited
 }

@@ -164,7 +164,7 @@ func (s *loop) protocolConfig() zab.Config {
 		InitLimitTicks:   ticks(s.cfg.TickTime * time.Duration(s.cfg.InitLimit)),
 		FinalizeTicks:    ticks(min(s.cfg.TickTime, 200*time.Millisecond)),
 		ResendTicks:      ticks(min(s.cfg.TickTime, 200*time.Millisecond)),
-		StartWaitTicks:   ticks(startWait),
+		StartWaitTicks:   ticks(s.voterWait()),
 		StallTicks:       ticks(stallLimit),
 		WindowEntriesMax: historyEntriesMax, WindowEntriesIdle: historyEntriesIdle,
 		// The window is the history in memory. A learner that gets the whole window, and what is proposed meanwhile,

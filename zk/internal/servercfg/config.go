@@ -125,7 +125,7 @@ type Internal struct {
 	// server keeps the history in proportion to its tree.
 	ShortHistory bool
 	// InNode is set for the server of an mq.Node, which is known by Relocate, or of a node: address. It refuses every
-	// fork of its history, and its advice names the commands for nodes.
+	// fork of its history, waits longer for missing voters at its start, and its advice names the commands for nodes.
 	InNode bool
 	// Killed becomes true when a test kills the server. A restart will not find later writes. It may be nil.
 	Killed *atomic.Bool

@@ -308,7 +308,7 @@ func (s *service) start(late int32) (serving []int32) {
 	for _, id := range allNodes {
 		all.Go(func() {
 			if id == late {
-				testwait.Sleep(8 * time.Second)
+				testwait.Sleep(15 * time.Second) // longer than the others wait for it
 			}
 			s.Nodes[id], errs[id] = s.Try(40*time.Second, id, s.Disks[id], s.Config.Hosts...)
 		})
@@ -350,8 +350,8 @@ func (s *service) awaitReady(ids ...int32) {
 	}
 }
 
-// electWhereLeaderless runs the unclean election that Health asks for. When all nodes stop gracefully, the last is
-// alone in sync, so its partitions wait for a person if that volume is then lost, older or refused.
+// electWhereLeaderless runs the unclean election that Health asks for. A partition waits for it if all volumes
+// that were known to have its records are lost, older or refused.
 func (s *service) electWhereLeaderless(n *mq.Node) {
 	testwait.Sleep(12 * time.Second) // the former sessions end, and the replicas compare their logs
 	client, err := n.Connect(s.Ctx)
