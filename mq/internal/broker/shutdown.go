@@ -21,9 +21,13 @@ func (b *Broker) Shutdown(ctx context.Context) error {
 		return nil
 	}
 	b.stopping.Store(true)
+	hasSuccessor := b.cfg.ControlledShutdownEnable && len(b.view.Image().BrokerIDs()) > 1
+	if hasSuccessor {
+		b.waitWhile(ctx, rebalanceWaitMax, b.groups.Rebalancing) // first, so that the queues deliver meanwhile
+	}
 	// Both calls end the deliveries of share groups. Drain also waits for the running jobs, which the next leader would
 	// otherwise deliver again.
-	if b.cfg.ControlledShutdownEnable && len(b.view.Image().BrokerIDs()) > 1 {
+	if hasSuccessor {
 		b.queues.Drain(ctx)
 	} else {
 		b.queues.Retire(ctx)
@@ -127,19 +131,28 @@ const (
 	// tried.
 	handOverMax   = 5 * time.Second
 	handOverTries = 3
+
+	// rebalanceWaitMax is how long a stopping broker lets rebalances of classic groups finish. A group's members are
+	// stored only at the end of a rebalance. So the next coordinator would wait a session timeout for a member that has
+	// just left, as those in this broker's process have.
+	rebalanceWaitMax = 2 * time.Second
 )
 
 // linger keeps serving after the handover, so that busy clients learn their new leaders and coordinators. A client that
 // finds the broker gone backs off for seconds.
 func (b *Broker) linger(ctx context.Context) {
-	lingerMax := b.cfg.ControlledShutdownLinger
-	if deadline, ok := ctx.Deadline(); ok {
-		lingerMax = min(lingerMax, time.Until(deadline)/4) // the rest is for closing the logs
-	}
-	ctx, cancel := context.WithTimeout(ctx, lingerMax)
-	defer cancel()
 	writersCanMove := func() bool { return len(b.view.Image().Brokers) > 1 && b.server.HasWriters() }
-	for ctx.Err() == nil && b.ctx.Err() == nil && writersCanMove() {
+	b.waitWhile(ctx, b.cfg.ControlledShutdownLinger, writersCanMove)
+}
+
+// waitWhile waits while busy returns true, but at most for limit, and for a quarter of the time that ctx has left.
+func (b *Broker) waitWhile(ctx context.Context, limit time.Duration, busy func() bool) {
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = min(limit, time.Until(deadline)/4) // the rest is for the later steps, such as closing the logs
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	for ctx.Err() == nil && b.ctx.Err() == nil && busy() {
 		_ = retry.Sleep(ctx, zksession.RetryPause)
 	}
 }

@@ -119,6 +119,13 @@ func (g *Group) Idle() bool {
 	return len(g.members) == 0 && len(g.pendingMembers) == 0 && g.state != PreparingRebalance
 }
 
+// Rebalancing reports whether the group's stored record may be out of date: it has a rebalance under way, or its
+// outcome is not replicated yet. The first rebalance of an empty group does not count while it waits for more members.
+func (g *Group) Rebalancing() bool {
+	joining := g.state == PreparingRebalance && !g.inInitialDelay
+	return joining || g.state == CompletingRebalance || g.unconfirmedWrite != 0
+}
+
 // MetadataBytes returns the size of the members' protocols and assignments.
 func (g *Group) MetadataBytes() int64 {
 	n := int64(0)

@@ -327,6 +327,11 @@ func (g *Groups) writeGroup(e *entry, p *Persist) {
 // MetadataBytes returns the size of the metadata of all members, as of the last tick.
 func (g *Groups) MetadataBytes() int64 { return g.metadataBytes }
 
+// Rebalancing reports whether any group is Rebalancing.
+func (g *Groups) Rebalancing() bool {
+	return slices.ContainsFunc(g.sortedGroups, func(e *entry) bool { return e.group != nil && e.group.Rebalancing() })
+}
+
 // Join passes a join to its group, which a new member creates if necessary.
 func (g *Groups) Join(now int64, name string, j Join) {
 	isNew := g.byName[name] == nil
