@@ -158,11 +158,12 @@ var errNotServing = broker.ErrNotServing // a name here keeps the internal packa
 // fault even if nothing is written.
 func (b *Broker) Health() error { return b.broker.Health() }
 
-// HealthDetails returns warnings that need not affect Health, one sentence each. It does not block. It warns if:
+// HealthDetails returns warnings that need not affect Health, one line each. It does not block. It warns if:
 //
 //   - the broker has an Authorizer, but its znodes are open to other clients of the ensemble ([the page on security]);
 //   - the clock of its machine differs from most brokers' clocks ([the page on faults]);
 //   - ZooKeeper has forgotten topics whose records are on the disk ([the page on repairs]);
+//   - partitions have no leader; the warning says which brokers to start, or which command to run;
 //   - a data directory's syncs have been slow for a minute;
 //   - a limit blocks a queue, or has refused a receiver in the last minute.
 //

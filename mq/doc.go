@@ -139,8 +139,9 @@
 //     by at least min.insync.replicas replicas. It keeps its offset as long as any of those replicas survives.
 //   - A topic with flush.messages above 1 relies on replication and the page cache instead, as Apache Kafka does by
 //     default; flush.ms limits for how long. Its records survive a killed process. After a machine loses power, its
-//     replicas fetch what they lack from other replicas. If that machine had a partition's last in-sync replica, the
-//     partition has no leader until you accept the possible loss with [Client.ElectLeaders].
+//     replicas fetch what they lack from other replicas. If that machine had a partition's last in-sync replica, and
+//     no other replica is known to have every committed record, the partition has no leader until you accept the
+//     possible loss with [Client.ElectLeaders].
 //   - A record that only the leader has acknowledged is lost if another replica becomes the leader before it has
 //     fetched the record. After a kill, that happens within milliseconds ([the page on faults]).
 //   - Offsets increase, and are never reused. An idempotent producer's records are in the log once, in the order of the

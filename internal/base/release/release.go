@@ -29,6 +29,9 @@ const (
 
 	// Lineages: a ZooKeeper server tells its peers which leaders have written its history.
 	Lineages Number = 9
+
+	// EligibleReplicas: a broker tells the eligible replicas in a partition's state from the members of its ISR.
+	EligibleReplicas Number = 10
 )
 
 // ErrTooOld ends the error of a server that meets a live peer from before Oldest. The peer's name goes before it.

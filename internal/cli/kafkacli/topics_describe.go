@@ -77,11 +77,14 @@ func readTopicZnodes(c *call, t *topic) error {
 		state := struct {
 			Leader int32
 			ISR    []int32
+			// Eligible are the replicas that vivarium's brokers store in ISR although they have left it.
+			Eligible []int32
 		}{Leader: -1}
 		if _, err := c.readZnode(fmt.Sprintf("/brokers/topics/%s/partitions/%d/state", t.Name, n), &state); err != nil {
 			return err
 		}
-		p := mq.PartitionInfo{Partition: n, Leader: state.Leader, Replicas: assigned.Partitions[n], ISR: state.ISR}
+		isr := slices.DeleteFunc(state.ISR, func(id int32) bool { return slices.Contains(state.Eligible, id) })
+		p := mq.PartitionInfo{Partition: n, Leader: state.Leader, Replicas: assigned.Partitions[n], ISR: isr}
 		p.Offline = slices.DeleteFunc(slices.Clone(p.Replicas), func(id int32) bool { return slices.Contains(live, fmt.Sprint(id)) })
 		t.Partitions = append(t.Partitions, p)
 	}

@@ -43,6 +43,10 @@ func (b *Broker) HealthDetails() (details []string) {
 		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, slow))
 	}
 
+	if leaderless := b.replicas.DescribeLeaderless(b.view.Image()); leaderless != "" {
+		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, leaderless))
+	}
+
 	limits, _ := b.queues.DescribeLimits()
 	for _, limit := range limits {
 		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, limit))

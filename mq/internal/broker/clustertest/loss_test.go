@@ -34,6 +34,7 @@ import (
 type lossStage struct {
 	*rawClient
 	log    *testlog.Buffer
+	dir    string                     // the partition's directory on each disk
 	order  []int32                    // the replicas, the preferred leader first
 	copies map[int]map[int32]*vfs.Mem // by the number of records at the time, and by broker
 }
@@ -44,9 +45,13 @@ const (
 )
 
 func withLossStage(t *testing.T, properties map[string]string, fn func(t *testing.T, s lossStage)) {
+	withLossStageOf(t, brokercfg.Config{Properties: properties}, fn)
+}
+
+func withLossStageOf(t *testing.T, cfg brokercfg.Config, fn func(t *testing.T, s lossStage)) {
 	inBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
 		s := lossStage{log: &testlog.Buffer{}, copies: map[int]map[int32]*vfs.Mem{}}
-		c := startTestCluster(ctx, t, localcluster.Config{Broker: brokercfg.Config{Properties: properties}, Logger: slog.New(slog.NewTextHandler(s.log, nil))})
+		c := startTestCluster(ctx, t, localcluster.Config{Broker: cfg, Logger: slog.New(slog.NewTextHandler(s.log, nil))})
 		s.rawClient = newRawClient(ctx, t, c)
 		defer s.close()
 		s.create("t", 1, 3, nil)
@@ -59,6 +64,7 @@ func withLossStage(t *testing.T, properties map[string]string, fn func(t *testin
 			}
 			s.mustProduce("t", 0, -1, records(nil, fmt.Sprint(i)))
 		}
+		s.dir = c.Broker(1).Dirs().All()[0].PartitionDir(c.Broker(1).ReplicaHost().All()[0].Key())
 		pause(ctx, 2*upkeep.CheckpointPeriod) // for the saved high watermarks
 		fn(t, s)
 	})
@@ -273,10 +279,49 @@ func TestFollowerKeepsWhatItCannotSetAside(t *testing.T) {
 	})
 }
 
+// withLastCopy stops all brokers, of which the last has led alone. So no other replica is eligible.
+func withLastCopy(t *testing.T, fn func(t *testing.T, s lossStage, last int32)) {
+	withLossStageOf(t, brokercfg.Config{MinInsyncReplicas: 1}, func(t *testing.T, s lossStage) {
+		last := s.order[0]
+		s.stop(s.order[2], s.order[1])
+		testwait.Until(t, "the leader may commit alone", func() bool {
+			return s.c.Broker(last).View().Image().Partition("t", 0).LastCopyOn(last)
+		})
+		s.stop(last)
+		fn(t, s, last)
+	})
+}
+
+// The last member of the ISR returns with a fault, and long before the eligible replica.
+func TestEligibleReplicaReplacesTheLastOneInSync(t *testing.T) {
+	faults := map[string]func(s lossStage, bad int32){
+		"cut":   func(s lossStage, bad int32) { s.cut(bad, 5) },
+		"empty": func(s lossStage, bad int32) { s.c.ReplaceDisk(bad, vfs.NewMem()) },
+		"broken": func(s lossStage, bad int32) {
+			require.NoError(s.t, vfs.WriteFile(s.c.Disk(bad), s.dir+"/meta", []byte("damaged")))
+		},
+	}
+	for name, spoil := range faults {
+		t.Run(name, func(t *testing.T) {
+			withLossStage(t, nil, func(t *testing.T, s lossStage) {
+				bad := s.order[0]
+				s.stop(s.order[2], s.order[1], bad)
+				spoil(s, bad)
+				s.start(bad, s.order[2])
+				pause(s.ctx, 3*compareWait)
+				require.EqualValues(t, -1, s.serving())
+				require.Contains(t, fmt.Sprint(s.c.Broker(bad).HealthDetails()), fmt.Sprintf("start the brokers [%d] with their data", s.order[1]))
+
+				s.start(s.order[1])
+				testwait.Until(t, "all are in sync", func() bool { return len(s.c.InSync("t", 0)) == 3 })
+				s.expect(lossRecords)
+			})
+		})
+	}
+}
+
 func TestEvidenceOutlastsTheWaitAndARestart(t *testing.T) {
-	withLossStage(t, nil, func(t *testing.T, s lossStage) {
-		bad := s.order[0]
-		s.stop(s.order[2], s.order[1], bad)
+	withLastCopy(t, func(t *testing.T, s lossStage, bad int32) {
 		s.cut(bad, 5)
 		for i := range 2 {
 			s.start(bad)
@@ -294,9 +339,7 @@ func TestEvidenceOutlastsTheWaitAndARestart(t *testing.T) {
 }
 
 func TestPersonAcceptsALossWhileReplicasAreAbsent(t *testing.T) {
-	withLossStage(t, nil, func(t *testing.T, s lossStage) {
-		bad := s.order[0]
-		s.stop(s.order[2], s.order[1], bad)
+	withLastCopy(t, func(t *testing.T, s lossStage, bad int32) {
 		s.cut(bad, 5)
 		s.start(bad)
 		testwait.Until(t, "it advises an election", func() bool { return s.count("vivarium elect -type unclean t 0") > 0 })
@@ -348,11 +391,8 @@ func TestUncleanElectionTakesTheBestLog(t *testing.T) {
 
 // The last in-sync replica cannot be opened. It is marked offline, so that an unclean election finds the others.
 func TestUncleanElectionPassesOverABrokenReplica(t *testing.T) {
-	withLossStage(t, nil, func(t *testing.T, s lossStage) {
-		bad := s.order[0]
-		dir := s.c.Broker(bad).Dirs().All()[0].PartitionDir(s.c.Broker(bad).ReplicaHost().All()[0].Key())
-		s.stop(s.order[2], s.order[1], bad)
-		require.NoError(t, vfs.WriteFile(s.c.Disk(bad), dir+"/meta", []byte("damaged")))
+	withLastCopy(t, func(t *testing.T, s lossStage, bad int32) {
+		require.NoError(t, vfs.WriteFile(s.c.Disk(bad), s.dir+"/meta", []byte("damaged")))
 		s.start(s.order...)
 		testwait.Until(t, "it is marked", func() bool {
 			b := s.c.Broker(s.c.Controller())

@@ -15,7 +15,8 @@ func (img *Image) AssignedTo(broker int32, topic zklayout.ID, index int32) (*Top
 	return t, &t.Partitions[index]
 }
 
-// LastCopyOn reports whether a broker, which must be assigned the partition, has its only replica in sync.
+// LastCopyOn reports whether a broker, which must be assigned the partition, has the only replica that is known to
+// have every committed record.
 func (p *Partition) LastCopyOn(broker int32) bool {
-	return len(p.Replicas) == 1 || slices.Equal(p.State.ISR, []int32{broker})
+	return len(p.Replicas) == 1 || slices.Equal(p.State.Complete(), []int32{broker})
 }

@@ -35,3 +35,17 @@ func FuzzPlainState(f *testing.F) {
 	f.Add(healthyState)
 	f.Fuzz(func(t *testing.T, data []byte) { plainAsJSON(t, data) })
 }
+
+// Earlier releases ignore "eligible", so they must find those replicas in "isr".
+func TestEligibleReplicasAreStoredInsideTheISR(t *testing.T) {
+	const prefix = `{"version":1,"controller_epoch":0,"leader":3,"leader_epoch":0,"isr":[3,1,2],"leader_incarnation":0`
+	s := PartitionState{Leader: 3, ISR: []int32{3}, Eligible: []int32{1, 2}}
+	require.Equal(t, prefix+`,"eligible":[1,2]}`, string(EncodeState(s)))
+	got, err := DecodeState(EncodeState(s))
+	require.NoError(t, err)
+	require.Equal(t, s, got)
+
+	got, err = DecodeState([]byte(prefix + `,"eligible":[1,4]}`))
+	require.NoError(t, err)
+	require.Equal(t, PartitionState{Leader: 3, ISR: []int32{3, 1, 2}}, got, "a list that does not fit is ignored")
+}

@@ -27,7 +27,8 @@
 //     replica. A controller that refuses is replaced. See failover.go.
 //   - A broker reports a fault of its disk or its links ([Controller.Report]): healthy in-sync replicas get the
 //     partitions that it cannot lead, and a healthy broker replaces it as the controller (R18). See resign.go.
-//   - The leader is the first assigned replica that is live, in the ISR and trusted to have its data. An unclean
+//   - The leader is the first assigned replica that is live, in the ISR and trusted to have its data. If there is none,
+//     it is a live eligible replica: one that has left the ISR, but still has every committed record (R33). An unclean
 //     election picks any live replica, which becomes the whole ISR and then hands over to the replica with the best log
 //     (package replicastate). A broker that has registered again since its election no longer counts as the leader.
 //   - A new partition gets its first state: the live replicas are the ISR, and the first of them leads. A topic without

@@ -16,8 +16,8 @@
 // from the other replicas' fetches where their logs end. Logs rank by their last epoch, and then by their end. If its
 // own log is the best, it leads; otherwise it resigns in favour of the best (compare.go).
 //
-// A replica that may have lost records (trust.go) leaves the ISR. The last member cannot leave, so the state lists it
-// as untrusted, and only an unclean election lets it lead.
+// A replica that may have lost records (trust.go) leaves the ISR. If it is the last member, the eligible replicas take
+// its place. Without any, the state lists it as untrusted, and only an unclean election lets it lead.
 //
 // # Sick brokers and lapsed sessions
 //
@@ -57,7 +57,8 @@
 // # The ISR
 //
 // The leader changes the ISR with a conditional write of the partition's state ([Ready.Write]), which the caller
-// carries out as one multi ([StateOps]). isr.go has the steps.
+// carries out as one multi ([StateOps]). isr.go has the steps. Replicas that leave an ISR of which one member remains
+// stay eligible for a clean election (eligible.go).
 //
 // A Replica is not safe for concurrent use. It allocates nothing for appends, fetches and acknowledgements.
 //

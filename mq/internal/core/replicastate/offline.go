@@ -11,13 +11,11 @@ import (
 // also leaves the ISR, unless it is the only member.
 //
 // untrusted says that the replica may have lost records, and matters for such an only member. If it is set, the replica
-// is listed as Untrusted, and needs an operator to be elected. Otherwise that list stays as it was, since the directory
-// may come back with all records.
+// can no longer be elected cleanly (Leave). Otherwise it can, since the directory may come back with all records.
 func Offline(s zklayout.PartitionState, broker int32, untrusted bool) (zklayout.PartitionState, bool) {
-	n, _ := Leave(s.Clone(), broker)
-	if !untrusted && len(s.ISR) < 2 {
-		// Leave always lists an only member as untrusted. Undo that.
-		n.Untrusted = slices.Clone(s.Untrusted)
+	n := StepDown(s, broker)
+	if untrusted {
+		n, _ = Leave(n, broker)
 	}
 	if !slices.Contains(n.Offline, broker) {
 		n.Offline = append(n.Offline, broker)

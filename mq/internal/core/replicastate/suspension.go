@@ -15,7 +15,7 @@ import (
 //
 // Or the broker has not reached ZooKeeper for so long that its session must have expired, and calls Lapse. That alone
 // proves nothing: ZooKeeper may be down for all brokers, so that no election can happen. But a successor comes from the
-// ISR, and stops fetching. So after a lapse the leader goes by the other members of its ISR:
+// ISR or the eligible replicas, and stops fetching. So after a lapse the leader goes by those:
 //
 //	all of them keep fetching                                    it serves clients
 //	one has not fetched for Config.FetchTicks                    it is suspended
@@ -89,15 +89,16 @@ func (r *Replica) updateSuspension() {
 // Fetches returns the number of followers' fetches so far, for Confirmed.
 func (r *Replica) Fetches() int64 { return r.fetches }
 
-// Confirmed reports whether the replica leads, and every other member of the ISR has fetched from it since Fetches
+// Confirmed reports whether the replica leads, and every other electable replica has fetched from it since Fetches
 // returned fetchesBefore. Then no other leader had been elected at that time.
 func (r *Replica) Confirmed(fetchesBefore int64) bool {
 	return r.role.Kind == Leader && !slices.ContainsFunc(r.members, func(m member) bool { return r.electable(m) && m.fetchNumber <= fetchesBefore })
 }
 
-// electable reports whether a member is in the ISR, or in one that this leader has proposed.
+// electable reports whether a member is eligible, in the ISR, or in an ISR that this leader has proposed.
 func (r *Replica) electable(m member) bool {
-	return slices.Contains(r.state.ISR, m.broker) || slices.Contains(r.stateWrites.proposedISR, m.broker)
+	inISR := slices.Contains(r.state.ISR, m.broker) || slices.Contains(r.stateWrites.proposedISR, m.broker)
+	return inISR || slices.Contains(r.state.Eligible, m.broker)
 }
 
 // mayTakeOver reports whether a member may have replaced this leader, or is about to. The member's silence counts

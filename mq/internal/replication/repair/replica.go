@@ -1,6 +1,7 @@
 package repair
 
 import (
+	"slices"
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
@@ -40,7 +41,11 @@ type Replica struct {
 }
 
 // isLastCopy reports whether this broker has a partition's only replica in sync.
-func (r *Repairer) isLastCopy(mp *metadata.Partition) bool { return mp.LastCopyOn(r.self) }
+// isLastCopy reports whether this broker has the only replica in sync. Eligible replicas do not count, since a damaged
+// leader keeps leading until one of them is back in the ISR.
+func (r *Repairer) isLastCopy(mp *metadata.Partition) bool {
+	return len(mp.Replicas) == 1 || slices.Equal(mp.State.ISR, []int32{r.self})
+}
 
 // assigned returns a partition and its topic, or nil if this broker has no replica of it.
 func (r *Repairer) assigned(img *metadata.Image, key logdir.Key) (*metadata.Topic, *metadata.Partition) {

@@ -149,6 +149,7 @@ const deletedPause = 10 * time.Millisecond
 // AwaitDeleted implements backend.Leader. It waits until the ISR has also deleted the records before logStart.
 func (p *Replica) AwaitDeleted(ctx context.Context, logStart int64) kerr.Code {
 	for {
+		p.withCore(func(c *replicastate.Replica) { c.RecordDeletion(logStart) })
 		p.mu.Lock()
 		leads := !p.mu.closed && p.mu.core.Role().Kind == replicastate.Leader
 		deleted := p.mu.core.Deleted(logStart)

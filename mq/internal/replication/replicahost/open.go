@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math"
 
+	"github.com/vivarium-go/vivarium/internal/base/release"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
@@ -126,6 +127,7 @@ func (h *Host) createCore(p *Replica, incarnation int64, knownDamage error) {
 	cfg := h.watchdog.ConfigureCore(p.key, replicastate.Config{
 		Broker: h.self, Incarnation: incarnation, Replicas: p.mu.replicas, MinInsync: p.mu.settings.MinInsync,
 		Durable: true, LagTicks: h.lagTicks(), CompareTicks: health.Ticks(h.cfg.ReplicaComparisonTimeout), Live: h.live,
+		AllKnowEligible: func() bool { return h.view.Image().AllHave(release.EligibleReplicas) },
 	})
 	p.mu.core = replicastate.New(cfg, found, p.log)
 	p.mu.core.SetDamaged(damaged)

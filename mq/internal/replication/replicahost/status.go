@@ -127,9 +127,9 @@ func (h *Host) faultOf(img *metadata.Image, t *metadata.Topic, index int32, lagI
 	case untrusted && h.repairSeesCluster():
 		return "may have lost records, and no other one is in sync: stop the process and run vivarium repair " + h.cfg.Owner.Root
 	case untrusted:
-		return "may have lost records, and no other one is in sync: to accept it as it is, " + h.howToElect(t.Name, index)
+		return "may have lost records, and no other one is in sync: to accept it as it is, " + h.howToElectOne(img, t.Name, index)
 	case meta.State.Pending == zklayout.PendingRecords && meta.State.Leader == h.self:
-		return "lacks records that an absent replica may have: to go on without them, " + h.howToElect(t.Name, index)
+		return "lacks records that an absent replica may have: to go on without them, " + h.howToElectOne(img, t.Name, index)
 	case p != nil && p.dir.Load().Refuses(p.topic):
 		return "is on a full disk"
 	}
@@ -162,15 +162,6 @@ func (p *Replica) lacksRecords() bool {
 // cfg.Owner describes the mq.Cluster or mq.Node that runs this broker, and Root is its directory.
 func (h *Host) repairSeesCluster() bool {
 	return h.cfg.Owner.Root != "" && (h.cfg.Owner.Cluster || h.IsOnlyBroker())
-}
-
-// howToElect tells the operator how to start an unclean election. The command cannot reach a cluster on an in-memory
-// network.
-func (h *Host) howToElect(topic string, index int32) string {
-	if h.cfg.Owner.OwnNetwork {
-		return "call Client.ElectLeaders with ElectUnclean"
-	}
-	return "run " + electAdvice(topic, index)
 }
 
 // ReplicaStats holds the metrics of a replica. Its fields are documented at mq.ReplicaStats.

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/vivarium-go/vivarium/internal/base/release"
 	"github.com/vivarium-go/vivarium/internal/testtools/script"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/core/controller"
@@ -417,7 +418,8 @@ func (n *bench) register(c *script.Cmd, b *benchBroker) {
 	}
 	_, version := n.former(b)
 	reg := zklayout.Broker{}
-	n.must(c, replicastate.RegisterOps(b.id, &reg, zklayout.Incarnation{Directories: []zklayout.Directory{{ID: b.dir}}}, version)...)
+	features := zklayout.Features{Release: release.Number(c.IntOr("release", int(release.Current)))}
+	n.must(c, replicastate.RegisterOps(b.id, &reg, zklayout.Incarnation{Directories: []zklayout.Directory{{ID: b.dir}}, Features: features}, version)...)
 	b.incarnation, b.unclean = reg.Incarnation, false
 	b.replica.Register(b.incarnation)
 }
@@ -456,6 +458,9 @@ func (n *bench) control(c *script.Cmd, b *benchBroker) {
 func (n *bench) print() {
 	if z, s := n.state(); z != nil {
 		n.printf("state: leader %d, epoch %d, ISR %v, suspect %v, version %d", s.Leader, s.LeaderEpoch, s.ISR, s.Untrusted, z.version)
+		if len(s.Eligible) > 0 {
+			n.printf("eligible: %v", s.Eligible)
+		}
 	}
 	for _, b := range n.brokers {
 		var recs []string

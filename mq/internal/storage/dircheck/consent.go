@@ -96,7 +96,7 @@ func (r *repair) planTrust(z *znodes, broker int32, dirRegistered bool, stored m
 		var leaderless, mayLoseAll, mayLoseTail []string // partition numbers
 		for i := range int32(len(topic.Replicas)) {
 			state := z.states[zklayout.StatePath(name, i)]
-			lastInSync := slices.Equal(state.ISR, []int32{broker})
+			lastInSync := slices.Equal(state.Complete(), []int32{broker})
 			mayHaveLostData := slices.Contains(state.Untrusted, broker) // since it joined the ISR
 			trusted := dirRegistered && !mayHaveLostData
 			if !lastInSync || trusted {

@@ -1,0 +1,84 @@
+package replicahost
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/control/peer"
+)
+
+// DescribeLeaderless tells the operator how to give the cluster's partitions without a leader a new one. It returns ""
+// if there are none, or if the remedy is a repair, which Faults names.
+func (h *Host) DescribeLeaderless(img *metadata.Image) string {
+	var first string
+	var down []int32 // the brokers of their replicas that are not registered
+	count := 0
+	for _, name := range img.TopicNames() {
+		t := img.Topics.Get(name)
+		for i := range t.Partitions {
+			if img.Deleting[name] || !awaitsElection(img, &t.Partitions[i]) {
+				continue
+			}
+			count++
+			if count == 1 {
+				first = fmt.Sprintf("%s-%d", name, i)
+			}
+			for _, id := range t.Partitions[i].Replicas {
+				if img.Brokers[id] == nil && !slices.Contains(down, id) {
+					down = append(down, id)
+				}
+			}
+		}
+	}
+	if count == 0 || (len(down) == 0 && h.repairSeesCluster()) {
+		return ""
+	}
+
+	problem := fmt.Sprintf("partition %s has no leader", first)
+	if count > 1 {
+		problem = fmt.Sprintf("%d partitions have no leader, such as %s", count, first)
+	}
+	election := "to accept the loss of the records that no running replica has, " + h.howToElect(img, "-all")
+	if len(down) == 0 {
+		return problem + ": " + election
+	}
+	slices.Sort(down)
+	return fmt.Sprintf("%s: start the brokers %v with their data. If that data is lost, start them empty, and then, %s", problem, down, election)
+}
+
+// awaitsElection reports whether a partition has no leader, and has a replica that is not known to have failed.
+func awaitsElection(img *metadata.Image, p *metadata.Partition) bool {
+	if !p.HasState() || img.Leader(p) != zklayout.NoLeader {
+		return false
+	}
+	mayLead := func(id int32) bool { return img.Brokers[id] == nil || !slices.Contains(p.State.Offline, id) }
+	isBeingElected := p.State.Pending == zklayout.PendingUnclean && img.Brokers[p.State.Leader] != nil
+	return !isBeingElected && slices.ContainsFunc(p.Replicas, mayLead)
+}
+
+// howToElect tells the operator how to start an unclean election. partitions are the last arguments of vivarium elect.
+// That command cannot reach a cluster on an in-memory network.
+func (h *Host) howToElect(img *metadata.Image, partitions string) string {
+	if h.cfg.Owner.OwnNetwork {
+		return "call Client.ElectLeaders with ElectUnclean for each partition without a leader"
+	}
+	self := img.Brokers[h.self]
+	if self == nil || len(self.Endpoints) == 0 {
+		return "run vivarium elect -type unclean " + partitions
+	}
+
+	e := self.Endpoints[0]
+	server := peer.HostPort(e.Host, e.Port)
+	if e.Protocol == "PLAINTEXT" {
+		return fmt.Sprintf("run vivarium elect -server %s -type unclean %s", server, partitions)
+	}
+	return fmt.Sprintf("run vivarium elect -server %s -secret-file FILE -type unclean %s "+
+		"(without a shared secret, write -command-config FILE instead)", server, partitions)
+}
+
+// howToElectOne is howToElect for one partition, which may be the first of many.
+func (h *Host) howToElectOne(img *metadata.Image, topic string, index int32) string {
+	return h.howToElect(img, fmt.Sprint(topic, " ", index)) + "; HealthDetails has the advice for all partitions"
+}
