@@ -1,5 +1,5 @@
-# Three replicas of the shop, each with a node inside. Further replicas are their clients. No Kubernetes has run these
-# pods: mq/docs/operations/containers.md says what has been tried, and how to update and to come from file:.
+# Three replicas of the shop, each with a node inside. Further replicas are their clients.
+# mq/docs/operations/containers.md says what has been tested, how to update, and how to migrate from file:.
 #
 #   vivarium secret | kubectl create secret generic bus --from-file=secret=/dev/stdin
 apiVersion: v1
@@ -63,6 +63,7 @@ spec:
           env:
             - {name: BUS, value: "node:/var/lib/shop?hosts=shop-0.bus,shop-1.bus,shop-2.bus&secret-file=/run/secrets/bus/secret&unlisted=client"}
             - {name: LISTEN, value: ":8080"}
+          lifecycle: {preStop: {sleep: {seconds: 3}}} # requests keep arriving for a moment after a pod's deletion
           readinessProbe:
             httpGet: {path: /serving, port: 8080}
             periodSeconds: 2

@@ -1,4 +1,4 @@
-# Three nodes on Kubernetes 1.31 or later. No Kubernetes has run these pods: see mq/docs/operations/containers.md.
+# Three nodes on Kubernetes 1.31 or later. mq/docs/operations/containers.md says what has been tested.
 apiVersion: v1
 kind: Service
 metadata:
