@@ -126,7 +126,7 @@ func (c *Client) disownTopic(ctx context.Context, name string) {
 	}
 }
 
-// DeleteTopics deletes topics, each independently; the errors are joined. It returns when the brokers take no more
+// DeleteTopics deletes topics, each independently; the errors are joined. It returns when the brokers accept no more
 // records for them, but waits only 2 s for a broker that lags or is silent. Error: ErrUnknownTopicOrPartition.
 func (c *Client) DeleteTopics(ctx context.Context, names ...string) error {
 	req := kmsg.NewPtrDeleteTopicsRequest()
@@ -278,7 +278,8 @@ func (c *Client) awaitLeaders(ctx context.Context, names []string, matters func(
 	return nil
 }
 
-// Topics describes the named topics, or all without names, sorted by name. Error: ErrUnknownTopicOrPartition.
+// Topics describes the named topics, or all topics if no name is given, sorted by name. Error:
+// ErrUnknownTopicOrPartition.
 func (c *Client) Topics(ctx context.Context, names ...string) ([]TopicInfo, error) {
 	resp, err := c.fetchMetadata(ctx, names, len(names) == 0)
 	if err != nil {

@@ -23,7 +23,7 @@ func (c *Client) DescribeGroupConfigs(ctx context.Context, group string) ([]Conf
 	return c.describeConfigs(ctx, kmsg.ConfigResourceTypeGroupConfig, group, c.cluster.RequestAny)
 }
 
-// AllBrokers stands for a broker id in DescribeBrokerConfigs and AlterBrokerConfigs. It names the cluster-wide
+// AllBrokers takes the place of a broker id in DescribeBrokerConfigs and AlterBrokerConfigs. It names the cluster-wide
 // defaults, which apply to every broker that has no dynamic value of its own.
 const AllBrokers int32 = -1
 
@@ -126,7 +126,7 @@ func (c *Client) AlterTopicConfigs(ctx context.Context, topic string, changes ..
 
 // AlterGroupConfigs atomically changes configurations of a group, such as consumer.session.timeout.ms. They can be set
 // before the group exists, and outlive it. Members learn of a change with their next heartbeat. Errors:
-// ErrInvalidConfig, and those of DescribeGroupConfigs.
+// ErrInvalidConfig, and the errors of DescribeGroupConfigs.
 func (c *Client) AlterGroupConfigs(ctx context.Context, group string, changes ...ConfigChange) error {
 	return c.controllerChange(ctx, "alter configs", newAlterConfigsRequest(kmsg.ConfigResourceTypeGroupConfig, group, changes), alterConfigsErrors)
 }

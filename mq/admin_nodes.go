@@ -25,10 +25,10 @@ import (
 const reassignmentPollPeriod = 250 * time.Millisecond
 
 // RemoveNode takes a node, alive or dead, out of a cluster of nodes, and returns when that is done: its partitions move
-// to the others, then it loses its vote, and the node stops with ErrNodeRemoved. A partition gets fewer replicas if too
-// few nodes remain. It needs the right to alter the cluster.
+// to the other nodes, then it loses its vote, and the node stops with ErrNodeRemoved. A partition gets fewer replicas
+// if too few nodes remain. It needs the Alter permission on the cluster.
 //
-// Once begun, a removal goes on by itself, also after ctx has ended or any node was killed, and cannot be cancelled.
+// Once begun, a removal continues by itself, even after ctx has ended or any node was killed, and cannot be cancelled.
 // Calling again waits for it. If ctx ends first, the error says what is left to do.
 //
 // Errors, after which nothing has changed: ErrPolicyViolation if the removal would lose the quorum or a partition's
@@ -111,7 +111,7 @@ func (c *Client) DrainBroker(ctx context.Context, broker int32) error {
 func drainError(broker int32, remaining []TopicPartition, err error) error {
 	failure := &OpError{Op: "drain", Subject: fmt.Sprint("broker ", broker), Err: err}
 	if len(remaining) > 0 {
-		failure.Detail = fmt.Sprintf("it still has %v, the first of %d", remaining[0], len(remaining))
+		failure.Detail = fmt.Sprintf("the broker still has a replica of %v, the first of %d", remaining[0], len(remaining))
 	}
 	return failure
 }
@@ -156,7 +156,7 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, targets map[TopicP
 
 			id, ok := placement.LeastLoaded(others, plan[tp], racks, replicaCounts)
 			if !ok {
-				return nil, fmt.Errorf("%w: %v has %d replicas, and no other live broker is without one", ErrInvalidReplicationFactor, tp, len(plan[tp]))
+				return nil, fmt.Errorf("%w: %v has %d replicas, and every other live broker already holds one", ErrInvalidReplicationFactor, tp, len(plan[tp]))
 			}
 			plan[tp][at] = id
 			replicaCounts[id]++
@@ -204,7 +204,7 @@ const spreadBatch = 128
 
 // SpreadPartitions evens out the replicas and leaders of all topics over the live brokers, for example after a cluster
 // has grown, and returns how many partitions it has reassigned. It counts replicas, not bytes, keeps them in different
-// racks, and leaves partitions alone that have a replica on a broker that is down.
+// racks, and skips partitions that have a replica on a broker that is down.
 //
 // It waits for other reassignments, moves 128 partitions at a time, and then elects their preferred leaders. If ctx
 // ends first, the moves that have begun continue, and another call does the rest. The errors are those of Reassign.

@@ -14,9 +14,10 @@ import (
 )
 
 // ListOffsets returns an offset for each partition of a topic: the earliest (OffsetEarliest), the one after the last
-// visible record (OffsetLatest), or that of the first record with a timestamp of at or later, in milliseconds since
-// 1970. With an error it returns the offsets that it found; the error names the other partitions. Errors:
-// ErrUnknownTopicOrPartition; ErrLeaderNotAvailable if partitions have had no leader for ClientConfig.RequestTimeout.
+// visible record (OffsetLatest), or, if at is a time in milliseconds since 1970, the offset of the first record with
+// that timestamp or a later one. With an error it returns the offsets that it found; the error names the other
+// partitions. Errors: ErrUnknownTopicOrPartition; ErrLeaderNotAvailable if partitions have had no leader for
+// ClientConfig.RequestTimeout.
 func (c *Client) ListOffsets(ctx context.Context, topic string, at int64) (map[int32]ListedOffset, error) {
 	return c.listTopicOffsets(ctx, topic, at, ReadUncommitted)
 }
@@ -178,7 +179,7 @@ func (c *Client) eachLeader(ctx context.Context, topic string, only []int32, ask
 			return err
 		}
 		if topicID != [16]byte{} && info.ID != topicID {
-			return final(fmt.Errorf("the topic was deleted and created anew meanwhile: %w", ErrUnknownTopicID))
+			return final(fmt.Errorf("the topic was deleted and recreated meanwhile: %w", ErrUnknownTopicID))
 		}
 		topicID = info.ID
 

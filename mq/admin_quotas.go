@@ -13,8 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
 )
 
-// QuotaDefault stands for a name in a QuotaEntity. Its quota applies separately to each user, client id or address that
-// has none of its own.
+// QuotaDefault takes the place of a name in a QuotaEntity. Its quota applies separately to each user, client id or
+// address that has none of its own.
 const QuotaDefault = "<default>"
 
 // QuotaEntity is a user, a client id, a user with a client id, or an IP address. The other fields are empty.

@@ -97,7 +97,7 @@ func (p PartitionInfo) noLeaderReason() string {
 	if len(alive) == 0 {
 		return fmt.Sprintf("partition %d has no leader: none of its in-sync replicas %v is alive", p.Partition, p.ISR)
 	}
-	return fmt.Sprintf("partition %d has no leader: in-sync replicas %v are alive, but may have lost records; what their brokers log says more, ElectLeaders accepts it", p.Partition, alive)
+	return fmt.Sprintf("partition %d has no leader: in-sync replicas %v are alive, but may have lost records; see their brokers' logs, or accept the loss with ElectLeaders", p.Partition, alive)
 }
 
 // ElectLeaders triggers leader elections, each of which succeeds or fails independently; the errors are joined, each an

@@ -24,7 +24,7 @@ type SCRAMUser struct {
 func (u SCRAMUser) mechanism(op string) (*sasl.SCRAM, error) {
 	m := sasl.SCRAMByName(cmp.Or(u.Mechanism, sasl.SCRAMSHA512))
 	if m == nil {
-		return nil, &OpError{Op: op, Subject: u.Name, Detail: fmt.Sprintf("%.60q is no mechanism of SCRAM", u.Mechanism), Err: ErrUnsupportedSASLMechanism}
+		return nil, &OpError{Op: op, Subject: u.Name, Detail: fmt.Sprintf("%.60q is not a SCRAM mechanism", u.Mechanism), Err: ErrUnsupportedSASLMechanism}
 	}
 	return m, nil
 }
@@ -52,8 +52,8 @@ func (c *Client) SetSCRAMPassword(ctx context.Context, user SCRAMUser, password 
 	}})
 }
 
-// DeleteSCRAMPassword removes a user's password of one mechanism. Our brokers close the connections that have logged in
-// with it, as they do when it is replaced; Apache Kafka leaves them until their sessions end. Errors:
+// DeleteSCRAMPassword removes a user's password of one mechanism. Vivarium's brokers close the connections that have
+// logged in with it, as they do when it is replaced; Apache Kafka leaves them until their sessions end. Errors:
 // ErrResourceNotFound, ErrClusterAuthorizationFailed.
 func (c *Client) DeleteSCRAMPassword(ctx context.Context, user SCRAMUser) error {
 	const op = "delete the password of"

@@ -101,7 +101,7 @@ func (f ACLFilter) wire() (acl.Filter, error) {
 	code := func(names acl.Names, what, name string) int8 {
 		c := names.Code(cmp.Or(name, "ANY"))
 		if c == 0 {
-			errs = append(errs, fmt.Errorf("%.60q is no %s: %w", name, what, ErrInvalidRequest))
+			errs = append(errs, fmt.Errorf("%.60q is not a valid %s: %w", name, what, ErrInvalidRequest))
 		}
 		return c
 	}
@@ -163,7 +163,7 @@ func (c *Client) CreateACLs(ctx context.Context, acls ...ACL) error {
 	return c.controllerChange(ctx, "create ACLs", req, func(resp kmsg.Response) (errs []error) {
 		results := resp.(*kmsg.CreateACLsResponse).Results
 		if len(results) != len(acls) {
-			return []error{fmt.Errorf("%w: %d answers to %d ACLs", ErrProtocol, len(results), len(acls))}
+			return []error{fmt.Errorf("%w: %d results for %d ACLs", ErrProtocol, len(results), len(acls))}
 		}
 		for i, r := range results {
 			errs = appendChangeError(errs, "create ACL", acls[i].String(), r.ErrorCode, r.ErrorMessage)
@@ -232,7 +232,7 @@ func (c *Client) DeleteACLs(ctx context.Context, filters ...ACLFilter) ([]ACL, e
 }
 
 // AuthorizedOperations returns which of ACLRead, ACLWrite, ACLCreate, ACLDelete and ACLDescribe the ACLs allow on a
-// topic (KIP-430), which need not exist. An empty principal is the client's own. For another, such as
+// topic (KIP-430), which need not exist. An empty principal is the client's own. For another principal, such as
 // "User:ann", it returns what both that principal on the client's host and the client may do.
 //
 // Without Describe on the topic the result is empty.

@@ -25,7 +25,7 @@ type ShareState struct {
 	// Every record below Next is finished except those in Unfinished, which is sorted and has at most 250,000 entries.
 	Next       int64
 	Unfinished []ShareRecord
-	// Recall is the first offset whose id counts for QueueConfig.DuplicateWindow. It is at most Next.
+	// Recall is the first offset whose Message.ID counts for QueueConfig.DuplicateWindow. It is at most Next.
 	Recall int64
 }
 

@@ -18,8 +18,8 @@ import (
 // with the field node set stands for a single Node (see Client.Embedded), and asks that node.
 
 // Broker is one server of a cluster: it keeps replicas of partitions, serves clients over the Kafka protocol, and takes
-// part in the election of the cluster's controller. It is one of several that share an ensemble; StartCluster starts
-// them together. All methods are safe for concurrent use.
+// part in the election of the cluster's controller. The brokers of a cluster share a ZooKeeper ensemble; StartCluster
+// starts them together. All methods are safe for concurrent use.
 type Broker struct{ broker brokerImpl }
 
 // StartBroker starts a broker and returns when it is registered, has the cluster's metadata and serves clients. ctx
@@ -52,13 +52,13 @@ func (b *Broker) Addrs() []string { return b.broker.Addrs() }
 // ClusterID returns the cluster's id, as in the znode /cluster/id.
 func (b *Broker) ClusterID() string { return b.broker.ClusterID() }
 
-// Done is closed when the broker has ended, whatever the reason; see Err.
+// Done is closed when the broker has stopped, whatever the reason; see Err.
 func (b *Broker) Done() <-chan struct{} { return b.broker.Done() }
 
 // Err returns nil while the broker runs, ErrClosed after Shutdown or Close, and otherwise the error that stopped it.
 func (b *Broker) Err() error { return b.broker.Err() }
 
-// Shutdown ends the broker gracefully: it hands leadership over, lets requests finish, closes its logs cleanly and
+// Shutdown stops the broker gracefully: it hands leadership over, lets requests finish, closes its logs cleanly and
 // leaves the ensemble. If ctx ends first, Shutdown continues as Close and returns ctx's error. Before it hands queues
 // over to other brokers, it waits for their running jobs: up to QueueConfig.LockDuration, and for two thirds of the
 // time that ctx has left at most.
@@ -114,15 +114,15 @@ func CheckDataDir(ctx context.Context, path string, checked func(path, summary s
 // DataDirRepair is what RepairDataDir has found, as human-readable lines. The directory is intact if Damage and Left
 // are empty.
 type DataDirRepair struct {
-	Damage []string // what a repair mends
-	Lost   []string // what that costs: topics, partitions and offsets
-	Left   []string // damage that it cannot mend, with the reason
+	Damage []string // what a repair fixes
+	Lost   []string // what the repair loses: topics, partitions and offsets
+	Left   []string // damage that a repair cannot fix, with the reason
 	Aside  string   // after a repair, the directory with the original files; with several brokers, that of the first
 }
 
 // RepairDataDir lists the damage in the DataDir of a stopped cluster, node or broker on the operating system's disk,
-// ZooKeeper's files included. Without apply it changes nothing. With apply it keeps every whole record at its offset,
-// and gives up the others; the next start succeeds if Left is empty. It fails if the directory is in use. If it is
+// ZooKeeper's files included. Without apply it changes nothing. With apply it keeps every intact record at its offset,
+// and drops the others; the next start succeeds if Left is empty. It fails if the directory is in use. If it is
 // interrupted, a second call finishes the repair. See [the page on repairs].
 //
 // [the page on repairs]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/repair.md
@@ -266,7 +266,8 @@ type BrokerStats struct {
 	// OfflineReplicas counts this broker's failed logs, and OfflinePartitions the cluster's partitions without a
 	// leader.
 	OfflineReplicas, OfflinePartitions int
-	// ISRShrinks, ISRExpands and UncleanElections count changes of partitions that this broker led afterwards.
+	// ISRShrinks, ISRExpands and UncleanElections count the changes of those partitions that this broker led after the
+	// change.
 	ISRShrinks, ISRExpands, UncleanElections int64
 	// SessionsExpired counts the broker's ZooKeeper sessions that have ended.
 	SessionsExpired int64
@@ -282,7 +283,8 @@ type BrokerStats struct {
 	ClockOffset time.Duration
 	Compaction  CompactionStats
 	Repair      RepairStats
-	// Resignations counts how often a fault of a disk or of its links has made the broker leave leadership to others.
+	// Resignations counts how often a fault of a disk or of its links has made the broker hand its leaderships to other
+	// brokers.
 	Resignations int64
 	// RefusedLogins counts the passwords, tokens, mechanisms and certificates that the broker has refused.
 	RefusedLogins int64
@@ -304,7 +306,7 @@ type DiskStats struct {
 // RepairStats describes the damage that a broker has found in its replicas, and what became of it.
 type RepairStats struct {
 	// Damaged counts the replicas that wait for a repair, or have no other replica in sync to copy from. Repairing
-	// counts those that are being copied anew.
+	// counts those that are being copied again.
 	Damaged, Repairing int
 	// Completed counts the new copies that were verified.
 	Completed int64

@@ -59,7 +59,7 @@ type ClientConfig struct {
 	// 0: 128 MiB.
 	ResponseBytesMax int
 	// Logger receives what an operator should know. Its handler must not call the client. Nil: only warnings and
-	// errors are logged, to slog.Default: likely mistakes, losses, and whatever holds up work for more than a few
+	// errors are logged, to slog.Default: likely mistakes, losses, and whatever blocks work for more than a few
 	// seconds. To silence those too, use slog.DiscardHandler.
 	Logger *slog.Logger
 
@@ -200,7 +200,7 @@ func (c *Client) Config() ClientConfig { return c.cfg }
 // leaves out lines that repeat too often. Packages that build on a client log there.
 func (c *Client) Logger() *slog.Logger { return c.cfg.Logger }
 
-// Err returns nil unless the node that [Open] has started has ended by itself, for example with ErrNodeRemoved. The
+// Err returns nil unless the node that [Open] has started has stopped by itself, for example with ErrNodeRemoved. The
 // client then closes, and its loops return this error, which wraps ErrClosed and the node's.
 func (c *Client) Err() error {
 	if err := c.nodeErr.Load(); err != nil {
@@ -350,7 +350,7 @@ func childrenOf[T clientChild](c *Client) (children []T) {
 
 // Close closes the client's producers and consumers, then all connections. Calls in progress return ErrClosed. It is
 // idempotent. From a callback of a producer or consumer it returns at once, and the client closes after that callback.
-// The cluster that Open has started ends too. Use Shutdown to let handlers finish and producers flush.
+// The cluster that Open has started stops too. Use Shutdown to let handlers finish and producers flush.
 func (c *Client) Close() error {
 	c.close(func(cluster embeddedCluster) { _ = cluster.Close() })
 	return nil

@@ -310,9 +310,9 @@ func lostCoordinator(err error) bool {
 func nameCoordinatorLimit(err error, id string, transactional bool) error {
 	switch {
 	case transactional && errors.Is(err, ErrPolicyViolation):
-		return fmt.Errorf("%w: the coordinator has all the ids that max.transactional.ids allows", err)
+		return fmt.Errorf("%w: the coordinator has reached max.transactional.ids", err)
 	case errors.Is(err, ErrPolicyViolation):
-		return fmt.Errorf("%w: the coordinator has all the groups that max.groups allows", err)
+		return fmt.Errorf("%w: the coordinator has reached max.groups", err)
 	case len(id) > coordinatedIDMax && (errors.Is(err, ErrInvalidGroupID) || errors.Is(err, ErrInvalidRequest)):
 		return fmt.Errorf("%w: the id has %d bytes, and vivarium's brokers take %d at most", err, len(id), coordinatedIDMax)
 	}

@@ -63,7 +63,7 @@ func cureOfCode(code Error) string {
 	case ErrReassignmentInProgress:
 		return "wait while replicas are copied; a copy needs its leader and its new broker to run"
 	case ErrTopicAuthorizationFailed, ErrGroupAuthorizationFailed:
-		return "give this client's user the right by an ACL"
+		return "grant this client's user the permission with an ACL"
 	default:
 		return "start the brokers that are down; if all run, their log or Health has the reason"
 	}

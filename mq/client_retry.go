@@ -32,7 +32,7 @@ func (c *Client) retry(ctx context.Context, op func() error) error {
 		if ctx.Err() != nil {
 			return err
 		}
-		c.logIfPersistent(&streak, "a request keeps failing, and is tried again", "", err)
+		c.logIfPersistent(&streak, "a request keeps failing, and will be retried", "", err)
 
 		step := failures
 		if errors.Is(err, ErrConcurrentTransactions) {

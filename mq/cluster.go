@@ -37,8 +37,8 @@ type ClusterConfig struct {
 	// FS is the disk under DataDir. Nil: the operating system's. Ignored if DataDir is empty.
 	FS vfs.FS
 	// Broker is the configuration every broker starts from. Its DataDir and FS take the place of an empty DataDir
-	// above, and a DataDir that contradicts that one is an error. The cluster sets BrokerID, Network, Zookeeper, Seed,
-	// Logger and, unless Listen is set, Listeners, and logs a warning if they are set here.
+	// above, and two different DataDirs are an error. The cluster sets BrokerID, Network, Zookeeper, Seed, Logger and,
+	// unless Listen is set, Listeners, and logs a warning if they are set here.
 	Broker Config
 	// Listen returns the listeners of a broker. Nil: in memory host mq-ID port 9092, over other networks 127.0.0.1 and
 	// a free port, which the broker keeps when it is restarted.
@@ -53,7 +53,7 @@ type ClusterConfig struct {
 	Logger *slog.Logger
 	// MemoryBytesMax bounds the logs of all brokers together, replicas included, in a cluster without a DataDir. Beyond
 	// it producers get ErrPolicyViolation, with a text that names this field, until retention or a deletion has freed
-	// space. Consumers, commits and znodes go on. 0: no bound.
+	// space. Consumers, commits and znodes keep working. 0: no bound.
 	MemoryBytesMax int64
 }
 
@@ -252,28 +252,29 @@ func (c *Cluster) Controller() int32 { return c.cluster.Controller() }
 // [the page on faults]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/faults.md
 func (c *Cluster) Kill(id int32) error { return c.cluster.Kill(id) }
 
-// Stop ends a broker gracefully.
+// Stop stops a broker gracefully.
 func (c *Cluster) Stop(ctx context.Context, id int32) error { return c.cluster.Stop(ctx, id) }
 
 // Restart starts a broker that was killed or stopped, on its old disk and address. It returns when the broker is
-// registered again, which may take as long as its former session has left. Restarting a running broker does nothing.
+// registered again, which may take until its former session expires. Restarting a running broker does nothing.
 func (c *Cluster) Restart(ctx context.Context, id int32) error { return c.cluster.Restart(ctx, id) }
 
-// Shutdown ends every broker gracefully, then the cluster's own ensemble. If ctx ends first the rest is ended abruptly.
+// Shutdown stops every broker gracefully, then the cluster's own ensemble. If ctx ends first, the rest is stopped
+// abruptly.
 func (c *Cluster) Shutdown(ctx context.Context) error {
 	defer c.cancel()
 	return c.cluster.Shutdown(ctx)
 }
 
-// Close ends every broker and the cluster's own ensemble abruptly. It may be called again, and after Shutdown.
+// Close stops every broker and the cluster's own ensemble abruptly. It may be called again, and after Shutdown.
 func (c *Cluster) Close() error {
 	defer c.cancel()
 	return c.cluster.Close()
 }
 
 // AddBroker starts one more broker, with the next id, and returns when the running brokers know it. It gets replicas of
-// new topics, and others through Client.Reassign. To start the cluster again on the same DataDir, set
-// ClusterConfig.Brokers to its highest id.
+// new topics, and replicas of existing topics through Client.Reassign. To start the cluster again on the same DataDir,
+// set ClusterConfig.Brokers to its highest id.
 func (c *Cluster) AddBroker(ctx context.Context) (id int32, err error) {
 	return c.cluster.Add(ctx)
 }

@@ -77,10 +77,10 @@ type Config struct {
 	// (https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/faults.md).
 	ZookeeperSessionTimeout time.Duration
 	// ZookeeperSetACL (zookeeper.set.acl) lets only clients with this broker's login to the ensemble (SASL, Auth or TLS
-	// of Zookeeper) change the brokers' znodes. Others may read them, except for the configurations of brokers and
-	// users; on a node they may not. All brokers need the same login. In a running cluster it can be set one broker at
-	// a time: when every broker that runs or holds a replica has it, the znodes that exist are closed. See
-	// https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/security.md.
+	// of Zookeeper) change the brokers' znodes. Other clients may read them, except for the configurations of brokers
+	// and users; on a node, other clients may not read them either. All brokers need the same login. In a running
+	// cluster it can be set one broker at a time: when every broker that runs or holds a replica has it, the existing
+	// znodes are secured. See https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/security.md.
 	ZookeeperSetACL bool
 
 	// NumPartitions (num.partitions) of topics created without a number of their own. 0: 1.
@@ -99,7 +99,7 @@ type Config struct {
 	// does not exist and allows it. False, the zero value, differs from Kafka's default.
 	AutoCreateTopicsEnable bool
 	// UncleanLeaderElectionEnable (unclean.leader.election.enable) lets a replica outside the in-sync set lead when no
-	// other is alive, at the price of acknowledged records. False: the partition waits.
+	// other is alive, at the risk of losing acknowledged records. False: the partition waits.
 	UncleanLeaderElectionEnable bool
 
 	// ReplicaLagTimeMax (replica.lag.time.max.ms) is how long a live follower may lag before it leaves the in-sync set.
@@ -127,7 +127,7 @@ type Config struct {
 	// also looks whenever a partition has grown by a segment. 0: 5 minutes.
 	LogRetentionCheckInterval time.Duration
 	// LogScrubBytesPerSecond (log.scrub.bytes.per.second) is how fast the broker reads each data directory in the
-	// background, to find damage while the other replicas are whole. 0: 4 MiB; negative: it does not.
+	// background, to find damage while the other replicas are intact. 0: 4 MiB; negative: no scrub.
 	LogScrubBytesPerSecond int64
 	// LogFlushIntervalMessages (log.flush.interval.messages, topic configuration flush.messages) decides when a batch
 	// is acknowledged. 0 or 1: once it is synced to disk on every in-sync replica. Greater: once it is in their page
@@ -185,8 +185,8 @@ type Config struct {
 	// Groups whose names end in ".redrive" hold the progress of Queue.Redrive, and have 32,767 instead.
 	OffsetMetadataBytesMax int
 	// OffsetsRetention (offsets.retention.minutes) is how long a committed offset is kept while no member of its group
-	// subscribes to the topic. After a start, groups have a day to come back, or this time if it is less. Offsets of
-	// groups whose names end in ".process" (Table.Process) or ".redrive" (Queue.Redrive) never expire. 0: 7 days.
+	// subscribes to the topic. After a start, groups have a day to rejoin, or OffsetsRetention if that is less. Offsets
+	// of groups whose names end in ".process" (Table.Process) or ".redrive" (Queue.Redrive) never expire. 0: 7 days.
 	OffsetsRetention time.Duration
 	// TxnTopicNumPartitions (transaction.state.log.num.partitions) of __transaction_state when it is created. 0: 4.
 	TxnTopicNumPartitions int32

@@ -295,7 +295,7 @@ func (c *Consumer) Seek(tp TopicPartition, offset int64) error {
 // Rewind seeks back to a record that could not be processed, so that it does not count as consumed and is yielded
 // again. The partition first pauses, longer with each consecutive Rewind of the record, up to five times
 // ClientConfig.RetryBackoffMax. Rewind never seeks forward. It returns ErrNotAssigned if the consumer no longer has the
-// partition or is giving it up; the next owner then gets the record.
+// partition or is releasing it; the next owner then gets the record.
 func (c *Consumer) Rewind(r *Record) error {
 	if r == nil {
 		return &OpError{Op: "rewind", Detail: "the record is nil", Err: ErrInvalidRecord}

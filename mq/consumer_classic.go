@@ -29,7 +29,7 @@ import (
 // Both errors ask for another join.
 var (
 	errRejoin          = errors.New("mq: the group rebalances")
-	errRejoinWithNewID = errors.New("mq: the group wants the member id it has given out")
+	errRejoinWithNewID = errors.New("mq: the group requires the member id that it has assigned")
 )
 
 // runClassic takes part in the group by the classic protocol until ctx ends.
@@ -366,7 +366,7 @@ func (g *consumerGroup) keepSession(ctx context.Context) (lost bool) {
 			g.joinReason = "the group rebalances"
 			return false
 		case errors.Is(err, ErrUnknownMemberID), errors.Is(err, ErrFencedInstanceID), errors.Is(err, ErrIllegalGeneration):
-			g.joinReason = "the group gave this member up: " + err.Error()
+			g.joinReason = "the group removed this member: " + err.Error()
 			if errors.Is(err, ErrUnknownMemberID) {
 				g.setMembership(noGeneration, "")
 			}

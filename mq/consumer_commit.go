@@ -66,7 +66,7 @@ func (pp *consumerPartition) commitItemLocked(o CommittedOffset) commitItem {
 // retries until ctx ends.
 //
 // ErrIllegalGeneration, ErrUnknownMemberID and ErrRebalanceInProgress mean that the group has rebalanced, and the
-// records may be delivered again, to any member. ErrUnknownTopicOrPartition means that a topic was deleted; all other
+// records may be redelivered, to any member. ErrUnknownTopicOrPartition means that a topic was deleted; all other
 // partitions are committed. If the topic has been created again, its old offsets are dropped without an error. Commit
 // also returns the broker's other errors, ErrClosed, and ctx's error, which wraps ErrUnknownOutcome if a commit was
 // sent.
@@ -248,7 +248,7 @@ func (c *Consumer) handleResetCommitError(err error) {
 	if err == nil || closing || isRebalanceError(err) {
 		return
 	}
-	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: where the group starts could not be committed", slog.Any("err", err),
+	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: the group's start offsets could not be committed", slog.Any("err", err),
 		slog.String("cure", c.client.cfg.cure(err)))
 	if transport.Temporary(err) {
 		wake.Up(c.resetResolved) // no backoff: the attempt already lasted a whole timeout

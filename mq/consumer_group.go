@@ -167,7 +167,7 @@ func (g *consumerGroup) report(ctx context.Context, err error) {
 
 	g.consumer.mu.Lock()
 	defer g.consumer.mu.Unlock()
-	g.consumer.client.logIfPersistent(&g.failureStreak, "mq consumer: the group is held up", g.consumer.name(), err)
+	g.consumer.client.logIfPersistent(&g.failureStreak, "mq consumer: the group is stalled", g.consumer.name(), err)
 }
 
 // refusalDetail returns why a group has refused a consumer with err, if the code alone does not tell, or else "".

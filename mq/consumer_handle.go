@@ -28,11 +28,12 @@ import (
 
 // HandleConfig says what Consumer.Handle does about records that fail.
 type HandleConfig struct {
-	// DeliveriesMax is how often a record is tried before it is given up, counted per call of Handle. 0: 5. -1: no
-	// limit.
+	// DeliveriesMax is how often a record is tried before it fails permanently, counted per call of Handle. 0: 5.
+	// -1: no limit.
 	DeliveriesMax int
-	// DeadLetters is the topic for records that are given up, with the headers of a Queue's dead letters. It is created
-	// if it is missing. Empty: Handle returns the record's error, and the consumer stays at the record.
+	// DeadLetters is the topic for records that are rejected or run out of deliveries. They get the headers of a
+	// Queue's dead letters. The topic is created if it is missing. Empty: Handle returns the record's error, and the
+	// consumer stays at the record.
 	DeadLetters string
 	// RetryBackoff is the wait after a record's first failure; it doubles with each further one, up to RetryBackoffMax.
 	// 0: 1 s, and 10 minutes or RetryBackoff if that is more.
@@ -53,7 +54,7 @@ const (
 // the group has removed the member, the consumer closes, or a rebalance has waited half of RebalanceTimeout for the
 // handler. A failure then uses up no delivery, and the next owner gets the record.
 //
-// Handle returns the first error that Records yields, the error of a record that is given up and cannot be
+// Handle returns the first error that Records yields, the error of a record that has failed permanently and cannot be
 // dead-lettered, or the error of the last commit. It may be called again afterwards.
 func (c *Consumer) Handle(ctx context.Context, cfg HandleConfig, handle func(ctx context.Context, r *Record) error) error {
 	if err := c.checkHandle(cfg, handle); err != nil {
@@ -135,7 +136,7 @@ func (c *Consumer) keepCommitting(ctx context.Context) {
 			streak = retry.Lasting{}
 			continue
 		}
-		c.client.logIfPersistent(&streak, "mq consumer: commits keep failing, so handled records may come again", c.name(), err)
+		c.client.logIfPersistent(&streak, "mq consumer: commits keep failing, so handled records may be redelivered", c.name(), err)
 	}
 }
 
@@ -254,7 +255,7 @@ func (h *recordHandler) giveUp(ctx context.Context, r *Record, state retryState,
 	if err := h.deadLetters.write(ctx, r, state.deliveries, failure); err != nil {
 		return h.stopAt(state, oneLine(failure, err))
 	}
-	h.consumer.client.alerts.Warn("a record is given up", "group", h.consumer.cfg.Group, "record", state.recordName(),
+	h.consumer.client.alerts.Warn("a record is dead-lettered", "group", h.consumer.cfg.Group, "record", state.recordName(),
 		"deliveries", state.deliveries, "err", failure, "dead-lettered to", h.cfg.DeadLetters)
 	return nil
 }
@@ -296,7 +297,7 @@ func (h *recordHandler) logIfPersistent(state *retryState, failure error) {
 	if h.cfg.DeadLetters == "" {
 		cure = "fix the cause, or set HandleConfig.DeadLetters and return mq.Reject"
 	}
-	h.consumer.client.cfg.Logger.Warn("mq consumer: a record fails, and holds up its partition",
+	h.consumer.client.cfg.Logger.Warn("mq consumer: a record fails, and blocks its partition",
 		"group", h.consumer.cfg.Group, "partition", state.tp.String(), "offset", state.offset,
 		"deliveries", state.deliveries, "next try", state.retryAt, "err", failure, "cure", cure)
 }

@@ -39,7 +39,7 @@ func (c *Consumer) noteLeaderlessLocked(v *transport.View, pp *consumerPartition
 		c.mu.leaderless = retry.Lasting{}
 		return
 	}
-	c.client.logIfPersistent(&c.mu.leaderless, "mq consumer: a partition is held up", pp.tp.String(), whyNoLeader(v, pp.tp))
+	c.client.logIfPersistent(&c.mu.leaderless, "mq consumer: a partition is stalled", pp.tp.String(), whyNoLeader(v, pp.tp))
 }
 
 // noteOpenTransactionLocked logs if a partition's fetches keep ending at an open transaction.
@@ -59,7 +59,7 @@ func (c *Consumer) noteOpenTransactionLocked(pp *consumerPartition, part *kmsg.F
 // warnWhileJoining logs a JoinGroup request that the coordinator holds for long, until stop is called.
 func (c *Consumer) warnWhileJoining() (stop func()) {
 	return c.client.warnWhileWaiting("mq consumer: waiting for the group's other members to join", c.name(),
-		"close consumers before their process ends; the group waits SessionTimeout for a dead member, and RebalanceTimeout for a busy one")
+		"close consumers before their process exits; the group waits SessionTimeout for a dead member, and RebalanceTimeout for a busy one")
 }
 
 // bodyCheckPeriod is how often a consumer looks at its running loop body. It warns at every second check that finds
@@ -131,7 +131,7 @@ func (c *Consumer) checkBody() {
 func (c *Consumer) noteUnreadLocked() {
 	w := &c.mu.bodyWatch
 	if w.unread > 0 && w.unread%2 == 0 {
-		c.client.cfg.Logger.Warn("mq consumer: nobody reads a member of a group, which keeps its partitions, so their records wait",
+		c.client.cfg.Logger.Warn("mq consumer: a group member has no running loop but keeps its partitions, so their records wait",
 			"group", c.cfg.Group, "partitions", len(c.mu.partitions), "for", time.Duration(w.unread)*bodyCheckPeriod,
 			"cure", "call Handle or Records, or close the consumer")
 	}

@@ -179,7 +179,7 @@ func (c *Consumer) backOffAndLogLocked(pp *consumerPartition, err error) {
 	if pp.failures == 0 {
 		pp.failureStreak = retry.Lasting{}
 	}
-	c.client.logIfPersistent(&pp.failureStreak, "mq consumer: a partition is held up", pp.tp.String(), err)
+	c.client.logIfPersistent(&pp.failureStreak, "mq consumer: a partition is stalled", pp.tp.String(), err)
 	c.backOffLocked(pp)
 }
 

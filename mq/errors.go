@@ -75,7 +75,7 @@ func codeErrorWithText(code int16, message *string) error {
 
 // unsupported returns an errors.ErrUnsupported that names a feature which the brokers lack.
 func unsupported(what string) error {
-	return fmt.Errorf("these brokers have no means for %s: %w", what, errors.ErrUnsupported)
+	return fmt.Errorf("these brokers do not support %s: %w", what, errors.ErrUnsupported)
 }
 
 // OpError adds the operation and its subject to an error. Err is the cause: an Error from a broker, a network error, a

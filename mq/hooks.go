@@ -17,13 +17,14 @@ type Operation struct {
 	Kind OperationKind
 	// Topic is the topic that is written or read. For a reply it is the topic of the request.
 	Topic string
-	// Group is the name of the consumer group, queue or subscription group that handles. It is empty in OnSend.
+	// Group is the name of the consumer group, queue or subscription group that handles the record or message. It is
+	// empty in OnSend.
 	Group string
 	// Partition and Offset are -1 where they are not known. In OnSend they are known once done is called without an
 	// error, except for delayed and relayed messages, requests and replies.
 	Partition int32
 	Offset    int64
-	// Key and Value must not be modified. Those of OnSend are valid only until the hook returns.
+	// Key and Value must not be modified. In OnSend they are valid only until the hook returns.
 	Key, Value []byte
 	// Subject and ID are those of a Message.
 	Subject, ID string
@@ -33,7 +34,7 @@ type Operation struct {
 	Headers HeaderCarrier
 }
 
-// OperationKind says how a record or message travels. Its values are fit for labels of metrics and names of spans.
+// OperationKind says how a record or message travels. Its values are suitable as metric labels and span names.
 type OperationKind string
 
 // The kinds are the same for sending and handling.

@@ -30,7 +30,7 @@ const (
 // their handlers send meanwhile. It flushes the client's producers, and stops nothing. Call it before [Client.Shutdown]
 // if no work may be left, as under mem:, or in a test before the assertions.
 //
-// WaitIdle goes by the open Queues and the open Consumers with a Group, so `go q.Receive(…)` or `go c.Handle(…)`
+// WaitIdle looks at the open Queues and the open Consumers with a Group, so `go q.Receive(…)` or `go c.Handle(…)`
 // directly before the call counts:
 //
 //   - A queue is idle when none of its messages is ready or being handled, by this client or another. A Queue that only
@@ -46,10 +46,10 @@ const (
 // So after one failure of a handler of Consumer.Handle, WaitIdle can return nil while the rest of that partition is
 // unhandled. Under mem:, where Shutdown discards those records, retry inside the handler and set DeliveriesMax to 1.
 //
-// If ctx ends first, as it may while others keep sending, the error wraps ctx's error and says what is left. Give
-// Shutdown a later deadline than ctx's, so that running handlers can still finish. From one of the client's handlers or
-// callbacks WaitIdle fails at once. Other errors: ErrClosed once Shutdown or Close has begun; errors.ErrUnsupported if
-// the client receives from a queue on Apache Kafka; an ACL's refusal.
+// If ctx ends first, as it may while other clients keep sending, the error wraps ctx's error and says what is left.
+// Give Shutdown a later deadline than ctx's, so that running handlers can still finish. From one of the client's
+// handlers or callbacks WaitIdle fails at once. Other errors: ErrClosed once Shutdown or Close has begun;
+// errors.ErrUnsupported if the client receives from a queue on Apache Kafka; an ACL's refusal.
 func (c *Client) WaitIdle(ctx context.Context) error {
 	const op = "wait until idle"
 	if c.calledFromHandler() {

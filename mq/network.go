@@ -5,8 +5,8 @@ import (
 	"net"
 )
 
-// Network is how the parties of a cluster reach one another: brokers listen on it, clients and other brokers dial over
-// it. It has the same method set as the Network of package zk, so one value serves both.
+// Network is how the brokers and clients of a cluster reach one another: brokers listen on it, clients and other
+// brokers dial over it. It has the same method set as the Network of package zk, so one value serves both.
 //
 // A struct{ net.Dialer; net.ListenConfig } satisfies it as it is, and speaks TCP. Implementations must be safe for
 // concurrent use, must return the network errors of package net (net.ErrClosed, os.ErrDeadlineExceeded, io.EOF) and

@@ -26,7 +26,7 @@ type NodeConfig struct {
 	// Voters takes the place of Hosts for nodes that are configured as KRaft servers are (controller.quorum.voters).
 	// An entry is ID@HOST:PORT, with the quorum's port, and ID is one of these ids, which may be 0. Such a node has no
 	// port for ZooKeeper's clients unless Server.Clients adds one. All of Broker.Listeners keep their addresses, and
-	// get TLS unless they have their own. Server.PeerListen and Broker.DataDir count if they are set. An unsecured
+	// get TLS unless they have their own. Server.PeerListen and Broker.DataDir apply if they are set. An unsecured
 	// address without a host that is advertised at loopback listens there only, unless AllowInsecure is set. The
 	// server's id is the node's, wrapped around into the range from 1 to 254.
 	Voters []string
@@ -39,14 +39,14 @@ type NodeConfig struct {
 
 	// Network carries all connections. Nil: TCP. On a *zk.MemoryNetwork the node is the host that Hosts names.
 	Network Network
-	// ListenHost is the address to listen at, such as 0.0.0.0 in a container. Empty: this node's in Hosts. With
+	// ListenHost is the address to listen at, such as 0.0.0.0 in a container. Empty: this node's entry in Hosts. With
 	// Voters it applies only to addresses without a host.
 	ListenHost string
 	// TLS secures all three ports, and is what the node dials the others with. It must require and verify client
 	// certificates, and its certificate must name the node's host. SecretTLS and TLSStores make one.
 	TLS *tls.Config
-	// AllowInsecure permits addresses that other machines reach without TLS. Whoever reaches them can read and change
-	// everything.
+	// AllowInsecure permits addresses that other machines reach without TLS. Any client that reaches them can read and
+	// change everything.
 	AllowInsecure bool
 
 	// Broker has the broker's other settings. The node sets its id, directory, network, ensemble and logger, and the
@@ -54,7 +54,7 @@ type NodeConfig struct {
 	// further listener whose Address is only a port, such as ":9094", is at the node's host; it does not inherit the
 	// node's TLS.
 	//
-	// ZookeeperSetACL closes the ensemble
+	// ZookeeperSetACL secures the ensemble
 	// (https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/security.md). It needs a login in
 	// Zookeeper.SASL or Zookeeper.Auth, the same on all nodes, which the node's server learns by itself. Other clients
 	// can then neither read nor change the brokers' znodes, and a server that is not a member must prove the login to
@@ -84,8 +84,8 @@ var ErrNodeRemoved = errNodeRemoved
 
 var errNodeRemoved = node.ErrRemoved // a name here keeps the internal package out of go doc
 
-// Node is a ZooKeeper server and a broker that share a process and a data directory. If one of them ends, the whole
-// node ends. All methods are safe for concurrent use.
+// Node is a ZooKeeper server and a broker that share a process and a data directory. If either stops, the whole node
+// stops. All methods are safe for concurrent use.
 type Node struct {
 	node   nodeImpl
 	server *zk.Server
@@ -102,11 +102,11 @@ type Node struct {
 //     may be a new one.
 //   - A node under a new id joins the running cluster. Topics that were on every node get more replicas, up to three;
 //     see Ready.
-//   - A majority with its data at new addresses, and the same new list, serves there under a new identity. So a copy of
-//     the directories becomes a cluster of its own.
+//   - If a majority of the nodes starts with its data at new addresses, and with the same new list of hosts, it serves
+//     there under a new identity. So a copy of the directories becomes a cluster of its own.
 //   - A node that was removed fails with ErrNodeRemoved, unless its directory is empty.
-//   - A node whose directory has another history than its peers', as after a roll-back that has gone on, fails and
-//     changes nothing. One that is merely behind catches up.
+//   - A node whose data has diverged from that of its peers, such as an older copy that has since run on its own, fails
+//     and changes nothing. A node that is merely behind catches up.
 //
 // ctx bounds the start only; if it ends, the error says what the node was waiting for. On an error nothing is left
 // running. [The page on nodes] has more.
@@ -160,8 +160,8 @@ func (n *Node) ZookeeperConfig() zk.ClientConfig { return n.node.Zookeeper() }
 // ErrNotServing with the reason. It does not block.
 func (n *Node) Health() error { return n.node.Health() }
 
-// HealthDetails are those of the node's broker. In a cluster of several nodes they also say if no node may fail, as
-// with two hosts or with voters that are down, and name the cure.
+// HealthDetails returns the HealthDetails of the node's broker. In a cluster of several nodes they also say if no node
+// may fail, as with two hosts or with voters that are down, and name the remedy.
 func (n *Node) HealthDetails() []string { return n.node.HealthDetails() }
 
 // Serving returns nil if the node is healthy and has caught up, as [Broker.Ready] demands. A node that joins also needs
@@ -170,26 +170,26 @@ func (n *Node) HealthDetails() []string { return n.node.HealthDetails() }
 func (n *Node) Serving() error { return n.node.Serving() }
 
 // Ready waits until the broker is Ready and the cluster has finished growing: all Hosts have joined, and have their
-// votes and replicas. When all of three or more nodes are ready, any one of them may fail. One node that is late or has
-// died while it joined keeps all from being ready, so a load balancer should use Serving. Errors are as those of
-// Broker.Ready.
+// votes and replicas. When all of three or more nodes are ready, any one of them may fail. A single node that is late,
+// or has died while it joined, keeps all nodes from being ready, so a load balancer should use Serving. Errors are as
+// those of Broker.Ready.
 func (n *Node) Ready(ctx context.Context) error { return n.node.Ready(ctx) }
 
-// Done is closed when the node has ended, whatever the reason; see Err.
+// Done is closed when the node has stopped, whatever the reason; see Err.
 func (n *Node) Done() <-chan struct{} { return n.node.Done() }
 
-// Err is nil while the node runs, ErrClosed after Shutdown or Close, ErrNodeRemoved after its removal, and else what
-// ended its server or its broker.
+// Err is nil while the node runs, ErrClosed after Shutdown or Close, ErrNodeRemoved after its removal, and otherwise
+// the error that stopped its server or its broker.
 func (n *Node) Err() error { return n.node.Err() }
 
-// Shutdown hands the broker's leadership over and ends the node gracefully. It stays a member. If ctx ends first,
-// Shutdown continues as Close.
+// Shutdown hands the broker's leadership over and stops the node gracefully. The node stays a member of the cluster. If
+// ctx ends first, Shutdown continues as Close.
 func (n *Node) Shutdown(ctx context.Context) error {
 	defer n.cancel()
 	return n.node.Shutdown(ctx)
 }
 
-// Close ends the node abruptly, as a kill would. It may be called again, and after Shutdown.
+// Close stops the node abruptly, as a kill would. It may be called again, and after Shutdown.
 func (n *Node) Close() error {
 	defer n.cancel()
 	return n.node.Close()

@@ -97,7 +97,7 @@ func (c *Client) Embedded() *Cluster {
 }
 
 // ConnectZookeeper starts a new session with the ZooKeeper servers of the brokers in this process, for locks and leader
-// elections. Pass the method to the recipes that go on from one session to the next:
+// elections. Pass the method to the recipes that continue across sessions:
 //
 //	selector := recipes.NewLeaderSelector(client.ConnectZookeeper, "/scheduler")
 //

@@ -80,9 +80,9 @@ func openNode(ctx context.Context, addr address.Address, cfg ClientConfig) (*Cli
 
 // closeAfterNode closes the client, whose node has ended by itself.
 func (c *Client) closeAfterNode(cause error) {
-	c.alerts.Error("the node in this process has ended, and its client closes", "err", cause,
-		"cure", "remove the cause that the error names, and open the bus again")
-	c.nodeErr.Store(new(fmt.Errorf("%w: its node has ended: %w", ErrClosed, cause)))
+	c.alerts.Error("the node in this process has stopped, and its client closes", "err", cause,
+		"cure", "fix the cause that the error names, and call Open again")
+	c.nodeErr.Store(new(fmt.Errorf("%w: its node has stopped: %w", ErrClosed, cause)))
 	c.closing.background.Store(true) // the program's Close then waits for this one
 	c.stopAccepting()
 	c.cancel()

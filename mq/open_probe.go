@@ -14,8 +14,8 @@ import (
 // Serving checks once, and does not wait for a better state. Its error is an ErrNotServing with the reason, or
 // ErrClosed once Shutdown or Close has begun.
 //
-// Trouble of other nodes does not fail it while a majority runs. So it does not promise that a node may fail: for that,
-// see [Node.Ready].
+// Failures of other nodes do not make Serving fail while a majority runs. So Serving does not promise that the cluster
+// can lose a node: for that, see [Node.Ready].
 func (c *Client) Serving(ctx context.Context) error {
 	if err := c.Err(); err != nil {
 		return err

@@ -83,13 +83,13 @@ func (cfg ProducerConfig) withDefaults() (ProducerConfig, error) {
 	case cfg.Acks < AcksAll || cfg.Acks > AcksNone:
 		return cfg, fmt.Errorf("mq: ProducerConfig.Acks: %d is none of AcksAll, AcksLeader, AcksNone", cfg.Acks)
 	case cfg.Compression < CompressionNone || cfg.Compression > CompressionZstd:
-		return cfg, fmt.Errorf("mq: ProducerConfig.Compression: %d is no codec", cfg.Compression)
+		return cfg, fmt.Errorf("mq: ProducerConfig.Compression: %d is not a codec", cfg.Compression)
 	case cfg.BatchBytesMax > requestBytesMax:
 		return cfg, fmt.Errorf("mq: ProducerConfig.BatchBytesMax: %d exceeds %d", cfg.BatchBytesMax, requestBytesMax)
 	case cfg.TransactionalID != "" && (cfg.Acks != AcksAll || cfg.DisableIdempotence):
 		return cfg, errors.New("mq: ProducerConfig.TransactionalID needs AcksAll and idempotence")
 	case cfg.TransactionTimeout > 0 && (cfg.TransactionalID == "" || timeoutOutOfRange):
-		return cfg, fmt.Errorf("mq: ProducerConfig.TransactionTimeout: %v, which takes a TransactionalID, and whole milliseconds of 32 bits", cfg.TransactionTimeout)
+		return cfg, fmt.Errorf("mq: ProducerConfig.TransactionTimeout: %v needs a TransactionalID, and must be whole milliseconds that fit in 32 bits", cfg.TransactionTimeout)
 	}
 
 	if err := wire.CheckString("mq: ProducerConfig.TransactionalID", cfg.TransactionalID); err != nil {

@@ -75,7 +75,7 @@ func (pp *producerPartition) timeoutError() error {
 		e.Detail = PartitionInfo(t.Partitions[pp.number]).noLeaderReason()
 	}
 	if e.Detail == "" && pp.lastCode != 0 {
-		e.Detail = "the leader's last answer was " + pp.lastCode.Error()
+		e.Detail = "the leader's last response was " + pp.lastCode.Error()
 	}
 	return e
 }

@@ -62,6 +62,6 @@ func (p *Producer) warnIfHeldUp(pp *producerPartition, now time.Time) {
 	if cause == nil || !p.heldUpWarnings.Due() {
 		return
 	}
-	p.c.cfg.Logger.Warn("mq producer: records are held up", "partition", pp.name(), "for", waited.Round(time.Second),
+	p.c.cfg.Logger.Warn("mq producer: records are stalled", "partition", pp.name(), "for", waited.Round(time.Second),
 		"err", cause, "cure", p.c.cfg.cure(cause))
 }

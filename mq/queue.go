@@ -26,11 +26,11 @@ import (
 //  4. The handler's result becomes a verdict (accept, release or reject), which the session sends to the broker.
 
 // QueueConfig describes a Queue. Name and Topic have no default. For jobs, start from [JobQueue]: with the
-// defaults here, a queue skips a message after five failures, and retention removes unhandled ones.
+// defaults here, a queue drops a message after five failures, and retention removes unhandled ones.
 //
 // The cluster stores the fields from Filter to LockDuration with the share group Name. Receivers may differ in them,
 // as during a deploy. Then each gets only what its own Filter selects; OrderByKey, DuplicateWindow and DurableLocks
-// hold if any running receiver asks for them; the largest DeliveriesMax and LockDuration count; and the log says so.
+// hold if any running receiver asks for them; the largest DeliveriesMax and LockDuration apply; and the log says so.
 // Receive fails with errors.ErrUnsupported if the cluster does not support a field that is set. Only Receive and
 // Declare store these fields, so they do nothing in a Queue that just sends.
 type QueueConfig struct {
@@ -45,30 +45,31 @@ type QueueConfig struct {
 	// turn on and never off.
 	DeleteFinished bool
 	// Priorities is the number of levels of Message.Priority, 16 at most. Level 0 is in Topic, level n in Topic +
-	// ".priority" + n, and level 7+n in Topic + ".priority7--plus" + n. While several levels have messages, each leaves
-	// one turn in nine to lower levels. A receiver reads every level that has a topic, whatever this field says. 0: one
-	// level.
+	// ".priority" + n, and level 7+n in Topic + ".priority7--plus" + n. While several levels have messages, each level
+	// leaves one delivery in nine to the lower levels. A receiver reads every level that has a topic, whatever this
+	// field says. 0: one level.
 	Priorities int
-	// StrictPriorities makes a receiver leave no turn to a level while a higher one has messages.
+	// StrictPriorities makes a receiver take nothing from a level while a higher level has messages.
 	StrictPriorities bool
 
 	// Filter selects the messages that the queue receives. The zero value selects all.
 	Filter Filter
-	// OrderByKey holds a message back until the previous one with the same Key and Priority is handled or given up.
+	// OrderByKey holds a message back until the previous one with the same Key and Priority is handled, dead-lettered
+	// or dropped.
 	OrderByKey bool
 	// DuplicateWindow skips a message if one with the same ID, Key and Priority was sent less than this long before or
-	// after it, by the brokers' clocks and whatever their delays. The copy that is due first is taken. 0: no
+	// after it, by the brokers' clocks and whatever their delays. The copy that is due first is delivered. 0: no
 	// deduplication.
 	DuplicateWindow time.Duration
-	// DuplicateWindowFixed counts the window from the copy that was taken, as SQS and JetStream do. Otherwise skipped
-	// copies count too, so an ID that keeps coming is not taken again.
+	// DuplicateWindowFixed counts the window from the copy that was delivered, as SQS and JetStream do. Otherwise
+	// skipped copies count too, so an ID that keeps being sent is never delivered again.
 	DuplicateWindowFixed bool
-	// DeadLetters is the topic for messages that the queue gives up. It is created if it is missing. Apache Kafka
-	// requires the prefix "dlq.". Empty: keep the group's setting; by default such messages are skipped and remain only
-	// in Topic.
+	// DeadLetters is the topic for messages that are rejected, expire or run out of deliveries. It is created if it is
+	// missing. Apache Kafka requires the prefix "dlq.". Empty: keep the group's setting; by default such messages are
+	// dropped and remain only in Topic.
 	DeadLetters string
-	// DeliveriesMax is how often a message is delivered before it is given up. -1: no limit. 0: keep the group's
-	// setting, initially 5. Apache Kafka allows 2 to 10 by default.
+	// DeliveriesMax is how often a message is delivered before it is dead-lettered or dropped. -1: no limit. 0: keep
+	// the group's setting, initially 5. Apache Kafka allows 2 to 10 by default.
 	DeliveriesMax int
 	// DurableLocks makes brokers replicate each lock before they deliver the message. Locks and delivery counts then
 	// survive leader changes and lost connections: no message goes to a second receiver before its lock expires. It
@@ -88,12 +89,13 @@ type QueueConfig struct {
 	HandlerTimeout time.Duration
 	// InFlightMax is how many unsettled messages a receiver takes per broker and priority; with slow handlers, from all
 	// brokers together. 0: the receiver fetches ahead what its handlers finish in 50 ms, which is nothing for slow ones
-	// and up to 1,000 messages for quick ones. Messages then yields up to twice Concurrency unsettled ones per broker.
+	// and up to 1,000 messages for quick ones. With 0, Queue.Messages yields up to twice Concurrency unsettled messages
+	// per broker.
 	InFlightMax int
 	// Credit is how many unsettled messages a receiver hands out at most, from all brokers and priorities together. It
 	// fetches ahead only within that number, and Messages renews each lock until the message is settled. With 1, a
-	// message that is released without a wait comes again before any later one of its partition. Set at most one of
-	// Credit and InFlightMax. 0: no such limit.
+	// message that is released without a wait is redelivered before any later message of its partition. Set at most one
+	// of Credit and InFlightMax. 0: no such limit.
 	Credit int
 	// WaitMax makes Messages yield ErrNoMessage when the loop has waited this long, and every broker then reports that
 	// it has no message. Negative: the brokers are asked at once. 0: the loop waits without limit. Receive fails if
@@ -108,7 +110,7 @@ type QueueConfig struct {
 
 // Filter selects the messages that match both Subjects and Headers. Brokers send a receiver no others. When the last
 // receiver with a filter leaves, its messages wait until other receivers have run for ten minutes without it, or until
-// Queue.Declare. Widening a filter does not bring back messages that the queue has passed over.
+// Queue.Declare. Widening a filter does not bring back messages that the queue has skipped.
 type Filter struct {
 	// Subjects are patterns, one of which Message.Subject must match: words between dots, where * stands for one word
 	// and a final > for one or more, as in "orders.*.eu" and "orders.>". Empty: any subject, or none.
@@ -124,7 +126,7 @@ func (f Filter) text() (string, error) {
 	for _, pattern := range f.Subjects {
 		words := strings.FieldsFunc(pattern, func(r rune) bool { return r == '.' || r == '/' })
 		if i := slices.Index(words, "#"); i >= 0 {
-			return "", fmt.Errorf("subject pattern %.100q: # is no wildcard here; write %.100q, where a final > stands for one or more words",
+			return "", fmt.Errorf("subject pattern %.100q: # is not a wildcard here; write %.100q, where a final > stands for one or more words",
 				pattern, strings.Join(append(words[:i], ">"), "."))
 		}
 	}

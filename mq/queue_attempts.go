@@ -11,14 +11,14 @@ import (
 )
 
 // Running yields the messages that receivers are handling or have fetched ahead, in no particular order. DeliverAt is
-// when the delivery began. An error is the last value. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
+// when the delivery began. An error ends the sequence. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) Running(ctx context.Context) iter.Seq2[*ListedMessage, error] {
 	return q.listAll(ctx, queueadmin.ListRunning)
 }
 
 // Retrying yields the messages that have failed, were postponed, or wait because of crashes, in no particular order.
 // DeliverAt is the time of the next attempt. Reason is the last error, which may be shortened, or describes the wait
-// after crashes. An error is the last value. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
+// after crashes. An error ends the sequence. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) Retrying(ctx context.Context) iter.Seq2[*ListedMessage, error] {
 	return q.listAll(ctx, queueadmin.ListRetrying)
 }

@@ -18,8 +18,8 @@ import (
 // redelivered, whatever the handler returns.
 var ErrCancelled = errors.New("mq: the message is cancelled")
 
-// Cancel cancels the queue's unfinished messages with this Message.ID, and returns their number when that is
-// replicated. They are not redelivered, and leave no dead letters. Cancel searches as [Queue.Find] does. Like
+// Cancel cancels the queue's unfinished messages with this Message.ID, and returns their number once the cancellation
+// is replicated. They are not redelivered, and leave no dead letters. Cancel searches as [Queue.Find] does. Like
 // [Queue.Purge], whose permissions it needs, it first declares a queue that is not set up yet, but leaves the filter
 // and the guarantees to its receivers.
 //
@@ -32,15 +32,15 @@ var ErrCancelled = errors.New("mq: the message is cancelled")
 // cancel its own message: if ctx ends with ErrCancelled during the call, the call gets ClientConfig.RequestTimeout to
 // finish.
 //
-// The number leaves out messages that were cancelled before or have finished during the call, and may be too low after
-// a failure of a broker. The ID of a message that was due still counts for the DuplicateWindow.
+// The count leaves out messages that were cancelled before or have finished during the call, and may be too low after a
+// failure of a broker. The ID of a message that was due still counts for the DuplicateWindow.
 //
 // Errors, whose texts say more:
 //
 //   - ErrNoMessage if no unfinished message has the ID.
 //   - ErrInvalidRecordState if a message cannot be cancelled now: it waits for an open transaction, behind 250,000
 //     unfinished messages of its partition, or behind its key among more than 10,000. The others are cancelled.
-//   - Those of Find.
+//   - The errors of Find.
 func (q *Queue) Cancel(ctx context.Context, id string) (int, error) {
 	ctx, stop := q.outlastCancellation(ctx)
 	defer stop()
@@ -53,8 +53,8 @@ func (q *Queue) Cancel(ctx context.Context, id string) (int, error) {
 }
 
 // CancelListed is Cancel for the messages with these values of ListedMessage.Ref, which need no ID. It skips
-// those that have finished. Errors: those of Cancel but ErrNoMessage; ErrInvalidRequest for a malformed Ref, and for
-// that of a delayed message or a dead letter, which take CancelDelayed and DropLetters.
+// those that have finished. Errors: those of Cancel except ErrNoMessage; ErrInvalidRequest for a malformed Ref, and for
+// the Ref of a delayed message or a dead letter: use CancelDelayed and DropLetters for these.
 func (q *Queue) CancelListed(ctx context.Context, refs ...string) (int, error) {
 	ctx, stop := q.outlastCancellation(ctx)
 	defer stop()

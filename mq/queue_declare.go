@@ -33,7 +33,7 @@ import (
 // Declare creates the queue's topics and stores its configuration, without receiving. Receive does both too, but a
 // declaration goes further. Its OrderByKey, DuplicateWindow and DurableLocks hold until the next declaration, whatever
 // receivers ask for. And the filters of receivers that are not running end at once, so messages that waited for those
-// receivers are passed over. Errors: those of Receive.
+// receivers are skipped. Errors: those of Receive.
 func (q *Queue) Declare(ctx context.Context) error {
 	if q.producer.isClosed() {
 		return ErrClosed

@@ -65,11 +65,11 @@ func (q *Queue) purge(ctx context.Context) (int64, error) {
 
 // Delete deletes the queue from the cluster: its progress, settings and delayed messages, and its topics with those of
 // its priorities, dead letters and replies. It keeps and returns the topics that another queue or a consumer group
-// uses, and those that no queue has created: they lack the configuration queue.owned=true. Their delayed messages
-// still arrive, but for no queue of this name. Like any new queue, a later one of this name reads a kept topic from its
-// oldest record. To empty a queue, call Purge.
+// uses, and those that no queue has created: they lack the configuration queue.owned=true. The delayed messages of a
+// kept topic still arrive there, but no queue of this name gets them. Like any new queue, a later one of this name
+// reads a kept topic from its oldest record. To empty a queue, call Purge.
 //
-// After a failure, call Delete again. A later Send or Receive creates the queue anew. Errors: ErrNonEmptyGroup while
+// After a failure, call Delete again. A later Send or Receive creates the queue again. Errors: ErrNonEmptyGroup while
 // the queue has receivers; ErrClosed; errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) Delete(ctx context.Context) (kept []string, _ error) {
 	kept, err := q.delete(ctx)

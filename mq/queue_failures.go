@@ -50,7 +50,7 @@ func (l *lease) logFailureLocked(o *receive.Outcome) {
 		log.Info("a message has failed, and will be retried", attrs...)
 		return
 	}
-	log.Warn("a message keeps failing", append(attrs, "cure", "remove the cause, or cancel the message; Queue.Retrying lists all failing messages")...)
+	log.Warn("a message keeps failing", append(attrs, "cure", "fix the cause, or cancel the message; Queue.Retrying lists all failing messages")...)
 }
 
 // interruptedAgeMin is how long a handler must have run for logInterrupted to name its message.

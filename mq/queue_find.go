@@ -16,8 +16,8 @@ const (
 	// StateDelayed means that the message is not due before its DeliverAt.
 	StateDelayed MessageState = "delayed"
 	// StateReady means that the message waits for a receiver. Until the queue has read the log up to a message, that
-	// message is also reported as ready if it is a duplicate. It may be if its key will block it, or if it is running
-	// and its partition has just got a new leader.
+	// message is also reported as ready if it is a duplicate. It may also be reported as ready if its key will block
+	// it, or if it is running and its partition has just got a new leader.
 	StateReady MessageState = "ready"
 	// StateBlocked means that the message waits behind an earlier one with the same key, or for a transaction to end.
 	StateBlocked MessageState = "blocked"
@@ -47,7 +47,7 @@ var errEmptyID = fmt.Errorf("the ID is empty: %w", ErrInvalidRequest)
 // suits an occasional lookup, and not polling. It needs the same ACLs as Retrying, and for the dead letters the same as
 // DeadLetters.
 //
-// An error is the last value. Errors: ErrInvalidRequest for an empty ID; ErrClosed; errors.ErrUnsupported as for
+// An error ends the sequence. Errors: ErrInvalidRequest for an empty ID; ErrClosed; errors.ErrUnsupported as for
 // Client.Queues.
 func (q *Queue) Find(ctx context.Context, id string) iter.Seq2[*ListedMessage, error] {
 	return func(yield func(*ListedMessage, error) bool) {

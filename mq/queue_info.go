@@ -39,14 +39,14 @@ type QueueInfo struct {
 	Blocked int64
 	// Delayed messages are not due yet.
 	Delayed int64
-	// Dying messages are given up, and their dead letters are not written yet.
+	// Dying messages are being dead-lettered, and their dead letters are not written yet.
 	Dying int64
 	// Dead counts the queue's dead letters that were neither redriven nor dropped.
 	Dead int64
-	// Dropped counts the messages that the queue has lost since its last Purge or reset of offsets: those that it gave
-	// up without a topic for dead letters, and the offsets that retention removed before it had finished them.
+	// Dropped counts the messages that the queue has lost since its last Purge or reset of offsets: those that it
+	// dropped because it has no dead-letter topic, and the offsets that retention removed before it had finished them.
 	Dropped int64
-	// OldestLock is for how long the longest running delivery has lasted. It shows a handler that hangs.
+	// OldestLock is how long the longest running delivery has lasted. It shows a handler that hangs.
 	OldestLock time.Duration
 	// Oldest is the age of the oldest message that is ready, locked, retrying or blocked, since it reached its topic.
 	Oldest time.Duration
@@ -68,7 +68,7 @@ func (i QueueInfo) Unfinished() int64 {
 // A queue that has only been sent to is listed under the name of its topic, with no receivers, if a Queue has created
 // that topic and no group reads it.
 //
-// Errors: ErrGroupIDNotFound; errors.ErrUnsupported on Apache Kafka, and beside a broker of an earlier release.
+// Errors: ErrGroupIDNotFound; errors.ErrUnsupported on Apache Kafka, and while a broker of an earlier release runs.
 func (c *Client) Queues(ctx context.Context, names ...string) ([]QueueInfo, error) {
 	var asked []queueadmin.Queue
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {

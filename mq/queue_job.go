@@ -12,16 +12,17 @@ import (
 
 // JobQueue returns the configuration of a queue that drops no job. Its fields may be changed before [Client.NewQueue].
 //
-// A job stays in the topic of that name until it is finished, whatever its age. One that fails is tried 150 times in
+// A job stays in the topic of that name until it is finished, whatever its age. A job that fails is tried 150 times in
 // about a day, with waits that double from a second to ten minutes, each shortened at random by up to a fifth. Then it
 // becomes a dead letter in "dlq." + name, where it waits for [Queue.Redrive] or [Queue.DropLetters]. The queue turns
 // the retention of these topics off, unless a topic has its own setting. So without DeleteFinished it keeps all jobs.
 //
-// A job that keeps ending its process becomes a dead letter at the seventh crash. From the second on, it first waits
-// until a Client has run without a crash for 5 s, then 30 s, 2, 10 and 30 minutes, while other jobs go on. So a crash
-// loop or hot reloads cost no job. A process that keeps dying after more than half an hour can cost a long one.
+// A job that keeps crashing its worker becomes a dead letter at the seventh crash. From the second crash on, it first
+// waits until a Client has run without a crash for 5 s, then 30 s, 2, 10 and 30 minutes, while other jobs continue. So
+// neither a crash loop nor hot reloads dead-letter a job. A process that keeps crashing after more than half an hour of
+// running can get a long job dead-lettered.
 //
-// Redriven and dropped letters are deleted up to the oldest one that is still open, unless anything else uses their
+// Redriven and dropped dead letters are deleted up to the oldest remaining one, unless anything else uses their
 // topic. The topic's setting queue.delete.letters=false keeps them.
 //
 // Apache Kafka tries a job ten times at most, never deletes finished jobs, and has dead letters only from 4.4 on. The
@@ -58,15 +59,15 @@ func (cfg QueueConfig) supportedBy(group configsByName) (_ QueueConfig, missing 
 	switch {
 	case cfg.DeliveriesMax != 0 && !has(share.KeyDeliveriesMax):
 		cfg.DeliveriesMax = 0
-		missing = append(missing, "a job is given up at the brokers' group.share.delivery.count.limit")
+		missing = append(missing, "a job's deliveries are limited by the brokers' group.share.delivery.count.limit")
 	case beyondKafka && !has(share.KeyQueueDeliveries):
 		cfg.DeliveriesMax = kafkaDeliveriesMax
-		missing = append(missing, fmt.Sprintf("a job is given up after %d deliveries", kafkaDeliveriesMax))
+		missing = append(missing, fmt.Sprintf("a job gets at most %d deliveries", kafkaDeliveriesMax))
 	}
 
 	if cfg.DeadLetters != "" && !has(share.KeyDeadLetters) && !has(share.KeyLetterTopic) {
 		cfg.DeadLetters = ""
-		missing = append(missing, "there are no dead letters, so a job that is given up remains only in the topic")
+		missing = append(missing, "there are no dead letters, so a job that fails permanently is dropped, and remains only in the topic")
 	}
 	return cfg, missing
 }

@@ -25,15 +25,16 @@ type ListedMessage struct {
 	// Some fields of Message depend on State:
 	//
 	//   - A delayed message goes to Topic and Partition at the time DeliverAt.
-	//   - A dead letter was at Topic, Partition and Offset. It was delivered Deliveries times, and given up at the time
-	//     Timestamp.
+	//   - A dead letter was at Topic, Partition and Offset. It was delivered Deliveries times, and dead-lettered at the
+	//     time Timestamp.
 	//   - Any other message is at Topic, Partition and Offset, was delivered Deliveries times, and has no Timestamp.
 	//     Its DeliverAt is when its running delivery began, or when its retry is due, or else zero.
 	Message
 	// Ref names a delayed message for CancelDelayed, a dead letter for RedriveLetters and DropLetters, and any other
 	// message for RetryNow and CancelListed, in any process.
 	Ref string
-	// Cause is the broker's sentence on why it gave the message up. Reason is the handler's error, if that is known.
+	// Cause is the broker's explanation of why it dead-lettered the message. Reason is the handler's error, if that is
+	// known.
 	Cause, Reason string
 	State         MessageState
 }
@@ -102,9 +103,9 @@ func levelOf(topic string) int {
 	return level
 }
 
-// Delayed yields the queue's delayed messages, in no particular order. One that a broker moves meanwhile may come
-// twice, with the same Ref. Unlike Client.DelayedMessages it needs Read only on the queue's topics. An error is the
-// last value. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
+// Delayed yields the queue's delayed messages, in no particular order. A message that a broker moves meanwhile may be
+// yielded twice, with the same Ref. Unlike Client.DelayedMessages it needs Read only on the queue's topics. An error
+// ends the sequence. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) Delayed(ctx context.Context) iter.Seq2[*ListedMessage, error] {
 	return q.listAll(ctx, queueadmin.ListDelayed)
 }

@@ -130,7 +130,7 @@ func (m *shareMember) failLocked(err error) {
 	}
 	if !m.topicRefused {
 		q.c.alerts.Error("a priority of the queue cannot be read, and its messages wait", "queue", q.cfg.Name, "topic", m.topic, "err", err,
-			"cure", "let this client's user read the topic by an ACL; if the group is full, raise group.share.max.size")
+			"cure", "grant this client's user Read on the topic with an ACL; if the group is full, raise group.share.max.size")
 		m.topicRefused = true
 		m.routeLocked() // takes all partitions from the sessions
 	}

@@ -61,12 +61,12 @@ const (
 // Redrive resends the queue's dead letters that exist at the call and were neither resent nor dropped, and returns
 // their number. Each is appended to its topic as a new message with a fresh delivery count and TTL. Other queues on
 // that topic skip it; ordinary consumers see it. The group Name + ".redrive" stores the progress, which does not
-// expire. The letters stay in their topic, unless they are those of a [JobQueue].
+// expire. The dead letters stay in their topic, unless they belong to a [JobQueue].
 //
-// A letter that its topic refuses holds up no others: Redrive names it in its error, and the next call tries it again.
-// A call that is interrupted, or two concurrent calls, may resend a letter twice.
+// A dead letter that its topic refuses blocks no others: Redrive names it in its error, and the next call tries it
+// again. A call that is interrupted, or two concurrent calls, may resend a dead letter twice.
 //
-// For the dead inputs of Table.Process, use a Queue whose Name is the table's topic with ".process" appended.
+// For the dead letters of Table.Process, use a Queue whose Name is the table's topic with ".process" appended.
 func (q *Queue) Redrive(ctx context.Context) (int, error) {
 	n, err := q.eachLetterPartition(ctx, resendLetters, func(d *redriver) error { return d.run(ctx) })
 	if n == 0 && err == nil {
@@ -75,19 +75,19 @@ func (q *Queue) Redrive(ctx context.Context) (int, error) {
 	return n, q.failed("redrive", err)
 }
 
-// RedriveLetters is Redrive for the dead letters with these values of ListedMessage.Ref. It passes over those that are
-// gone, dealt with, or of another queue. Errors: those of DropLetters.
+// RedriveLetters is Redrive for the dead letters with these values of ListedMessage.Ref. It skips dead letters that are
+// gone, were already redriven or dropped, or belong to another queue. Errors: those of DropLetters.
 func (q *Queue) RedriveLetters(ctx context.Context, refs ...string) (int, error) {
 	n, err := q.chooseLetters(ctx, refs, resendLetters)
 	return n, q.failed("redrive", err)
 }
 
-// DropLetters marks the dead letters with these values of ListedMessage.Ref as dealt with, and returns how many of them
-// were still open. The queue no longer lists, counts or redrives them. They stay in their topic until its retention
-// ends, unless they are those of a [JobQueue].
+// DropLetters drops the dead letters with these values of ListedMessage.Ref, and returns how many of them had not been
+// redriven or dropped before. The queue no longer lists, counts or redrives them. They stay in their topic until its
+// retention ends, unless they belong to a [JobQueue].
 //
-// Errors: ErrInvalidRequest for a malformed Ref; ErrOffsetMetadataTooLarge if the open letters of a partition would
-// be split into more than about 8,000 runs, or 800 on Apache Kafka.
+// Errors: ErrInvalidRequest for a malformed Ref; ErrOffsetMetadataTooLarge if the remaining dead letters of a partition
+// would be split into more than about 8,000 offset ranges, or 800 on Apache Kafka.
 func (q *Queue) DropLetters(ctx context.Context, refs ...string) (int, error) {
 	n, err := q.chooseLetters(ctx, refs, dropLetters)
 	return n, q.failed("drop dead letters of", err)
@@ -103,7 +103,7 @@ func (q *Queue) chooseLetters(ctx context.Context, refs []string, action letterA
 }
 
 // DeadLetters yields the queue's dead letters that were neither redriven nor dropped, partition by partition and the
-// oldest first. An error is the last value.
+// oldest first. An error ends the sequence.
 func (q *Queue) DeadLetters(ctx context.Context) iter.Seq2[*ListedMessage, error] {
 	return func(yield func(*ListedMessage, error) bool) {
 		more := true
@@ -268,7 +268,7 @@ func (d *redriver) resendOrDrop(ctx context.Context, letters []*Record, newMarks
 	freeBefore := d.marksBytesMax - len(metadataBefore) // matters only below spareBytes, when freeBytes has set marksBytesMax
 	marksGrow := freeAfter < freeBefore                 // they may also shrink, when new marks close gaps
 	if freeAfter < spareBytes && marksGrow {
-		return fmt.Errorf("the letters of %s that are dealt with are too scattered to add those from %s on; redrive or drop older ones first: %w",
+		return fmt.Errorf("the redriven and dropped dead letters of %s are too scattered to add those from %s on; redrive or drop older ones first: %w",
 			d.tp, refOf(d.tp.Partition, letters[0].Offset), ErrOffsetMetadataTooLarge)
 	}
 
@@ -300,7 +300,7 @@ func (d *redriver) scan(ctx context.Context, take func(letters []*Record, from, 
 			return err
 		}
 		if lettersMax <= 0 {
-			return fmt.Errorf("too many letters of %s are refused to go on beyond offset %d", d.tp, at)
+			return fmt.Errorf("too many dead letters of %s are refused, so the redrive stops at offset %d", d.tp, at)
 		}
 		letters, err := d.read(ctx, c, lettersMax)
 		if err != nil {
@@ -377,7 +377,7 @@ func (d *redriver) resend(ctx context.Context, letters []*Record, newMarks *shar
 			continue
 		}
 		newMarks.Remove(letters[i].Offset)
-		err = fmt.Errorf("the letter in %s at offset %d: %w", d.tp, letters[i].Offset, err)
+		err = fmt.Errorf("the dead letter in %s at offset %d: %w", d.tp, letters[i].Offset, err)
 		if errors.Is(err, ErrMessageTooLarge) || errors.Is(err, ErrInvalidRecord) {
 			d.refusal = cmp.Or(d.refusal, err)
 		} else {

@@ -40,7 +40,7 @@ func (l *lease) sendRejection(o *receive.Outcome) {
 	record.Headers[0].Key = headerRejected // replaces headerReplyID, the only header
 	logFailure := func(_ *Record, err error) {
 		if err != nil && !r.stopped() {
-			r.q.c.cfg.Logger.Warn("a requester cannot be told that its request has failed for good", "queue", r.q.cfg.Name, "message", l.String(), "err", err)
+			r.q.c.cfg.Logger.Warn("a requester cannot be told that its request has failed permanently", "queue", r.q.cfg.Name, "message", l.String(), "err", err)
 		}
 	}
 	ctx, cancel := r.q.c.running().WithTimeout(r.ctx, closeTimeout)

@@ -31,8 +31,8 @@ const (
 // responderGrace is how long a request waits for a missing topic, which a responder that is starting may create.
 const responderGrace = 750 * time.Millisecond
 
-// ErrRejected means that the receivers of a request have given it up without a reply. The error has the text that the
-// handler passed to Reject.
+// ErrRejected means that the receivers of a request have rejected it, or failed its last delivery, without a reply. The
+// error has the text that the handler passed to Reject.
 var ErrRejected = errors.New("mq: the request was rejected")
 
 var errNotRequest = errors.New("the message was not sent with Request")
@@ -49,7 +49,7 @@ var errNotRequest = errors.New("the message was not sent with Request")
 //     receiver and wants the request can still reply;
 //   - ErrUnknownTopicOrPartition, after 750 ms in which a responder that is starting may create the topic; after 5 s if
 //     this client has a Queue on the topic or has sent requests to it;
-//   - ctx's, joined with either of those; ErrClosed; those of Producer.Send.
+//   - ctx's error, joined with either of the above; ErrClosed; those of Producer.Send.
 func (c *Client) Request(ctx context.Context, topic string, request *Message) (reply *Message, err error) {
 	w := newRequester()
 	// Before a topic's first request, have its metadata fetched, so that a timeout can be blamed on a missing topic.

@@ -62,7 +62,7 @@ func (l *lease) settleLocked(now int64, o receive.Outcome, failure error, result
 
 	switch r.core.Settle(now, &l.Lease, o) {
 	case receive.Repeated:
-		refusal = errors.New("mq: the message has its verdict already")
+		refusal = errors.New("mq: the message is already settled")
 	case receive.TooLate:
 		refusal = ErrLockLost
 		r.noteLostVerdict(o.Kind)

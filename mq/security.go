@@ -13,8 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
 )
 
-// TLSStores names the files with a party's certificate and with the authorities that it trusts, as Kafka's keys ssl.*
-// do. A store is PEM, JKS or PKCS12; its content says which.
+// TLSStores names the files with a client's or broker's certificate and with the authorities that it trusts, as Kafka's
+// keys ssl.* do. A store is PEM, JKS or PKCS12; its content says which.
 type TLSStores struct {
 	// KeyStore (ssl.keystore.location) holds a private key and its certificate chain. Empty: no certificate, which only
 	// a client can do without.
@@ -50,8 +50,8 @@ type TLSStores struct {
 // The files are read again for new connections, at most once a second. While a store is unreadable, half written, or
 // has a key that does not fit its certificate, its former content stays in use.
 //
-// The caller may change the result, or a Clone of it, before it is used: every setting takes effect, and renewal goes
-// on. Certificates and pools that the caller replaces or adds to are the caller's, and are not renewed.
+// The caller may change the result, or a Clone of it, before it is used: every setting takes effect, and the files are
+// still reloaded. Certificates and pools that the caller replaces or adds to are the caller's, and are not renewed.
 func (s TLSStores) Load() (*tls.Config, error) {
 	c, err := tlsconn.Load(tlsconn.Stores(s))
 	if err != nil {
@@ -60,8 +60,8 @@ func (s TLSStores) Load() (*tls.Config, error) {
 	return c, nil
 }
 
-// SecretTLS returns the mutual TLS that secret-file=FILE gives to an address of [Open]. Whoever has the secret may do
-// everything; see [the page on secrets]. The file is read once, by this call.
+// SecretTLS returns the mutual TLS that secret-file=FILE gives to an address of [Open]. A client that has the secret
+// may do everything; see [the page on secrets]. The file is read once, by this call.
 //
 // For NodeConfig.TLS, pass the node's own entry of Hosts, and any further names that clients dial. Without hosts the
 // result is a client's: for ClientConfig.TLS, zk.ClientConfig.TLS, or another Go client. To an Authorizer, every holder
@@ -85,8 +85,8 @@ func SecretTLS(file string, hosts ...string) (*tls.Config, error) {
 	return secure, nil
 }
 
-// SASLLogin is how a client, or a broker at other brokers, logs in. It logs in again on the same connection before its
-// session ends (KIP-368).
+// SASLLogin is how a client, or a broker that connects to other brokers, logs in. It logs in again on the same
+// connection before its session ends (KIP-368).
 type SASLLogin struct {
 	// Mechanism (sasl.mechanism) is PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, or the name of Custom. Empty:
 	// OAUTHBEARER with Token or TokenURL, else SCRAM-SHA-512.
@@ -103,7 +103,7 @@ type SASLLogin struct {
 	// that is set. A file: URL holds the token itself.
 	TokenURL, Scope string
 	// TokenTLS (the options ssl.* of sasl.jaas.config) is for an https TokenURL with a private authority, or one that
-	// asks for a certificate; TLSStores makes one of files. Nil: the authorities of the operating system.
+	// asks for a certificate; TLSStores builds one from files. Nil: the authorities of the operating system.
 	TokenTLS *tls.Config
 	// Extensions are sent with the token (KIP-342).
 	Extensions map[string]string
@@ -112,7 +112,7 @@ type SASLLogin struct {
 	Custom func(ctx context.Context, exchange func(message []byte) ([]byte, error)) error
 }
 
-// SASLConfig is how the clients of a listener log in. The zero value takes the users that the cluster keeps
+// SASLConfig is how the clients of a listener log in. The zero value accepts the users that the cluster stores
 // (Client.SetSCRAMPassword), by SCRAM. The functions are called concurrently, and must return when their context ends.
 // Their errors go to the log, not to the client.
 type SASLConfig struct {
@@ -122,15 +122,16 @@ type SASLConfig struct {
 	// PlainUsers (user_NAME in sasl.jaas.config) are the passwords for PLAIN, by user.
 	PlainUsers map[string]string
 	// PlainPassword changes those passwords while the broker runs. If ok is true, its password overrides the one in
-	// PlainUsers, and an empty one withdraws the user. The broker asks at each login and every second, and closes the
-	// connections whose password has changed. It must not block. FileConfig sets one that follows their file.
+	// PlainUsers, and an empty password revokes the user's login. The broker asks at each login and every second, and
+	// closes the connections whose password has changed. It must not block. FileConfig sets one that follows their
+	// file.
 	PlainPassword func(user string) (password string, ok bool)
 	// CheckPassword checks the PLAIN logins of all other users.
 	CheckPassword func(ctx context.Context, user, password string) error
 	// SCRAMUsers are passwords for SCRAM, by user. A password that the cluster stores for a user overrides the one
 	// here.
 	SCRAMUsers map[string]string
-	// SCRAMPassword changes or withdraws those passwords while the broker runs, as PlainPassword does for PlainUsers.
+	// SCRAMPassword changes or revokes those passwords while the broker runs, as PlainPassword does for PlainUsers.
 	SCRAMPassword func(user string) (password string, ok bool)
 	// OAuth sets up OAUTHBEARER.
 	OAuth *OAuthConfig
@@ -139,8 +140,8 @@ type SASLConfig struct {
 	// user or an error.
 	Custom map[string]func() SASLStep
 	// SessionMax (connections.max.reauth.ms) is how long a login lasts; a login by token ends when the token expires,
-	// if that is sooner. A connection that goes on without logging in again is closed. 0: as long as the connection, or
-	// the token.
+	// if that is sooner. A connection that is used after that without a new login is closed. 0: as long as the
+	// connection, or the token.
 	SessionMax time.Duration
 }
 
@@ -153,7 +154,7 @@ type OAuthConfig struct {
 	// JWKSURL (sasl.oauthbearer.jwks.endpoint.url; https:, http: or file:) has the public keys that sign tokens.
 	JWKSURL string
 	// JWKSTLS (the options ssl.* of sasl.jaas.config) is for an https JWKSURL with a private authority, or one that
-	// asks for a certificate; TLSStores makes one of files. Nil: the authorities of the operating system.
+	// asks for a certificate; TLSStores builds one from files. Nil: the authorities of the operating system.
 	JWKSTLS *tls.Config
 	// JWKSRefresh (sasl.oauthbearer.jwks.endpoint.refresh.ms) is how long keys are used before they are read again. 0:
 	// an hour.

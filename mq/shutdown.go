@@ -36,9 +36,9 @@ const closingTimeMax = 2 * time.Second
 // group, such as a table's, serves the handlers until step 4, and then yields ErrClosed.
 //
 // Shutdown returns by ctx's deadline. If handlers still run when a tenth of the time is left, or 2 s if that is less,
-// it cancels their contexts and goes on; their messages are redelivered. The error names everything that was cut short,
-// and wraps the context's error. When ctx ends, the rest closes abruptly in the background, and [Client.Close] waits
-// until it has.
+// it cancels their contexts and continues; their messages are redelivered. The error names everything that was cut
+// short, and wraps the context's error. When ctx ends, the rest closes abruptly in the background, and [Client.Close]
+// waits until it has.
 //
 // When all nodes stop, the last one has no majority, and cannot store progress. It abandons step 3 after 2 s, and logs
 // that the latest records and messages will be redelivered. Shutdown returns no error for that.

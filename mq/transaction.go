@@ -67,10 +67,11 @@ type hookedRecord struct {
 //
 //   - nil: it is committed;
 //   - ErrUnknownOutcome: ctx ended during the commit, and it is either committed or aborted as a whole;
-//   - any other: it is aborted, and ReadCommitted never shows any of it. If fn returned an error, it is that one.
+//   - any other: it is aborted, and ReadCommitted never shows any of it. If fn returned an error, Transact returns that
+//     error.
 //
 // ErrProducerFenced, alone or joined with fn's error, means that a newer producer has taken over the TransactionalID,
-// and this one can only be closed. Apache Kafka before 4 also returns it after a transaction has exceeded
+// and this producer can only be closed. Apache Kafka before 4 also returns it after a transaction has exceeded
 // TransactionTimeout. After any other error the producer may be used again.
 //
 // A producer has one transaction at a time; a concurrent call fails. Its first transaction ends any that earlier
@@ -141,7 +142,7 @@ func (p *Producer) process(ctx context.Context, c *Consumer, fn func(*Transactio
 		}
 
 		failures++
-		p.c.logIfPersistent(&streak, "transactions keep being aborted, and are tried again", p.cfg.TransactionalID, err)
+		p.c.logIfPersistent(&streak, "transactions keep being aborted, and will be retried", p.cfg.TransactionalID, err)
 		if err := p.c.sleep(ctx, p.c.backoff(failures)); err != nil {
 			return err
 		}

@@ -83,7 +83,7 @@ func newTransactor(p *Producer) *transactor {
 // begin starts a transaction, after completing what the previous one left undone.
 func (t *transactor) begin(ctx context.Context) (*Transaction, error) {
 	if !t.busy.CompareAndSwap(false, true) {
-		return nil, errors.New("mq: the producer has one already")
+		return nil, errors.New("mq: the producer already has an open transaction")
 	}
 	implicit, err := t.prepare(ctx)
 	if err != nil {
@@ -155,7 +155,7 @@ func (t *transactor) prepare(ctx context.Context) (implicit bool, err error) {
 		return conn.TransactionsV2(), nil
 	}
 	if versions, _ := conn.Versions(kmsg.InitProducerID.Int16()); hadID && versions.Max < initProducerIDVersionKIP360 {
-		return false, fmt.Errorf("%w: to go on after an error takes a broker of Kafka 2.5", ErrVersion)
+		return false, fmt.Errorf("%w: continuing after an error needs Kafka 2.5 or later", ErrVersion)
 	}
 	return conn.TransactionsV2(), t.initProducerID(ctx)
 }

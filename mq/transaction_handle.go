@@ -55,7 +55,7 @@ type savepoint struct{ records, bytes, hookedRecords int }
 // in one transaction after another: the consumer counts a record's deliveries across them.
 //
 // A handler that fails or panics, or one of whose calls of Send or SendIn fails, leaves no trace: what it has sent with
-// tx is dropped, its record is not consumed, and the transaction goes on. Nothing is written before the last handler
+// tx is dropped, its record is not consumed, and the transaction continues. Nothing is written before the last handler
 // has returned, so their time does not count toward TransactionTimeout. A dead letter is part of the transaction,
 // unless it exceeds ProducerConfig.BatchBytesMax; then it is written at once, and may be repeated.
 //

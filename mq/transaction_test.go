@@ -208,7 +208,7 @@ func TestTransactionMisuse(t *testing.T) {
 	require.ErrorContains(t, p.Send(ctx, r, nil), "within Transact")
 	require.ErrorContains(t, p.SendSync(ctx, r), "within Transact")
 	require.NoError(t, p.Transact(ctx, func(*Transaction) error {
-		require.ErrorContains(t, transact(ctx, p, "a"), "has one already")
+		require.ErrorContains(t, transact(ctx, p, "a"), "already has an open transaction")
 		return nil
 	}))
 	plain, err := c.NewProducer(ProducerConfig{})

@@ -149,7 +149,7 @@ type ConfigEntry struct {
 	Name      string
 	Value     string
 	IsNull    bool // there is no value, or it is Sensitive and hidden
-	Default   bool // nobody set it
+	Default   bool // it was not set explicitly
 	ReadOnly  bool
 	Sensitive bool
 	Source    string // "DYNAMIC_TOPIC", "STATIC_BROKER", "DEFAULT", …

@@ -43,8 +43,8 @@ func postponed(failure error) bool {
 	return ok && v.postpone
 }
 
-// Reject returns a handler result that gives the message up at once. The dead letter carries the text of err. err may
-// be nil, and the result may be wrapped.
+// Reject returns a handler result that dead-letters the message at once, or drops it if there is no dead-letter topic.
+// The dead letter carries the text of err. err may be nil, and the result may be wrapped.
 func Reject(err error) error {
 	if err == nil {
 		err = errors.New("rejected")
@@ -72,7 +72,7 @@ func reasonOf(failure error) string {
 	return strings.ToValidUTF8(text[:min(len(text), share.ReasonBytesMax)], "")
 }
 
-// Verdict is what a handler's error asks for. With neither Reject nor Postpone it is that of RetryAfter.
+// Verdict is what a handler's error asks for. If neither Reject nor Postpone is set, the verdict is RetryAfter.
 type Verdict struct {
 	Reject, Postpone bool
 	// Wait is the duration that RetryAfter or Postpone was given.

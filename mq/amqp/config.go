@@ -26,19 +26,19 @@ type Config struct {
 	// ConnectWith.
 	Kafka mq.ClientConfig
 	// Users is how the gateway connects for a client, to a listener that takes passwords. The User and Password of its
-	// SASL are the client's. No Seeds: the gateway's own listener if it logs in there, and otherwise the brokers' first
-	// with SASL. If they have none, any user and password pass. To find that out, the gateway needs DescribeConfigs on
-	// the cluster.
+	// SASL are the client's. No Seeds: the listener that the gateway itself uses, if it logs in there, and otherwise
+	// the brokers' first listener with SASL. If they have none, any user and password are accepted. To find that out,
+	// the gateway needs DescribeConfigs on the cluster.
 	Users mq.ClientConfig
-	// Zookeeper is how the gateway connects to the ensemble. No Servers: to that of Cluster or Node. The SessionTimeout
-	// is how long the exclusive queues of a dead gateway's clients keep their names.
+	// Zookeeper is how the gateway connects to the ensemble. No Servers: the ensemble of Cluster or Node. The
+	// SessionTimeout is how long the exclusive queues of a dead gateway's clients keep their names.
 	Zookeeper zk.ClientConfig
 	// ACL guards the gateway's znodes. Nil: only its own login has access if Zookeeper has Auth or SASL, and otherwise
-	// everybody. Znodes that have been open to everybody get it once no gateway without an ACL is running.
+	// all clients do. Znodes that have been open to all clients get the ACL once no gateway without an ACL is running.
 	ACL []zk.ACL
 	// Name is the prefix of the gateway's topics and the root of its znodes: letters, digits, - and _. Empty: "amqp".
 	Name string
-	// VirtualHosts are those that clients may open besides "/".
+	// VirtualHosts are the virtual hosts that clients may open besides "/".
 	VirtualHosts []string
 	// Definitions is the content of a definitions.json of RabbitMQ. Before its first client the gateway stores the
 	// virtual hosts and policies for all gateways, and declares the exchanges, queues and bindings that are missing. It
@@ -84,8 +84,8 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// Validate reports every violation that shows without listening or connecting. It does not ask for a cluster, so a
-// program can check its settings before it starts one.
+// Validate reports every violation that it can find without listening or connecting. It does not require a cluster, so
+// a program can check its settings before it starts one.
 func (c Config) Validate() error {
 	_, err := c.fill()
 	return err

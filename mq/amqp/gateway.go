@@ -27,7 +27,7 @@ type Gateway struct {
 
 // ClientInfo describes a connected client.
 type ClientInfo struct {
-	ID          string // the gateway's choice
+	ID          string // chosen by the gateway
 	Name        string // the client's property connection_name, if it has one
 	User        string
 	VirtualHost string
@@ -36,7 +36,7 @@ type ClientInfo struct {
 }
 
 // Start listens, and connects to the cluster. If the cluster does not serve within 3 s, as while it is short of nodes,
-// Start returns all the same: the gateway keeps trying, and Health says why it waits. ctx bounds only the call.
+// Start returns anyway: the gateway keeps trying, and Health says why it waits. ctx bounds only the call.
 //
 // Errors: a Config that is invalid or insecure, an address that cannot be listened on, credentials or rights that the
 // cluster refuses, and ctx's.
@@ -68,20 +68,21 @@ func (g *Gateway) ServeConn(conn net.Conn) { g.shell.Server.ServeConn(conn, nil)
 func (g *Gateway) Clients() []ClientInfo { return exchange.Clients[ClientInfo](&g.shell) }
 
 // Queue returns the configuration with which [mq.Client.NewQueue] reads and writes a queue that a client has declared.
-// It names the queue's topic. An exclusive queue has none, and is an error like one that does not exist.
+// It names the queue's topic. An exclusive queue has no topic, so Queue returns an error for it, as for a queue that
+// does not exist.
 func (g *Gateway) Queue(ctx context.Context, virtualHost, name string) (mq.QueueConfig, error) {
 	cfg, err := g.shell.Broker.Queue(ctx, virtualHost, name)
 	return cfg, g.shell.Wrap(err)
 }
 
 // AddVirtualHost adds a virtual host while the gateway runs, for example one for each test. The cluster stores it, and
-// all gateways with this Config.Name serve it. It is no error if the virtual host exists.
+// all gateways with this Config.Name serve it. It is not an error if the virtual host exists.
 func (g *Gateway) AddVirtualHost(ctx context.Context, name string) error {
 	return g.shell.Wrap(g.shell.Broker.AddVirtualHost(ctx, name))
 }
 
-// Health returns nil while the gateway serves clients, mq.ErrClosed after its end, and otherwise what it waits for. It
-// does not block.
+// Health returns nil while the gateway serves clients, mq.ErrClosed after it has stopped, and otherwise what it waits
+// for. It does not block.
 func (g *Gateway) Health() error { return g.shell.Health() }
 
 // MetricsHandler serves the gateway's metrics in Prometheus's text format. Their names begin with vivarium_amqp_.
@@ -98,7 +99,7 @@ func (g *Gateway) metrics() []gateway.Metric {
 
 // Shutdown closes the listeners, and reads no further from clients. It waits up to 5 s for the confirms and
 // acknowledgements under way, requeues the messages that clients hold, and closes each connection with the reply code
-// 320, CONNECTION_FORCED. If ctx ends first, it goes on as Close does and returns ctx's error. It is idempotent.
+// 320, CONNECTION_FORCED. If ctx ends first, it continues as Close does and returns ctx's error. It is idempotent.
 func (g *Gateway) Shutdown(ctx context.Context) error {
 	stopWaiting := func() { g.stopWaiting(errShutdown) }
 	defer time.AfterFunc(exchange.DrainTimeout, stopWaiting).Stop()
@@ -106,8 +107,8 @@ func (g *Gateway) Shutdown(ctx context.Context) error {
 	return g.shell.Shutdown(ctx)
 }
 
-// Close ends the gateway without waiting for clients or the cluster. A publication that is not confirmed may be lost,
-// and a message whose acknowledgement was under way may be delivered again. It is idempotent.
+// Close stops the gateway without waiting for clients or the cluster. A publication that is not confirmed may be lost,
+// and a message whose acknowledgement was under way may be redelivered. It is idempotent.
 func (g *Gateway) Close() error {
 	g.stopWaiting(errShutdown)
 	return g.shell.Close()

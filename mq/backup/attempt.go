@@ -149,7 +149,7 @@ func (a *attempt) findLeaders(beginErrs []error) (leaders []*broker, _ error) {
 		for _, id := range b.beginResponse.Leaders {
 			leader := a.broker(id)
 			if leader == nil {
-				return nil, errors.Join(append(beginErrs, fmt.Errorf("broker %d leads partitions, and does not take part", id))...)
+				return nil, errors.Join(append(beginErrs, fmt.Errorf("broker %d leads partitions, but does not take part in the backup", id))...)
 			}
 			if !slices.Contains(leaders, leader) {
 				leaders = append(leaders, leader)

@@ -21,7 +21,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// ErrDamaged is wrapped by the error about a stream that is damaged, cut off, or no backup that this release knows.
+// ErrDamaged is wrapped by the error about a stream that is damaged, truncated, or not a backup that this release
+// knows.
 var ErrDamaged = errDamaged
 
 var errDamaged = backupfile.ErrDamaged // a name here keeps the internal package out of go doc
@@ -46,8 +47,8 @@ type Info struct {
 }
 
 // Verify reads a backup to the end of r without restoring it, and refuses what Restore would: it checks all checksums,
-// those of the record batches too, that every partition is complete, and that the znodes are a tree. It also takes the
-// backup of an ensemble, as zk.Restore does. Its memory grows with the number of partitions and znodes.
+// those of the record batches too, that every partition is complete, and that the znodes are a tree. It also accepts
+// the backup of an ensemble, as zk.Restore does. Its memory grows with the number of partitions and znodes.
 func Verify(ctx context.Context, r io.Reader) (Info, error) {
 	info, err := restore.Verify(ctx, r, func(znodes []byte) error { return restoreServer(1, vfs.NewMem(), "zk-1", znodes) })
 	if err != nil {
@@ -111,8 +112,8 @@ func (c *RestoreConfig) complete() error {
 // Restore reads a backup to the end of r, and writes the data directories of a new cluster, which it does not start. It
 // holds the znodes in memory, as a server does.
 //
-// Replicas are placed anew. A partition keeps its replication factor, up to the number of nodes. A partition that was
-// on every broker gets up to three replicas.
+// Replicas are assigned again. A partition keeps its replication factor, up to the number of nodes. A partition that
+// was on every broker gets up to three replicas.
 //
 // If the stream is refused, DataDir is left empty. After any other failure, or a kill, no broker starts on what is
 // left.

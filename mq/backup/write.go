@@ -42,15 +42,16 @@ type fatalError struct{ error }
 
 func (e fatalError) Unwrap() error { return e.error }
 
-// Write writes a backup of the client's cluster to w, while the cluster goes on. It makes connections of its own, with
-// the client's configuration. Its memory grows with the largest batch and the number of partitions only. w is written
-// by another goroutine, until Write returns.
+// Write writes a backup of the client's cluster to w, while the cluster keeps running. It makes connections of its own,
+// with the client's configuration. Its memory grows with the largest batch and the number of partitions only. w is
+// written by another goroutine, until Write returns.
 //
-// If a broker ends or a topic is deleted before its records have been read, Write takes a new cut and continues the
+// If a broker stops or a topic is deleted before its records have been read, Write takes a new cut and continues the
 // same stream with that, up to five times. After an error, w has a stream that Restore refuses.
 //
-// Errors: mq.ErrClusterAuthorizationFailed if the client is no super user; mq.ErrPolicyViolation beyond the bounds of
-// cfg; mq.ErrUnsupportedVersion while a broker runs that has no backups; those of w; the reason why there was no cut.
+// Errors: mq.ErrClusterAuthorizationFailed if the client is not a super user; mq.ErrPolicyViolation beyond the bounds
+// of cfg; mq.ErrUnsupportedVersion while a broker that does not support backups runs; those of w; the reason why there
+// was no cut.
 func Write(ctx context.Context, client *mq.Client, w io.Writer, cfg Config) (Info, error) {
 	if cfg.KeepMax < 0 || cfg.KeepBytesMax < 0 || cfg.Timeout < 0 {
 		return Info{}, errors.New("backup: KeepMax, KeepBytesMax and Timeout must not be negative")
@@ -105,7 +106,7 @@ func tryCuts(ctx context.Context, client *mq.Client, out *backupfile.Writer, cfg
 		case time.Since(seekingCutSince) >= cfg.Timeout:
 			return Info{}, fmt.Errorf("no cut within %v: %w", cfg.Timeout, err)
 		case a.cutAccepted:
-			cmp.Or(cfg.Logger, client.Config().Logger).Warn("the backup begins again, with a new cut", "err", err)
+			cmp.Or(cfg.Logger, client.Config().Logger).Warn("the backup restarts with a new cut", "err", err)
 		}
 		if retry.Sleep(ctx, retry.Jitter(cutBackoff.Delay(failures), rng.Int64N)) != nil {
 			return Info{}, fmt.Errorf("%w, without a cut: %w", context.Cause(ctx), err)

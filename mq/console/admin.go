@@ -196,7 +196,7 @@ func (be *backend) serveReset(w http.ResponseWriter, r *http.Request) error {
 // offsets returns the offsets that the group will have after the reset.
 func (in *resetRequest) offsets(ctx context.Context, client *mq.Client) (map[mq.TopicPartition]int64, error) {
 	if !slices.Contains([]string{"earliest", "latest", "time", "offset"}, in.To) {
-		return nil, badRequest("a group is reset to earliest, latest, a time or an offset, not to %.40q", in.To)
+		return nil, badRequest("a group can be reset to earliest, latest, a time or an offset, not to %.40q", in.To)
 	}
 	index, badIndex := parseNumber("partition", in.Partition, allPartitions)
 	at, badAt := parseNumber(in.To, in.At, blankField)
@@ -206,7 +206,7 @@ func (in *resetRequest) offsets(ctx context.Context, client *mq.Client) (map[mq.
 	hasAt := at != blankField
 	needsAt := in.To == "time" || in.To == "offset"
 	if hasAt != needsAt {
-		return nil, badRequest("a reset to a time or an offset needs one, and the others take none")
+		return nil, badRequest("a reset to a time or an offset needs that value, and other resets take no value")
 	}
 
 	t, err := describeTopic(ctx, client, in.Topic, index)

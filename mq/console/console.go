@@ -23,7 +23,7 @@ import (
 type Config struct {
 	// Cluster is a cluster in this process. The console shows its ensemble too, if that is in this process.
 	Cluster *mq.Cluster
-	// Kafka is how the console connects to brokers, ours or Apache's. If Seeds is empty, the console uses
+	// Kafka is how the console connects to brokers, vivarium's or Apache's. If Seeds is empty, the console uses
 	// Cluster.Connect, with the brokers' own login.
 	Kafka mq.ClientConfig
 	// Zookeeper is how the console connects to the ensemble. If Servers is empty, the console connects to the ensemble
@@ -35,8 +35,8 @@ type Config struct {
 	// AllowFaults lets viewers kill, restart, cut off and slow down the brokers and servers of Cluster. The last two
 	// need a network in memory or, for brokers, that of NewFaultNetwork.
 	AllowFaults bool
-	// Hosts are names or IP addresses, without ports, under which the console answers any machine or proxy that reaches
-	// it. Put a login in front of it then. Nil: it answers only requests from loopback for localhost or a loopback
+	// Hosts are names or IP addresses, without ports, under which the console serves any machine or proxy that reaches
+	// it. Put a login in front of it then. Nil: it serves only requests from loopback for localhost or a loopback
 	// address.
 	Hosts []string
 	// RequestsMax bounds the requests that are served at once. An open page takes one, and its live tail another. 0:
@@ -98,7 +98,7 @@ type Handler struct {
 	}
 }
 
-// New returns a console. It connects when the first viewer comes, so a cluster that is down is no error here.
+// New returns a console. It connects when the first viewer comes, so a cluster that is down is not an error here.
 func New(cfg Config) (*Handler, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err

@@ -88,6 +88,6 @@ func TestCopiesAndOfflinePartitions(t *testing.T) {
 		b.cluster.Kill(from)
 		v.until("partition/t/0", `'leader':-1`)
 		b.watch("topics").until("topic/t", `'offline':1.*'lag':'3'.*'no leader'`)
-		require.Equal(b, page{Cursor: "0:0", Problem: "partition 0 has no leader that answers"}, b.search(""))
+		require.Equal(b, page{Cursor: "0:0", Problem: "partition 0 has no leader that responds"}, b.search(""))
 	})
 }

@@ -61,7 +61,7 @@ func (h *Handler) sendWord(ctx context.Context, address, word string) (string, e
 	case err != nil && !errors.Is(err, io.ErrUnexpectedEOF):
 		return "", cmp.Or(ctx.Err(), err)
 	case len(b) == wordBytesMax:
-		return "", fmt.Errorf("the answer to %s is longer than %d bytes", word, wordBytesMax)
+		return "", fmt.Errorf("the response to %s is longer than %d bytes", word, wordBytesMax)
 	case strings.HasPrefix(response, word+" is not executed"):
 		return "", fmt.Errorf("%s is not in its 4lw.commands.whitelist", word)
 	default:

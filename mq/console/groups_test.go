@@ -157,7 +157,7 @@ func TestAnOfflineQueueStoreHidesNothingElse(t *testing.T) {
 		v := b.watch("topics")
 		v.until("topic/t", `'q'.*'lag':'0'`)
 		cluster.Kill(cluster.Leader("__share_group_state", 0))
-		v.until("topic/t", `'no answer'.*DescribeShareGroupOffsets`)
+		v.until("topic/t", `'no response'.*DescribeShareGroupOffsets`)
 		for _, records := range []string{"1", "2", "3"} {
 			b.send(numbered("t", 1)...)
 			v.until("topic/t", `'records':'`+records)

@@ -33,10 +33,10 @@ func checkHost(r *http.Request, hosts []string) error {
 		return nil
 	}
 	if !loopback.IsHost(host) {
-		return statusError(http.StatusForbidden, "this console does not answer for the host %q: open it as localhost, or add the name to Config.Hosts", host)
+		return statusError(http.StatusForbidden, "this console does not serve the host %q: open it as localhost, or add the name to Config.Hosts", host)
 	}
 	if loopback.IsProxied(r.Header) || !loopback.IsPeer(r.RemoteAddr) {
-		return statusError(http.StatusForbidden, "this console answers other machines and proxies only for the names in Config.Hosts")
+		return statusError(http.StatusForbidden, "this console serves other machines and proxies only under the names in Config.Hosts")
 	}
 	return nil
 }

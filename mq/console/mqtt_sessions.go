@@ -41,7 +41,7 @@ func (be *backend) eachMQTTStore(ctx context.Context, do func(sessionadmin.Store
 			be.zookeeper.discard()
 			return client.Err()
 		case errors.Is(err, zk.ErrNoAuth):
-			return statusError(http.StatusForbidden, "the ACL of /%s closes the sessions to the console: it needs the gateways' login at ZooKeeper", name)
+			return statusError(http.StatusForbidden, "the ACL of /%s denies the console access to the sessions: it needs the gateways' login at ZooKeeper", name)
 		case err != nil && !errors.Is(err, zk.ErrNoNode):
 			return err
 		}

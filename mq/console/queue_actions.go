@@ -53,7 +53,7 @@ func (be *backend) serveQueue(w http.ResponseWriter, r *http.Request) error {
 	defer q.Close()
 	if in.Action == "redrive" {
 		if len(row.Topics) > 1 {
-			return statusError(http.StatusConflict, "%s reads both %s and %s, and a redrive sends letters back to one topic", row.Name, row.Topics[0], row.Topics[1])
+			return statusError(http.StatusConflict, "%s reads both %s and %s, and a redrive sends dead letters back to one topic", row.Name, row.Topics[0], row.Topics[1])
 		}
 		if err := be.beginRedrive(); err != nil { // only one runs at a time
 			return err

@@ -103,7 +103,7 @@ func alertsOf(info *queueadmin.Info) (alerts []string) {
 // explainCountError words the error of a count for a viewer.
 func explainCountError(err error) error {
 	if e, ok := errors.AsType[*queueadmin.Error](err); ok && mq.Error(e.Code) == mq.ErrUnsupportedVersion {
-		return statusError(http.StatusNotImplemented, "these brokers cannot count or manage queues; Groups shows what they tell about them")
+		return statusError(http.StatusNotImplemented, "these brokers cannot count or manage queues; Groups shows what they report about them")
 	}
 	return err
 }

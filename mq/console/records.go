@@ -114,7 +114,7 @@ func describeTopic(ctx context.Context, client *mq.Client, name string, index in
 }
 
 func errNoLeader(p *partition) error {
-	return fmt.Errorf("partition %d has no leader that answers", p.Partition)
+	return fmt.Errorf("partition %d has no leader that responds", p.Partition)
 }
 
 // serveRecord answers with one record, or with the bytes of its value as a file.

@@ -181,7 +181,7 @@ func (s *sample) diagnose(g, before *group) {
 // wholeGroupStall returns what blocks the whole group, or nil.
 func (g *group) wholeGroupStall() *stall {
 	if g.readErr != nil {
-		return stalled("no answer", "The coordinator tells nothing (%s). These are the last figures known.", errorText(g.readErr))
+		return stalled("no response", "The coordinator is unavailable (%s). These are the last figures known.", errorText(g.readErr))
 	}
 	if g.Queue != nil && g.Queue.paused {
 		return stalled("paused", "The queue delivers nothing until it is resumed.")
@@ -189,11 +189,11 @@ func (g *group) wholeGroupStall() *stall {
 
 	switch g.State {
 	case "PreparingRebalance":
-		return stalled("rebalancing", "The coordinator waits for all members to rejoin. A member that is busy or dead holds up the others.")
+		return stalled("rebalancing", "The coordinator waits for all members to rejoin. A member that is busy or dead blocks the others.")
 	case "CompletingRebalance", "Assigning":
 		return stalled("rebalancing", "The members wait for their new partitions.")
 	case "Reconciling":
-		return stalled("rebalancing", "Partitions move between members. Each waits until its former owner has let go.")
+		return stalled("rebalancing", "Partitions move between members. Each waits until its former owner has released it.")
 	}
 	return nil
 }
@@ -261,7 +261,7 @@ func (p *position) queueStall(stuckFor time.Duration) *stall {
 		}
 		return why
 	case c.Retrying > 0 && (stuckFor >= stallTime || c.RetryMillis >= stallTime.Milliseconds()):
-		return stalled("retry pending", "In partition %d a message has failed or was in flight during crashes, and comes again in %s.", p.Partition, formatDuration(time.Duration(c.RetryMillis)*time.Millisecond))
+		return stalled("retry pending", "In partition %d a message has failed or was in flight during crashes, and will be redelivered in %s.", p.Partition, formatDuration(time.Duration(c.RetryMillis)*time.Millisecond))
 	case c.Dying > 0 && stuckFor >= stallTime: // Dying counts messages whose dead letter is not written yet
 		return stalled("dead letters stuck", "The leader of partition %d cannot write dead letters. Its log says why.", p.Partition)
 	}

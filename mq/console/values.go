@@ -94,7 +94,7 @@ func errorText(err error) string {
 		return ""
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		return strings.ReplaceAll(err.Error(), context.DeadlineExceeded.Error(), "no answer in time")
+		return strings.ReplaceAll(err.Error(), context.DeadlineExceeded.Error(), "no response in time")
 	}
 	return err.Error()
 }

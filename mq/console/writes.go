@@ -140,7 +140,7 @@ func (be *backend) queueConfig(ctx context.Context, client *mq.Client, name stri
 	// A queue with priorities has one topic for each, named after the first. The group must read only such topics.
 	for level, topic := range g.Topics {
 		if level >= share.PrioritiesMax || topic != share.LevelTopic(g.Topics[0], level) {
-			return none, statusError(http.StatusConflict, "%s reads both %s and %s, and a redrive sends letters back to one topic", name, g.Topics[0], topic)
+			return none, statusError(http.StatusConflict, "%s reads both %s and %s, and a redrive sends dead letters back to one topic", name, g.Topics[0], topic)
 		}
 	}
 

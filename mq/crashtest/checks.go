@@ -150,7 +150,7 @@ func (c *comparison) checkSurplus() error {
 	id, count := c.inputs.find(func(id string) bool { return len(c.outputs.records[id]) > 1 })
 	if count > 0 {
 		copies := c.outputs.records[id]
-		return fmt.Errorf("%d of %d inputs are doubled in %s; the first is %.80q (%s, and %s)",
+		return fmt.Errorf("%d of %d inputs are duplicated in %s; the first is %.80q (%s, and %s)",
 			count, len(c.inputs.ids), c.To, id, c.place(copies[0]), c.place(copies[1]))
 	}
 

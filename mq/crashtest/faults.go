@@ -147,7 +147,7 @@ func (f *fault) stallCall() {
 	f.story.add("%v stalls", f.call)
 	reconnect := f.awaitTakeover()
 
-	f.story.add("that call goes on")
+	f.story.add("that call continues")
 	f.call.result <- nil
 	time.Sleep(f.timing.pause) // so that the process acts before it learns of the takeover
 	reconnect()
@@ -210,7 +210,7 @@ func (f *fault) deployDuringRequest() {
 		return
 	}
 
-	f.story.add("that request goes on")
+	f.story.add("that request continues")
 	f.request.pass()
 	f.awaitStop()
 }

@@ -14,7 +14,8 @@ import (
 // Process is one run of an instance of a service, on a host of its own. Faults reach only the connections that are made
 // through it. It is an mq.Network, and its methods are safe for concurrent use.
 type Process struct {
-	// Name names the instance, such as "billing-2". A successor has the same, so it suits a transactional id.
+	// Name names the instance, such as "billing-2". The instance's next process has the same name, so it suits a
+	// transactional id.
 	Name string
 	// Addrs are the brokers' addresses.
 	Addrs []string
@@ -74,15 +75,16 @@ func (p *Process) Listen(ctx context.Context, network, address string) (net.List
 // Alive reports whether the process has neither crashed nor returned. It is still true during an orderly stop. A fake
 // database should refuse the writes of a process that is not alive, since a real one would never have got them.
 //
-// Some faults crash the process within this call. That finds a mistake between two writes, however close they are.
+// Some faults crash the process within this call. Such a crash finds a mistake between two writes, however close they
+// are.
 func (p *Process) Alive() bool { return p.survives("Alive") }
 
 // Call stands for a request to a dependency, such as a database. A fake, or a wrapper of the real one, calls it before
 // each read and write, and returns its error. name describes the request in the list of faults.
 //
 // Call does what Alive does, and fails if the process is not alive. Some faults also make it fail in a living process.
-// Others stall it, and cut the process off, until another process has had time to take its work over; then it returns
-// nil. So call it before the fake takes its lock.
+// Other faults stall the call, and cut the process off, until another process has had time to take its work over; then
+// Call returns nil. So call it before the fake takes its lock.
 func (p *Process) Call(name string) error {
 	if !p.killed.Load() && p.failTrap.catches() {
 		call := &caughtCall{caller: p, name: name, result: make(chan error, 1)}

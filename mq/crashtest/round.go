@@ -47,9 +47,9 @@ func (r *Round) Service(name string, instances int, run func(ctx context.Context
 	r.services = append(r.services, s)
 }
 
-// Disturb makes the seed's faults, one after another, which takes a few minutes of virtual time. Meanwhile it calls
+// Disturb injects the seed's faults, one after another, which takes a few minutes of virtual time. Meanwhile it calls
 // load with n = 0, 1, 2, …, in bursts and once or twice a second on average. Each call should give the services one
-// input, and return. The calls come from one goroutine, and faults of requests spare them.
+// input, and return. The calls come from one goroutine, and request faults do not affect them.
 //
 // Disturb returns 75 s after the last fault, when dead processes have lost their sessions. The services keep running.
 //

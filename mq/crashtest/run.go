@@ -22,10 +22,10 @@ import (
 type Config struct {
 	// Seeds is how many rounds run. Their seeds are 1, 2, … 0: 20.
 	Seeds int
-	// Faults is how many faults each call of Disturb makes. 0: 6.
+	// Faults is how many faults each call of Disturb injects. 0: 6.
 	Faults int
-	// Timeout bounds a round, so that one which hangs fails. 0: an hour of virtual time, and five minutes a fault; in
-	// real time four minutes, and 30 s a fault.
+	// Timeout bounds a round, so that a round that hangs fails. 0: an hour of virtual time, plus five minutes per
+	// fault; in real time four minutes, plus 30 s per fault.
 	Timeout time.Duration
 	// Cluster configures each round's cluster as for mqtest.Start, except that it has one ZooKeeper server and no log
 	// by default. It must name nothing that rounds would share: no network, ensemble, directory or backup.

@@ -80,7 +80,7 @@ func TestChecks(t *testing.T) {
 		{atLeastOnce, "a1 a1 a1 a1 a1", "a1", "would hide a loss"},
 		{exactlyOnce, "a1 a1 a2", "a2 a1 - -", passes},
 		{exactlyOnce, "a1 a2", "a1", "are missing"},
-		{exactlyOnce, "a1 a2", "a1 a2 a2'", `1 of 2 inputs are doubled in out; the first is "a2"`},
+		{exactlyOnce, "a1 a2", "a1 a2 a2'", `1 of 2 inputs are duplicated in out; the first is "a2"`},
 		{exactlyOnce, "a1", "a1 b1", `have no input in in; the first is "b1"`},
 		{order, "a1 b1 a2 a3", "b1 a1 a2 a1 a3", passes},
 		{order, "a1 a2", "a2 a1 a2", `key "a" is out of order: "a2"`},

@@ -49,7 +49,7 @@ func (s *story) addExit(name string, err error) {
 	case exits <= exitsShownMax:
 		s.add("%s returns, and is started again: %v", name, err)
 	case exits == exitsShownMax+1:
-		s.add("processes keep returning; the story leaves that out from here on")
+		s.add("processes keep returning; further returns are not listed")
 	}
 }
 

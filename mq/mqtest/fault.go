@@ -123,9 +123,9 @@ type Injected struct {
 //
 //	c.Inject(kmsg.Produce, mqtest.Fault{Topic: "orders", Times: 2, Err: mq.ErrNotLeaderOrFollower})
 //
-// It spares the requests between brokers, and those of the Cluster's own fixtures and checks. If several faults with an
-// effect match, the oldest applies. The test fails if such a fault was never hit, and shows the requests that came
-// instead. Such a fault for fetches first ends those that are waiting, so that no later record gets past it.
+// It does not affect the requests between brokers, or those of the Cluster's own fixtures and checks. If several faults
+// with an effect match, the oldest applies. The test fails if such a fault was never hit, and shows the requests that
+// came instead. Such a fault for fetches first ends the fetches that are waiting, so that no later record gets past it.
 func (c *Cluster) Inject(key kmsg.Key, f Fault) *Injected {
 	c.t.Helper()
 	f.Partitions = slices.Clone(f.Partitions)
@@ -178,7 +178,7 @@ func (i *Injected) Wait(n int) {
 	i.fault.Wait(n, i.c.patienceClock(), i.c.patience())
 }
 
-// Remove ends the fault. The requests that it holds or delays go on.
+// Remove ends the fault. The requests that it holds or delays continue.
 func (i *Injected) Remove() { i.fault.Remove() }
 
 // hasEffect reports whether the fault does more than count requests.

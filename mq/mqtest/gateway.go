@@ -24,7 +24,7 @@ type gatewayCounts struct{ mqtt, amqp, stomp atomic.Int32 }
 //
 // Without RealPorts, clients dial the address through Cluster.Network.DialContext. It takes one configuration at most,
 // in which the cluster and the address may be left out. Each call adds a gateway: the Nth listens on the host mqtt-N of
-// Network, and reaches brokers and servers as clients do. Gateway.Close is its kill.
+// Network, and reaches brokers and servers as clients do. To kill the gateway, call Gateway.Close.
 func (c *Cluster) MQTT(config ...mqtt.Config) *mqtt.Gateway {
 	c.t.Helper()
 	cfg := atMostOne(c, "MQTT", config)

@@ -77,11 +77,11 @@ var stalls = map[string]func(s *stallStage){
 		s.refuse(kmsg.CreateTopics, mq.ErrNotController)
 		s.work.Go(func() { _ = s.client.CreateTopic(s.ctx, mq.TopicSpec{Name: "u"}) })
 	},
-	"a partition is held up.*t/0.*STORAGE": func(s *stallStage) {
+	"a partition is stalled.*t/0.*STORAGE": func(s *stallStage) {
 		s.cluster.Inject(kmsg.Fetch, mqtest.Fault{Topic: "t", Err: mq.ErrKafkaStorageError, Times: mqtest.Always})
 		s.consume()
 	},
-	"the group is held up.*UNSTABLE": func(s *stallStage) {
+	"the group is stalled.*UNSTABLE": func(s *stallStage) {
 		s.cluster.Inject(kmsg.OffsetFetch, mqtest.Fault{Topic: "t", Err: mq.ErrUnstableOffsetCommit, Times: mqtest.Always})
 		s.consume()
 	},

@@ -16,8 +16,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
-// MoveLeader makes a broker the leader of a partition, and waits until it is. A broker without a replica takes over
-// that of the preferred leader. Clients learn of the move from the former leader's NOT_LEADER_OR_FOLLOWER.
+// MoveLeader makes a broker the leader of a partition, and waits until it is. A broker without a replica replaces the
+// preferred leader in the assignment. Clients learn of the move from the former leader's NOT_LEADER_OR_FOLLOWER.
 func (c *Cluster) MoveLeader(topic string, partition, to int32) {
 	c.t.Helper()
 	c.mustHaveBroker(to)

@@ -82,7 +82,7 @@ func (c *Cluster) Connect() *mq.Client {
 	return client
 }
 
-// Kill ends a broker without warning.
+// Kill stops a broker without warning.
 func (c *Cluster) Kill(id int32) {
 	c.t.Helper()
 	c.restartAfterTest(id)
@@ -91,7 +91,7 @@ func (c *Cluster) Kill(id int32) {
 	}
 }
 
-// Stop ends a broker gracefully.
+// Stop stops a broker gracefully.
 func (c *Cluster) Stop(id int32) {
 	c.t.Helper()
 	ctx, cancel := c.context()

@@ -131,9 +131,9 @@ func (c *Cluster) For(t testing.TB) *Cluster {
 
 // Close has a value receiver, like the promoted method that it hides.
 
-// Close ends the cluster abruptly, with its clients, its ports and all of its goroutines. The gateways that MQTT, AMQP
-// and STOMP return belong to the test: they see an outage until the test closes them, or ends. The end of the test that
-// has called Start calls Close. It may be called again. Shutdown keeps the ports, for Restart.
+// Close stops the cluster abruptly, with its clients, its ports and all of its goroutines. The gateways that MQTT, AMQP
+// and STOMP return belong to the test: they see an outage until the test closes them, or ends. Close runs automatically
+// when the test that has called Start ends. It may be called again. Shutdown keeps the ports, for Restart.
 func (c Cluster) Close() error {
 	c.owner.ClosePorts()
 	return errors.Join(c.Cluster.Close(), c.owner.Close())

@@ -15,8 +15,8 @@ import (
 //
 //	c := mqtest.Start(t, mqtest.MaxVersions(kversion.V2_8_0().LookupMaxKeyVersion))
 //
-// Brokers advertise nothing newer, and close the connection of a client that sends it all the same. ApiVersions itself
-// is always served. Requests between brokers, and the Cluster's fixtures and checks, are not limited.
+// Brokers advertise nothing newer, and close the connection of a client that sends a newer version anyway. ApiVersions
+// itself is always served. Requests between brokers, and the Cluster's fixtures and checks, are not limited.
 func MaxVersions(lookup func(key int16) (version int16, ok bool)) mq.ClusterConfig {
 	return mq.ClusterConfig{Network: &versionLimits{lookup: lookup}}
 }

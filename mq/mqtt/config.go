@@ -20,16 +20,17 @@ type Config struct {
 	Node    *mq.Node
 	// Kafka is how the gateway connects to brokers. With Cluster or Node, unset fields are as in their ConnectWith.
 	Kafka mq.ClientConfig
-	// Zookeeper is how it connects to the ensemble. No Servers: to that of Cluster or Node. The SessionTimeout is how
-	// long the wills of a dead gateway's clients wait.
+	// Zookeeper is how it connects to the ensemble. No Servers: the ensemble of Cluster or Node. The SessionTimeout is
+	// how long the wills of a dead gateway's clients wait.
 	Zookeeper zk.ClientConfig
 	// ACL guards the gateway's znodes. Nil: only its own login has access if Zookeeper has Auth or SASL, and otherwise
-	// everybody. Znodes that have been open to everybody get it once no gateway without an ACL is running.
+	// all clients do. Znodes that have been open to all clients get the ACL once no gateway without an ACL is running.
 	ACL []zk.ACL
 	// Name is the prefix of the gateway's topics and the root of its znodes: letters, digits, - and _. Empty: "mqtt".
 	Name string
-	// Routes choose the Kafka topic of a publication. The first that matches counts. If none does, it is Name +
-	// ".messages". The gateway creates these topics if they are missing, and delivers the records of all of them.
+	// Routes choose the Kafka topic of a publication. The first route that matches applies. If none does, the topic is
+	// Name + ".messages". The gateway creates these topics if they are missing, and delivers the records of all of
+	// them.
 	Routes []Route
 
 	// Address is the host:port to listen on; port 0 picks a free one. Empty: only Serve and ServeConn bring clients.
@@ -95,7 +96,7 @@ type Route struct{ Filter, Topic string }
 
 // Login is what a client presents when it connects.
 type Login struct {
-	ClientID string // the gateway's choice if the client has none
+	ClientID string // chosen by the gateway if the client has none
 	User     string
 	Password []byte
 	TLS      *tls.ConnectionState // nil without TLS
@@ -125,8 +126,8 @@ const (
 	Subscribe
 )
 
-// Validate reports every violation that shows without listening or connecting. It does not ask for a cluster, so a
-// program can check its settings before it starts one.
+// Validate reports every violation that it can find without listening or connecting. It does not require a cluster, so
+// a program can check its settings before it starts one.
 func (c Config) Validate() error { return c.serverConfig().Validate() }
 
 // serverConfig converts the Config to the types of package server.

@@ -14,7 +14,7 @@ type Gateway struct {
 }
 
 // Start listens, and connects to the cluster. If the cluster does not serve within 3 s, as while it is short of nodes,
-// Start returns all the same: the gateway keeps trying, and Health says why it waits. ctx bounds only the call.
+// Start returns anyway: the gateway keeps trying, and Health says why it waits. ctx bounds only the call.
 //
 // Errors: a Config that is invalid or insecure, an address that cannot be listened on, credentials or rights that the
 // cluster refuses, and ctx's.
@@ -52,25 +52,25 @@ func (g *Gateway) Clients() (clients []ClientInfo) {
 }
 
 // Disconnect ends the connections to this gateway for which match returns true, as when a user's password has been
-// withdrawn. It does not wait for them. Their sessions stay, and their wills are sent if Authorize allows that.
-// Clients that are logging in at that moment must connect again.
+// revoked. It does not wait for them. Their sessions stay, and their wills are sent if Authorize allows that. Clients
+// that are logging in at that moment must connect again.
 func (g *Gateway) Disconnect(match func(ClientInfo) bool) {
 	g.server.Disconnect(func(client server.ClientInfo) bool { return match(ClientInfo(client)) })
 }
 
-// Health returns nil while the gateway serves clients, mq.ErrClosed after its end, and otherwise what it waits for. It
-// does not block. A topic that becomes unreachable shows within 15 s.
+// Health returns nil while the gateway serves clients, mq.ErrClosed after it has stopped, and otherwise what it waits
+// for. It does not block. A topic that becomes unreachable shows within 15 s.
 func (g *Gateway) Health() error { return g.server.Health() }
 
 // MetricsHandler serves the gateway's metrics in Prometheus's text format. Their names begin with vivarium_mqtt_.
 func (g *Gateway) MetricsHandler() http.Handler { return http.HandlerFunc(g.server.ServeMetrics) }
 
 // Shutdown closes the listeners, waits up to a second for the acknowledgements under way, disconnects the clients,
-// saves their sessions and sends the wills that have no delay. If ctx ends first, it goes on as Close does and returns
-// ctx's error. It is idempotent. A hook must not call it.
+// saves their sessions and sends the wills that have no delay. If ctx ends first, it continues as Close does and
+// returns ctx's error. It is idempotent. A hook must not call it.
 func (g *Gateway) Shutdown(ctx context.Context) error { return g.server.Shutdown(ctx) }
 
-// Close ends the gateway without saving anything. Other gateways, or the next one, send its clients' wills, and those
+// Close stops the gateway without saving anything. Other gateways, or the next one, send its clients' wills, and those
 // clients may get messages of QoS 1 again. It is idempotent. If a hook has not returned after 3 s, Close leaves that
 // client's goroutines behind and returns an error. So a hook must not call it.
 func (g *Gateway) Close() error { return g.server.Close() }

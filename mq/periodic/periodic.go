@@ -32,7 +32,7 @@ type Config struct {
 	// Message is what each tick sends, with a header that Tick reads. It has no DeliverAt. Give it a TTL if ticks must
 	// not pile up while no receiver runs. Leave its ID empty, or a DuplicateWindow would skip later ticks.
 	Message mq.Message
-	// Logger reports missed ticks, doubtful settings, and failures that are retried. Nil: slog.Default.
+	// Logger reports missed ticks, suspicious settings, and failures that are retried. Nil: slog.Default.
 	Logger *slog.Logger
 }
 
@@ -57,12 +57,12 @@ func Tick(m *mq.Message) (time.Time, bool) {
 }
 
 // Run sends cfg.Message to a queue of the client at each tick, until ctx ends or the client's Shutdown begins, and then
-// returns nil. A new schedule begins with the first tick after the start. Ticks go by the clock of the process that
+// returns nil. A new schedule begins with the first tick after the start. Ticks follow the clock of the process that
 // sends them.
 //
 // Run survives failures of brokers, and logs them. It checks the configuration and the message at the start, not at the
 // first tick. Errors: an invalid configuration; mq.ErrClosed; those of mq.Queue.SendIn that another attempt cannot
-// mend, such as mq.ErrInvalidRecord or mq.ErrTopicAuthorizationFailed.
+// fix, such as mq.ErrInvalidRecord or mq.ErrTopicAuthorizationFailed.
 func Run(ctx context.Context, client *mq.Client, queue *mq.Queue, cfg Config) error {
 	s, err := newSchedule(&cfg)
 	switch {
@@ -75,7 +75,7 @@ func Run(ctx context.Context, client *mq.Client, queue *mq.Queue, cfg Config) er
 	case cfg.Missed < SendLatest || cfg.Missed > Skip:
 		return fmt.Errorf("periodic: Config.Missed is %d, which is none of SendLatest, SendAll, Skip", cfg.Missed)
 	case !cfg.Message.DeliverAt.IsZero():
-		return errors.New("periodic: Config.Message has a DeliverAt, which would hold for every tick")
+		return errors.New("periodic: Config.Message has a DeliverAt, which would apply to every tick")
 	}
 
 	r := &runner{

@@ -88,7 +88,7 @@ func (r *runner) warnOfFailure(err error) {
 	if errors.Is(err, mq.ErrProducerFenced) {
 		return // another process has taken over
 	}
-	r.log.Warn("a periodic message is held up, and is tried again", "err", err,
+	r.log.Warn("a periodic message cannot be sent, and will be retried", "err", err,
 		"cure", "start the brokers that are down; if all run, their log or Health has the reason")
 }
 

@@ -22,13 +22,13 @@ type Config struct {
 	Kafka mq.ClientConfig
 	// Users is how the gateway connects to brokers with a client's password. No Seeds: it finds a listener itself.
 	Users mq.ClientConfig
-	// Zookeeper is how the gateway connects to the ensemble. No Servers: to that of Cluster or Node.
+	// Zookeeper is how the gateway connects to the ensemble. No Servers: the ensemble of Cluster or Node.
 	Zookeeper zk.ClientConfig
 	// ACL guards the gateway's znodes. Nil: only its own login has access, if it has one.
 	ACL []zk.ACL
 	// Name is the prefix of the gateway's topics and the root of its znodes: letters, digits, - and _. Empty: "amqp".
 	Name string
-	// VirtualHosts are those that the header "host" may name besides "/".
+	// VirtualHosts are the virtual hosts that the header "host" may name besides "/".
 	VirtualHosts []string
 	// Definitions is the content of a definitions.json of RabbitMQ, which the gateway applies at its start. Nil: none.
 	Definitions []byte
@@ -63,8 +63,8 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// Validate reports every violation that shows without listening or connecting. It does not ask for a cluster, so a
-// program can check its settings before it starts one.
+// Validate reports every violation that it can find without listening or connecting. It does not require a cluster, so
+// a program can check its settings before it starts one.
 func (c Config) Validate() error {
 	_, err := exchange.Config(c).Check(protocol)
 	return err

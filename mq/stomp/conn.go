@@ -41,7 +41,7 @@ const (
 var (
 	// errDisconnect and errGone end a connection without an ERROR.
 	errDisconnect = errors.New("the client has sent DISCONNECT")
-	errGone       = errors.New("the client has gone")
+	errGone       = errors.New("the client has disconnected")
 
 	errShutdown    = exchange.Refuse(exchange.ConnectionForced, "the gateway is shutting down")
 	errLostCluster = exchange.Refuse(exchange.ConnectionForced, "the gateway has lost its cluster")

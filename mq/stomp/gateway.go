@@ -21,7 +21,7 @@ type Gateway struct {
 
 // ClientInfo describes a connected client.
 type ClientInfo struct {
-	ID          string // the gateway's choice
+	ID          string // chosen by the gateway
 	Name        string // the header client-id of its CONNECT, if it has one
 	User        string
 	VirtualHost string
@@ -30,7 +30,7 @@ type ClientInfo struct {
 }
 
 // Start listens, and connects to the cluster. If the cluster does not serve within 3 s, as while it is short of nodes,
-// Start returns all the same: the gateway keeps trying, and Health says why it waits. ctx bounds only the call.
+// Start returns anyway: the gateway keeps trying, and Health says why it waits. ctx bounds only the call.
 //
 // Errors: a Config that is invalid or insecure, an address that cannot be listened on, credentials or rights that the
 // cluster refuses, and ctx's.
@@ -68,8 +68,8 @@ func (g *Gateway) ServeUpgraded(conn net.Conn, r *http.Request) {
 // Clients returns the clients that are connected to this gateway, the oldest first.
 func (g *Gateway) Clients() []ClientInfo { return exchange.Clients[ClientInfo](&g.shell) }
 
-// Health returns nil while the gateway serves clients, mq.ErrClosed after its end, and otherwise what it waits for. It
-// does not block.
+// Health returns nil while the gateway serves clients, mq.ErrClosed after it has stopped, and otherwise what it waits
+// for. It does not block.
 func (g *Gateway) Health() error { return g.shell.Health() }
 
 // MetricsHandler serves the gateway's metrics in Prometheus's text format. Their names begin with vivarium_stomp_.
@@ -85,10 +85,10 @@ func (g *Gateway) metrics() []gateway.Metric {
 
 // Shutdown closes the listeners, ends the deliveries, and gives clients a second to acknowledge what they hold. It then
 // sends the receipts that are due, requeues the other messages, and ends each connection with the ERROR
-// "connection_forced". After 7 s it goes on as Close does. It does so too if ctx ends, and then returns ctx's error.
+// "connection_forced". After 7 s it continues as Close does. It does so too if ctx ends, and then returns ctx's error.
 // It is idempotent.
 func (g *Gateway) Shutdown(ctx context.Context) error { return g.shell.Shutdown(ctx) }
 
-// Close ends the gateway without a word to its clients. A SEND without a receipt may be lost, and a message
-// whose acknowledgement was under way may be delivered again. It is idempotent.
+// Close stops the gateway without notifying its clients. A SEND without a receipt may be lost, and a message whose
+// acknowledgement was under way may be redelivered. It is idempotent.
 func (g *Gateway) Close() error { return g.shell.Close() }

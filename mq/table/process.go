@@ -12,8 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// DeleteKey is the result by which the function of [Table.Process] deletes its key. It is no failure: what the function
-// has sent is committed. It may be wrapped.
+// DeleteKey is the result by which the function of [Table.Process] deletes its key. It is not a failure: what the
+// function has sent is committed. It may be wrapped.
 //
 //lint:ignore ST1012 like fs.SkipDir, it names an action
 var DeleteKey = errors.New("table: delete the key")
@@ -46,14 +46,14 @@ type ProcessConfig struct {
 //
 // If fn returns another error or panics, or a broker refuses the new value or an output as too large or invalid,
 // nothing of that call is stored or sent. The record is retried and then dead-lettered as by [mq.Consumer.Handle],
-// while the other partitions go on. A record without a key is rejected. After a crash, a rebalance or a refused output
-// fn may see a record again, so it should have no effects but through v and tx.
+// while the other partitions continue. A record without a key is rejected. After a crash, a rebalance or a refused
+// output fn may see a record again, so it should have no effects but through v and tx.
 //
 // Process must be the table's only writer. While it runs, Put and Delete of this Table fail. Process cannot detect
 // writes through another Table or directly to the table's topic, and may overwrite them. Add partitions to the input
 // only while nothing is sent to it; a record or timer that waits in its key's former partition is rejected.
 //
-// The position belongs to the consumer group that is named as the table's topic with ".process" appended, and the
+// The position belongs to the consumer group whose name is the table's topic with ".process" appended, and the
 // transactional ids begin with that name. A group without a position starts at the input's first record. On vivarium's
 // brokers the position never expires. Apache Kafka deletes it after offsets.retention.minutes without a member.
 //

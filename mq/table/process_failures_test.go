@@ -299,8 +299,8 @@ func TestDeadInputsAreCountedAndRedriven(t *testing.T) {
 			require.Contains(s, page.Body.String(), `vivarium_queue_messages_dead{queue="t.process"} 1`)
 
 			_, err := dead.Purge(s.ctx)
-			require.ErrorContains(s, err, "which is no queue")
-			require.ErrorContains(s, dead.Pause(s.ctx), "which is no queue")
+			require.ErrorContains(s, err, "which is not a queue")
+			require.ErrorContains(s, dead.Pause(s.ctx), "which is not a queue")
 
 			fixed.Store(true)
 			require.Equal(s, 1, must(dead.Redrive(s.ctx)))

@@ -37,7 +37,7 @@ const (
 )
 
 // errOutdated stops a reader whose rows may differ from the topic in a way that no later record mends.
-var errOutdated = errors.New("the table is reading its topic anew")
+var errOutdated = errors.New("the table is reading its topic again")
 
 // reader reads the topic from its start into rows, with a fixed number of partitions.
 type reader struct {

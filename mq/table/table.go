@@ -138,9 +138,9 @@ func (t *Table[V]) Watch(ctx context.Context, prefix string) iter.Seq2[Entry[V],
 	}
 }
 
-// Err returns why the table's last comparison with its topic failed, so that its state may be old, or mq.ErrClosed. It
-// is nil while the table keeps up. It does not wait, and reports an outage within 15 s. A deleted topic is
-// mq.ErrUnknownTopicOrPartition, within 7 s or as soon as another call has failed with that.
+// Err returns why the table's last comparison with its topic failed, in which case its state may be stale, or
+// mq.ErrClosed. It is nil while the table keeps up. It does not wait, and reports an outage within 15 s. A deleted
+// topic is mq.ErrUnknownTopicOrPartition, within 7 s or as soon as another call has failed with that.
 func (t *Table[V]) Err() error { return t.opError("follow", t.s.failure()) }
 
 // Close stops following the topic, which stays in the cluster. Calls in progress return mq.ErrClosed. It is idempotent.

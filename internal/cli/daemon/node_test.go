@@ -114,7 +114,7 @@ func TestNodeProcesses(t *testing.T) {
 	kill(second)
 	start(2, t.TempDir(), hosts).answers(t, "/ready", http.StatusOK)
 	require.Zero(t, first.end(t, syscall.SIGTERM))
-	require.Equal(t, 1, strings.Count(first.log.String(), `"recovered after an abrupt end" broker=1 topic=t `))
+	require.Equal(t, 1, strings.Count(first.log.String(), `"recovered after an unclean shutdown" broker=1 topic=t `))
 	for _, port := range []int{ports[0], ports[3], ports[6]} {
 		require.Regexp(t, fmt.Sprintf("msg=listening .*address=127.0.0.1:%d", port), first.log.String())
 	}

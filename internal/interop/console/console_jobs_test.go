@@ -98,7 +98,7 @@ func TestConsoleFindsAndCancelsJobs(t *testing.T) {
 		s.sees(card, "was never sent")
 		s.submit("Find by ID", "Find", map[string]string{"message": markup})
 		s.sees(card, "with the ID "+markup, "delayed", "ready", "blocked", "running", "dead")
-		s.sees(card+" tr", "retrying", "next try", "because "+markup)
+		s.sees(card+" tr", "retrying", "next attempt", "because "+markup)
 		s.sound()
 
 		s.eval(`window.confirm = () => true`)

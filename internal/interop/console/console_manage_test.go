@@ -88,7 +88,7 @@ func (s *consoleStage) testManagingAQueue(t *testing.T) {
 		s.until(`all(%s).length === %s`, section+" tbody", left)
 	}
 	choose("Delayed messages", "Cancel chosen", "Cancelled 1 message", 1)
-	choose("Dead letters", "Drop chosen", "Dropped 1 letter", 2)
+	choose("Dead letters", "Drop chosen", "Dropped 1 dead letter", 2)
 	choose("Dead letters", "Redrive chosen", "Sent 1 message", 1)
 	s.use("button", "Pause")
 	s.sees(".heading", "paused")

@@ -223,7 +223,7 @@ func (s *consoleStage) testQueue(t *testing.T) {
 	s.use("a", "q"+markup)
 	s.until(`all('[aria-label="Dead letters"] b').some(e => parseInt(e.innerText) > 0)`)
 	s.use("button", "Redrive")
-	s.sees("[aria-label='Dead letters']", "Sent ", "0 letters")
+	s.sees("[aria-label='Dead letters']", "Sent ", "0 dead letters")
 	if s.cluster != nil {
 		s.until(`all('.tile', 'Locked').some(e => /[1-9]/.test(e.innerText))`)
 	}
@@ -337,7 +337,7 @@ func (s *consoleStage) testFaults(t *testing.T) {
 		require.NoError(t, s.cluster.Kill(id))
 	}
 	s.press("1")
-	s.sees("main", "The brokers do not answer", "Total lag", "hardy")
+	s.sees("main", "The brokers do not respond", "Total lag", "hardy")
 	for _, id := range s.cluster.IDs() {
 		s.use(fmt.Sprintf("[aria-label='Broker %d'] button", id), "Restart")
 	}

@@ -11,7 +11,7 @@ export function address(route, query = {}) {
 
 async function request(url, options) {
   const response = await fetch(url, options).catch(() => {
-    throw new Error('The console does not answer.');
+    throw new Error('The console does not respond.');
   });
   if (!response.ok) throw new Error((await response.text()).trim().slice(0, 1000) || `HTTP ${response.status}`);
   return response;

@@ -72,7 +72,7 @@ function draw() {
     h('main', { tabindex: -1 },
       h('div.alerts', { role: 'alert' },
         connection.problem && notice([connection.problem, ' Trying again.'], 'bad'),
-        status?.problem && notice(`The brokers do not answer, so their figures are the last ones known: ${status.problem}`, 'bad')),
+        status?.problem && notice(`The brokers do not respond, so their figures are the last ones known: ${status.problem}`, 'bad')),
       ready ? h('div.view', { key: current.key }, current.draw()) : loading()),
   ]);
 }

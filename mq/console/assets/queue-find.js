@@ -9,7 +9,7 @@ import { offers } from './store.js';
 import { Table } from './table.js';
 import { badge, card, field, loading, notice, verbatim } from './widgets.js';
 
-const timeLabels = { delayed: 'due', running: 'since', retrying: 'next try', dead: 'given up' };
+const timeLabels = { delayed: 'due', running: 'since', retrying: 'next attempt', dead: 'dead-lettered' };
 const beyondCancelling = ['cancelled', 'dying', 'dead'];
 
 const when = m => (timeLabels[m.state] && m.time > 0 ? `${timeLabels[m.state]} ${time(m.time, true)}` : '–');

@@ -27,7 +27,7 @@ const copies = new Table({
 
 const dirs = new Table({
   key: d => `${d.broker}/${d.path}`,
-  none: 'No broker answers.',
+  none: 'No broker responds.',
   columns: [
     { title: 'Broker', cell: d => d.broker, order: (a, b) => a.broker - b.broker || byText(a.path, b.path) },
     { title: 'Directory', cell: d => [h('code', d.path), notice(d.problem)] },

@@ -45,13 +45,13 @@ function queueTiles(positions) {
 }
 
 function deadLetters({ name, queue }, redrive) {
-  if (!queue.deadLetters) return card('Dead letters', null, empty('The queue has no topic for dead letters: it passes over messages that it gives up.'));
+  if (!queue.deadLetters) return card('Dead letters', null, empty('The queue has no topic for dead letters: it drops messages that fail permanently.'));
   const onclick = () => {
     if (redrive.busy || !confirm(`Send the dead letters of ${name} back to the queue?`)) return;
     redrive.run('redrive', () => ({ queue: name }), answer => `Sent ${plural(answer.sent, 'message')} back.`);
   };
   return card('Dead letters', offers('writes') && redrive.button('Redrive', { class: 'primary', onclick }),
-    h('div.body', h('p', h('b', plural(queue.dead, 'letter')), ' in ', link('topic', queue.deadLetters), ' not redriven yet.'), redrive.draw()));
+    h('div.body', h('p', h('b', plural(queue.dead, 'dead letter')), ' in ', link('topic', queue.deadLetters), ' not redriven yet.'), redrive.draw()));
 }
 
 export function group(query) {

@@ -72,7 +72,7 @@ const runningCard = queue => messageCard(queue, 'Running', 'No receiver holds a 
   [{ title: 'For', classes: 'whole', cell: m => span(m, -1) }, ...attemptColumns], cancelButton);
 
 const retryingCard = queue => messageCard(queue, 'Waiting for a retry', 'No message waits for a retry.',
-  [{ title: 'Next try', classes: 'whole', cell: m => ['in ', span(m, 1)] }, ...attemptColumns],
+  [{ title: 'Next attempt', classes: 'whole', cell: m => ['in ', span(m, 1)] }, ...attemptColumns],
   (button, refs) => {
     const success = answer => `Made ${plural(answer.count, 'message')} ready.`;
     return [button('Retry chosen now', 'retry', success, null, refs), cancelButton(button, refs), button('Retry all now', 'retryAll', success)];
@@ -84,12 +84,12 @@ const delayedCard = queue => messageCard(queue, 'Delayed messages', 'No message 
     refs.length > 0 && `Cancel ${plural(refs.length, 'message')}, for all readers of the topic?`, refs));
 
 const lettersCard = queue => messageCard(queue, 'Dead letters', 'The queue has no dead letters.', [
-  { title: 'Given up', classes: 'wide whole', cell: m => time(m.time, true) },
+  { title: 'Dead-lettered', classes: 'wide whole', cell: m => time(m.time, true) },
   { title: 'Deliveries', classes: 'number wide', cell: m => count(m.deliveries) },
   { title: 'Reason', classes: 'name', cell: m => inline(m.reason) },
 ], (button, refs, outcome) => [
   button('Redrive chosen', 'redrive', answer => `Sent ${plural(answer.count, 'message')} back.`, null, refs),
-  button('Drop chosen', 'drop', answer => `Dropped ${plural(answer.count, 'letter')}.`, refs.length > 0 && `Drop ${plural(refs.length, 'letter')}?`, refs),
+  button('Drop chosen', 'drop', answer => `Dropped ${plural(answer.count, 'dead letter')}.`, refs.length > 0 && `Drop ${plural(refs.length, 'dead letter')}?`, refs),
   outcome.button('Redrive all', {
     onclick: () => {
       if (outcome.busy || !confirm(`Send all dead letters of ${queue} back to the queue?`)) return;
@@ -113,9 +113,9 @@ function tiles(q) {
 
 /** Says what the alerts mean that no list explains. */
 function advice({ dropped, deadLetters, atLimit }) {
-  const cure = deadLetters ? '' : ' Give the queue a topic for dead letters to keep what it gives up.';
+  const cure = deadLetters ? '' : ' Give the queue a topic for dead letters to keep the messages that fail permanently.';
   return [
-    dropped > 0 && notice(`The queue has lost ${plural(dropped, 'message')}: given up without a dead letter, or removed by retention.${cure} A purge resets this count.`, 'bad'),
+    dropped > 0 && notice(`The queue has lost ${plural(dropped, 'message')}: dropped without a dead letter, or removed by retention.${cure} A purge resets this count.`, 'bad'),
     atLimit && notice('A partition has reached its limit of unfinished messages. Newer ones wait until some are finished.', 'bad'),
   ];
 }
@@ -139,7 +139,7 @@ export function queue(query) {
       notice(row('problem') || shown?.problem),
       shown && advice(shown),
       shown && h('p', 'Reads ', (shown.topics ?? []).map(topic => [link('topic', topic), ', ']),
-        shown.deadLetters && ['gives up into ', link('topic', shown.deadLetters), ', '], 'and is ', link('group', name, 'a group'), ' with partitions, members and settings.'),
+        shown.deadLetters && ['dead-letters to ', link('topic', shown.deadLetters), ', '], 'and is ', link('group', name, 'a group'), ' with partitions, members and settings.'),
       h('div', shown && offers('writes') && controls(shown, buttons(name, outcome)), outcome.draw()),
       shown && [
         tiles(shown),

@@ -73,9 +73,9 @@ func checkQuotaFilter(req *kmsg.DescribeClientQuotasRequest) backend.Outcome {
 		lacksName := c.MatchType == kmsg.QuotasMatchTypeExact && c.Match == nil
 		switch part := named.Part(c.EntityType); {
 		case c.EntityType == "", unknownMatchType, lacksName:
-			return invalid(errors.New("a component of the filter lacks its type or its name, or has an unknown way to match"))
+			return invalid(errors.New("a component of the filter lacks its type or its name, or has an unknown match type"))
 		case part == nil:
-			return backend.Outcome{Code: kerr.UnsupportedVersion, Text: fmt.Sprintf("%.60q is no type of entities", c.EntityType)}
+			return backend.Outcome{Code: kerr.UnsupportedVersion, Text: fmt.Sprintf("%.60q is not an entity type", c.EntityType)}
 		case part.Given:
 			return invalid(fmt.Errorf("the filter has two components of type %s", c.EntityType))
 		default:

@@ -25,7 +25,7 @@ func (s *Server) checkTopicChange(topic string, what change) backend.Outcome {
 	if topicname.Internal(topic) && !sendsDelayed {
 		switch what {
 		case appendTo:
-			return backend.Outcome{Code: kerr.InvalidTopicException, Text: "the topic is internal: whoever writes there can change the offsets of any group"}
+			return backend.Outcome{Code: kerr.InvalidTopicException, Text: "the topic is internal: a client that writes there can change the offsets of any group"}
 		case deleteRecordsOf:
 			return backend.Outcome{Code: kerr.InvalidTopicException, Text: "the topic is internal: its records are the state of the cluster"}
 		case deleteWhole:

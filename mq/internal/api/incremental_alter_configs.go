@@ -75,7 +75,7 @@ func (s *Server) increments(rr *kmsg.IncrementalAlterConfigsRequestResource) (ma
 			changes[c.Name] = nil
 		case kmsg.IncrementalAlterConfigOpAppend, kmsg.IncrementalAlterConfigOpSubtract:
 			if !isList[c.Name] {
-				return nil, backend.Outcome{Code: kerr.InvalidConfig, Text: fmt.Sprintf("configuration %q is no list to append to or to subtract from", c.Name)}
+				return nil, backend.Outcome{Code: kerr.InvalidConfig, Text: fmt.Sprintf("configuration %q is not a list, so it cannot be appended to or subtracted from", c.Name)}
 			}
 			list := editList(backend.SplitList(present[c.Name]), c.Op, backend.SplitList(*c.Value))
 			changes[c.Name] = new(strings.Join(list, ","))

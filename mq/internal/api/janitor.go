@@ -70,7 +70,7 @@ func (s *Server) closeOverdue(now int64, slowedDown bool, tickLength time.Durati
 // overdue returns why the connection should be closed, or "", and the level at which to log that. Times are in ticks.
 func (c *conn) overdue(now, idleTicksMax, stallTicksMax int64) (why string, level slog.Level) {
 	if t := c.writeSince.Load(); t != 0 && now-t > stallTicksMax {
-		return "an answer was not taken in time", slog.LevelWarn
+		return "the client did not read a response in time", slog.LevelWarn
 	}
 	if t := c.frameSince.Load(); t != 0 && now-t > stallTicksMax {
 		return "a request did not arrive in time", slog.LevelWarn

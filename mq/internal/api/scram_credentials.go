@@ -73,7 +73,7 @@ func (p *passwordChanges) add(user string, mechanism int8, u *kmsg.AlterUserSCRA
 		p.refusal = backend.Outcome{Code: kerr.UnacceptableCredential, Text: "the user's name is empty"}
 		return
 	case m == nil:
-		p.refusal = backend.Outcome{Code: kerr.UnsupportedSASLMechanism, Text: fmt.Sprintf("%d is no mechanism of SCRAM", mechanism)}
+		p.refusal = backend.Outcome{Code: kerr.UnsupportedSASLMechanism, Text: fmt.Sprintf("%d is not a SCRAM mechanism", mechanism)}
 		return
 	}
 

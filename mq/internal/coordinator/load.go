@@ -55,7 +55,7 @@ func (s *Shard[M]) replay(m M) error {
 			return err
 		}
 		if err != nil { // only a batch that no coordinator wrote can be undecodable
-			s.cfg.Logger.Error("a batch of a coordinator's state is passed over", "partition", s.partition, "before", after, "err", err)
+			s.cfg.Logger.Error("a batch of a coordinator's state is skipped", "partition", s.partition, "before", after, "err", err)
 		}
 		next = after
 	}
@@ -117,6 +117,6 @@ func (s *Shard[M]) loadBatch(m M, h *batch.Header, b []byte, from int64) error {
 
 func (s *Shard[M]) warnIfSkipped(offset int64, err error) {
 	if err != nil {
-		s.cfg.Logger.Warn("a record of a coordinator's state is passed over", "partition", s.partition, "offset", offset, "err", err)
+		s.cfg.Logger.Warn("a record of a coordinator's state is skipped", "partition", s.partition, "offset", offset, "err", err)
 	}
 }

@@ -14,7 +14,7 @@ func Cure(err error) string {
 	switch {
 	case errors.Is(err, mq.ErrTopicAuthorizationFailed), errors.Is(err, mq.ErrGroupAuthorizationFailed),
 		errors.Is(err, mq.ErrClusterAuthorizationFailed):
-		return "give the gateway's login, or the client's user, the missing right by an ACL"
+		return "grant the gateway's login, or the client's user, the missing permission with an ACL"
 	case errors.Is(err, zk.ErrNoAuth):
 		return "give all gateways the same login to ZooKeeper"
 	case errors.Is(err, zk.ErrQuotaExceeded):

@@ -253,7 +253,7 @@ func (z *Znodes) Guard(ctx context.Context, protocol string, log *slog.Logger, s
 		return
 	}
 
-	log.Warn("the "+protocol+" gateway's znodes are open to everybody, until no gateway without an ACL is running", "root", z.Root,
+	log.Warn("the "+protocol+" gateway's znodes are open to all clients, until no gateway without an ACL is running", "root", z.Root,
 		"cure", "restart the other gateways with the same ACL")
 	for z.createsOpen.Load() {
 		if retry.Sleep(ctx, guardPeriod) != nil {
@@ -267,13 +267,13 @@ func (z *Znodes) Guard(ctx context.Context, protocol string, log *slog.Logger, s
 		err := z.closeOpenTree(ctx)
 		switch {
 		case err == nil:
-			log.Info("the "+protocol+" gateway has closed its znodes", "root", z.Root)
+			log.Info("the "+protocol+" gateway has secured its znodes", "root", z.Root)
 			return
 		case errors.Is(err, zk.ErrNoAuth):
 			stop(z.explain(err))
 			return
 		case ctx.Err() == nil:
-			log.Warn("the "+protocol+" gateway cannot close its znodes, and keeps trying", "err", err,
+			log.Warn("the "+protocol+" gateway cannot secure its znodes, and keeps trying", "err", err,
 				"cure", Cure(err))
 		}
 	}

@@ -26,7 +26,7 @@ const (
 )
 
 // ErrBarred is returned when the private topics have been closed without the wildcard of this gateway's login.
-var ErrBarred = errors.New("the gateways' private topics are closed to this login's wildcard: " +
+var ErrBarred = errors.New("the gateways' private topics are excluded from this login's wildcard ACL: " +
 	"wait for a running gateway to admit it, make it a super user, or name the topics in its ACLs")
 
 // PrivateTopics keeps ordinary users out of the topics and groups that only gateways use. A user with a wildcard ACL
@@ -189,7 +189,7 @@ func (p *PrivateTopics) updateSetting(ctx context.Context) error {
 	if err := p.Kafka.AlterTopicConfigs(ctx, topic, mq.ConfigChange{Name: acl.KeyPrivate, Value: wanted}); err != nil {
 		return err
 	}
-	p.Log.Info("the "+p.Protocol+" gateway has closed its private topics to wildcards", "except", exempt)
+	p.Log.Info("the "+p.Protocol+" gateway has excluded its private topics from wildcard ACLs", "except", exempt)
 	return nil
 }
 

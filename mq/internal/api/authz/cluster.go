@@ -175,6 +175,6 @@ func (a *Access) listConfigResources(_ *kmsg.ListConfigResourcesRequest, denied 
 // backup denies every client but a super user, for whom no rule runs. No ACL grants access to passwords and znodes.
 func (a *Access) backup(_ *backupwire.Request, denied *backupwire.Response) bool {
 	denied.Code = kerr.ClusterAuthorizationFailed
-	denied.Body = []byte("a backup needs a super user, and " + a.client.Principal + " is none")
+	denied.Body = []byte("a backup needs a super user, and " + a.client.Principal + " is not one")
 	return false
 }

@@ -124,7 +124,7 @@ func (b *backup) endIfOverLimit() (ended bool) {
 	if err == nil {
 		return false
 	}
-	b.cfg.Logger.Warn("a backup is given up", "err", err,
+	b.cfg.Logger.Warn("a backup is aborted", "err", err,
 		"cure", "raise the limit or free the disk that the error names, and start the backup again")
 	b.end(finalError{kerr.PolicyViolation, err})
 	return true

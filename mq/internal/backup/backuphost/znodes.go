@@ -285,5 +285,5 @@ func refusePrivate(z *backupfile.Znode) error {
 		return nil
 	}
 	return finalError{kerr.ClusterAuthorizationFailed, errors.New(
-		"some znodes are not readable by everybody, so a backup needs a super user: give the brokers an authorizer, and name this client in super.users")}
+		"some znodes are not world-readable, so a backup needs a super user: give the brokers an authorizer, and name this client in super.users")}
 }

@@ -60,7 +60,7 @@ func (s *heldUpStage) stopLeader() {
 
 // heldUpCases has, by the pattern of its warning, each way to hold up work.
 var heldUpCases = map[string]func(s *heldUpStage){
-	"records are held up.*t/0.*has no leader": func(s *heldUpStage) {
+	"records are stalled.*t/0.*has no leader": func(s *heldUpStage) {
 		s.stopLeader()
 		s.send(s.producer(mq.ProducerConfig{DeliveryTimeout: time.Hour}))
 	},
@@ -68,7 +68,7 @@ var heldUpCases = map[string]func(s *heldUpStage){
 		p := s.producer(mq.ProducerConfig{UnknownTopicTimeout: 7 * time.Second})
 		require.Error(s, p.SendSync(s.ctx, &mq.Record{Topic: "misspelt"}))
 	},
-	"a partition is held up.*t/0.*has no leader": func(s *heldUpStage) {
+	"a partition is stalled.*t/0.*has no leader": func(s *heldUpStage) {
 		s.stopLeader()
 		s.handle(mq.ConsumerConfig{}, s.hang)
 	},
@@ -80,7 +80,7 @@ var heldUpCases = map[string]func(s *heldUpStage){
 		s.send(s.producer(mq.ProducerConfig{}))
 		s.handle(mq.ConsumerConfig{}, s.hang)
 	},
-	"nobody reads a member.*group=g": func(s *heldUpStage) {
+	"a group member has no running loop.*group=g": func(s *heldUpStage) {
 		s.send(s.producer(mq.ProducerConfig{}))
 		_, err := s.client.NewConsumer(mq.ConsumerConfig{Group: "g", Topics: []string{"t"}})
 		require.NoError(s, err)

@@ -225,7 +225,7 @@ func TestAlertsWithoutALogger(t *testing.T) {
 	})
 	for text, want := range map[string]int{
 		`a handler has panicked err="panic: in a queue"`: 1, "a message is dead-lettered or dropped queue=alerts": 1,
-		"a record is given up group=handled": 1, "ReadCommitted group=dirty": 1,
+		"a record is dead-lettered group=handled": 1, "ReadCommitted group=dirty": 1,
 		"group=clean": 0, "group=plain": 0, "ReadCommitted group=outside": 0, "the broker dead-letters": 0,
 		"or call Commit group=outside": 1,
 	} {

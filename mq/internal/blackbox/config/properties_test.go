@@ -30,7 +30,7 @@ func withProperties(t *testing.T, properties map[string]string, fn func(*testing
 
 func TestWrongProperties(t *testing.T) {
 	for key, says := range map[string]string{
-		"no.such": "is no key", "num.partitions": "has a field, NumPartitions", "log.roll.hours": "from files only",
+		"no.such": "is not a key", "num.partitions": "has a field, NumPartitions", "log.roll.hours": "from files only",
 		"num.io.threads": "not a whole number", "log.cleanup.policy": "compact and delete", "alter.config.policy.class.name": "Java class",
 	} {
 		require.ErrorContains(t, mq.Config{Properties: map[string]string{key: "x"}}.Validate(), says)
@@ -211,7 +211,7 @@ func TestEnsembleThatDoesNotAnswer(t *testing.T) {
 			Network: network, Zookeeper: zk.ClientConfig{Servers: []string{"zk:2181"}, Network: network},
 			Properties: map[string]string{"zookeeper.connection.timeout.ms": "18000"},
 		})
-		require.ErrorContains(t, err, "[zk:2181] does not answer within zookeeper.connection.timeout.ms, 18s")
+		require.ErrorContains(t, err, "[zk:2181] does not respond within zookeeper.connection.timeout.ms, 18s")
 	})
 }
 

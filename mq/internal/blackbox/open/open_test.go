@@ -256,7 +256,7 @@ func TestLoopsReturnTheErrorOfTheirNode(t *testing.T) {
 	for name, loop := range loops {
 		require.ErrorIs(t, loop(), mq.ErrNodeRemoved, "a late call of %s", name)
 	}
-	require.Regexp(t, "the node in this process has ended.*removed.*cure=", s.log.String())
+	require.Regexp(t, "the node in this process has stopped.*removed.*cure=", s.log.String())
 }
 
 func TestLostSettingsAreLogged(t *testing.T) {

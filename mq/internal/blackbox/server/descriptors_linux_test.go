@@ -79,7 +79,7 @@ func runWithFewDescriptors(t *testing.T, dir string) {
 	_, _ = io.Copy(io.Discard, os.Stdin)
 	_, err = mq.Connect(ctx, mq.ClientConfig{Seeds: []string{c.Broker(1).Addr()}}) // the flood was accepted before it
 	if err != nil {
-		require.ErrorContains(t, err, "the broker has all the connections")
+		require.ErrorContains(t, err, "the broker has reached max.connections")
 	}
 	for range fewDescriptors / 8 {
 		f, err := os.Open(dir)

@@ -139,14 +139,14 @@ func TestClosedNodes(t *testing.T) {
 
 		m.Config.Hosts, m.Disks[3] = []string{"a", "b", "d"}, vfs.NewMem()
 		m.Config.Broker.Zookeeper = zk.ClientConfig{Auth: []zk.Auth{zk.DigestAuth("kafka", "guessed")}}
-		require.ErrorContains(m, m.TryAll(time.Minute, 3), "closed to this broker")
+		require.ErrorContains(m, m.TryAll(time.Minute, 3), "this broker has no access")
 		logIn(m)
 		m.Start(3) // a new machine at a new address
 		awaitReady(m, 3)
 
 		m.Config.Hosts = append(m.Config.Hosts, "x")
 		m.Config.Broker.ZookeeperSetACL, m.Config.Broker.Zookeeper = false, zk.ClientConfig{}
-		require.ErrorContains(m, m.TryAll(time.Minute, 4), "closed to this broker")
+		require.ErrorContains(m, m.TryAll(time.Minute, 4), "this broker has no access")
 		m.Config.Broker.ZookeeperSetACL, m.Config.Broker.Zookeeper.SASL = true, &zk.SASLLogin{User: "kafka", Password: "the next"}
 		require.ErrorContains(m, m.TryAll(time.Minute, 4), "refuse this broker's login")
 		m.Config.Hosts = m.Config.Hosts[:3]

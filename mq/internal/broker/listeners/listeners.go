@@ -168,7 +168,7 @@ func (s *Set) logExposure(l *brokercfg.Listener, logins *sasl.Server, at net.Add
 		log.Warn("INSECURE: other machines reach a listener that takes unsigned tokens: any client can be any user")
 	}
 	if !s.cfg.IsSecure(l) && !s.cfg.AllowInsecureNonLoopback {
-		log.Error("INSECURE: other machines reach a listener without TLS or authentication; set AllowInsecureNonLoopback if that is meant")
+		log.Error("INSECURE: other machines reach a listener without TLS or authentication; set AllowInsecureNonLoopback if that is intended")
 	}
 }
 
@@ -240,7 +240,7 @@ func (s *Set) ShareSaltSecret(ctx context.Context, c *zk.Client, clusterID strin
 	}
 	secret, err := saltSecret(ctx, c)
 	if errors.Is(err, zk.ErrNoAuth) || errors.Is(err, zk.ErrQuotaExceeded) {
-		s.cfg.Logger.Warn("the secret for SCRAM salts is out of reach: a client that knows the cluster's id can tell which users exist", "err", err)
+		s.cfg.Logger.Warn("the secret for SCRAM salts is unavailable: a client that knows the cluster's id can tell which users exist", "err", err)
 		secret, err = []byte(clusterID), nil
 	}
 	if err != nil {

@@ -70,7 +70,7 @@ func (c *Cluster) warnOfOtherBrokers() {
 		return !ofOtherBroker
 	})
 	if len(names) > 0 {
-		log.Warn("the data is of more brokers than are started, and their replicas stay offline",
+		log.Warn("the directory has the data of more brokers than are started, and their replicas stay offline",
 			"brokers", c.cfg.Brokers, "directories", strings.Join(names, ", "), "cure", "raise ClusterConfig.Brokers")
 	}
 }

@@ -30,7 +30,7 @@ type brokerState struct {
 }
 
 var brokerColumns = []column[*brokerState]{
-	{"vivarium_broker_healthy", "1 while the broker serves in full.", func(s *brokerState) int64 { return oneIf(s.healthy) }},
+	{"vivarium_broker_healthy", "1 while the broker is healthy.", func(s *brokerState) int64 { return oneIf(s.healthy) }},
 	{"kafka_server_socket_server_metrics_failed_authentication_total", "Refused logins.", func(s *brokerState) int64 { return s.RefusedLogins }},
 	{"vivarium_broker_resignations_total", "Times that a fault of a disk or link made the broker resign.", func(s *brokerState) int64 { return s.Resignations }},
 	{"vivarium_broker_uptime_seconds", "Time since the broker started.", func(s *brokerState) int64 { return int64(s.Uptime.Seconds()) }},
@@ -50,12 +50,12 @@ var brokerColumns = []column[*brokerState]{
 	{topicMetrics + "replicationbytesout_total", "Bytes sent to followers.", func(s *brokerState) int64 { return s.Traffic.ReplicationBytesOut }},
 	{"vivarium_records_set_aside_total", "Records that a leader lacked, and that may have been acknowledged.", func(s *brokerState) int64 { return s.RecordsSetAside }},
 	{"vivarium_replicas_damaged", "Damaged replicas whose repair has not begun.", func(s *brokerState) int64 { return int64(s.Repair.Damaged) }},
-	{"vivarium_replicas_repairing", "Damaged replicas that are being copied anew.", func(s *brokerState) int64 { return int64(s.Repair.Repairing) }},
+	{"vivarium_replicas_repairing", "Damaged replicas that are being copied again.", func(s *brokerState) int64 { return int64(s.Repair.Repairing) }},
 	{"vivarium_replica_repairs_total", "Repairs that ended with a verified copy.", func(s *brokerState) int64 { return s.Repair.Completed }},
 	{"vivarium_scrub_read_bytes_total", "Bytes of logs that the scrub has verified.", func(s *brokerState) int64 { return s.Repair.ScrubbedBytes }},
 	{"vivarium_scrub_passes_total", "Passes of the scrub over a data directory.", func(s *brokerState) int64 { return s.Repair.ScrubPasses }},
 	{"vivarium_queue_messages_lost_total", "Records removed before a queue had finished them.", func(s *brokerState) int64 { return s.QueueMessagesLost }},
-	{"vivarium_queues_at_limit", "Queues that a limit of this broker holds up.", func(s *brokerState) int64 { return int64(s.queuesAtLimit) }},
+	{"vivarium_queues_at_limit", "Queues that a limit of this broker blocks.", func(s *brokerState) int64 { return int64(s.queuesAtLimit) }},
 	{"vivarium_compaction_running", "1 while a log is being compacted.", func(s *brokerState) int64 { return oneIf(s.Compaction.Topic != "") }},
 	{"vivarium_compaction_dirty_bytes", "Size of the full segments that are not compacted.", func(s *brokerState) int64 { return s.Compaction.DirtyBytes }},
 	{"vivarium_compaction_runs_total", "Compactions that ended.", func(s *brokerState) int64 { return s.Compaction.Runs }},
@@ -94,7 +94,7 @@ var trafficColumns = []column[replicahost.Traffic]{
 var outcomeColumns = []column[share.Outcomes]{
 	{"vivarium_queue_messages_handled_total", "Messages that a receiver has accepted.", func(o share.Outcomes) int64 { return o.Handled }},
 	{"vivarium_queue_messages_failed_total", "Deliveries that ended in an error, a crash or a lost lock.", func(o share.Outcomes) int64 { return o.Failed }},
-	{"vivarium_queue_messages_dropped_total", "Messages given up without a dead letter, or removed unfinished.", func(o share.Outcomes) int64 { return o.Dropped }},
+	{"vivarium_queue_messages_dropped_total", "Messages dropped without a dead letter, or removed unfinished.", func(o share.Outcomes) int64 { return o.Dropped }},
 }
 
 // As in Kafka, the series of kafka_cluster_partition are 0 on followers.
@@ -105,7 +105,7 @@ var replicaColumns = []column[*replicahost.ReplicaStats]{
 	{"kafka_cluster_partition_replicascount", "Replicas, on the leader.", func(r *replicahost.ReplicaStats) int64 { return oneIf(r.Leads) * int64(r.Replicas) }},
 	{"kafka_cluster_partition_insyncreplicascount", "In-sync replicas, on the leader.", func(r *replicahost.ReplicaStats) int64 { return oneIf(r.Leads) * int64(r.InSync) }},
 	{"kafka_cluster_partition_underreplicated", "1 on a leader that lacks an in-sync replica.", func(r *replicahost.ReplicaStats) int64 { return oneIf(r.Leads && r.InSync < r.Replicas) }},
-	{"kafka_cluster_partition_atminisr", "1 on a leader that can spare no replica.", func(r *replicahost.ReplicaStats) int64 { return oneIf(r.Leads && r.InSync == r.MinInsync) }},
+	{"kafka_cluster_partition_atminisr", "1 on a leader that has exactly min.insync.replicas in sync.", func(r *replicahost.ReplicaStats) int64 { return oneIf(r.Leads && r.InSync == r.MinInsync) }},
 	{"kafka_cluster_partition_underminisr", "1 on a leader that refuses acks=all.", func(r *replicahost.ReplicaStats) int64 { return oneIf(r.Leads && r.InSync < r.MinInsync) }},
 	{"kafka_cluster_partition_laststableoffsetlag", "Offsets that open transactions hold back.", func(r *replicahost.ReplicaStats) int64 { return oneIf(r.Leads) * (r.HighWatermark - r.LastStable) }},
 }
@@ -188,7 +188,7 @@ func (p *page) requests(rows []row[api.RequestStats]) {
 	for _, r := range rows {
 		p.writeInt(r.labels, r.data.Count)
 	}
-	p.beginFamily(requestMetrics+"totaltimems", "Milliseconds until recent requests had their answers.")
+	p.beginFamily(requestMetrics+"totaltimems", "Milliseconds until recent requests had their responses.")
 	for _, r := range rows {
 		for i, took := range []time.Duration{r.data.P50, r.data.P95, r.data.P99, r.data.P999} {
 			p.writeFloat(r.labels.With("quantile", []string{"0.50", "0.95", "0.99", "0.999"}[i]), float64(took.Microseconds())/1000)

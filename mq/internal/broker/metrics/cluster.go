@@ -57,7 +57,7 @@ func (o offsets) of(topic string, index int32) int64 {
 
 func (p *page) cluster(s clusterScrape) {
 	oldest, newest := offsets{}, offsets{}
-	p.beginFamily("vivarium_cluster_scrape_complete", "1 if the broker answered all questions of this scrape.")
+	p.beginFamily("vivarium_cluster_scrape_complete", "1 if the broker responded to all requests of this scrape.")
 	for _, b := range s.Brokers {
 		p.writeInt(noLabels.With("id", strconv.Itoa(int(b.ID))), oneIf(b.Err == nil))
 		maps.Copy(oldest, b.Oldest)
@@ -163,7 +163,7 @@ var queueColumns = []column[*queueadmin.Info]{
 	{"vivarium_queue_oldest_message_age_seconds", "The age of the oldest unfinished message that is due.", func(q *queueadmin.Info) int64 { return q.OldestMillis / 1000 }},
 	{"vivarium_queue_counts_estimated", "1 while the brokers have not read the whole backlog.", func(q *queueadmin.Info) int64 { return oneIf(q.Estimated) }},
 	{"vivarium_queue_receivers", "Running receivers.", func(q *queueadmin.Info) int64 { return int64(q.Receivers) }},
-	{"vivarium_queue_at_limit", "1 while a limit holds the queue up.", func(q *queueadmin.Info) int64 { return oneIf(q.Limits() != 0) }},
+	{"vivarium_queue_at_limit", "1 while a limit blocks the queue.", func(q *queueadmin.Info) int64 { return oneIf(q.Limits() != 0) }},
 	{"vivarium_queue_paused", "1 if the queue is paused.", func(q *queueadmin.Info) int64 { return oneIf(q.Paused) }},
 }
 

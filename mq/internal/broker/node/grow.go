@@ -125,7 +125,7 @@ func (n *Node) warnOfSingleReplicas(img *metadata.Image) {
 	const namesMax = 10
 	slices.Sort(single)
 	n.log.Warn("some topics still have one replica, and fail with its node; remove each replication.factor=1 from the "+
-		"settings and restart, which mends internal topics, and use vivarium reassign-partitions for the others",
+		"settings and restart, which fixes internal topics, and use vivarium reassign-partitions for the others",
 		"topics", len(single), "first", single[:min(len(single), namesMax)])
 }
 

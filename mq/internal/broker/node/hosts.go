@@ -100,7 +100,7 @@ func (c *Config) hosts() (hosts []nodeHost, err error) {
 	}
 	errs := []error{err}
 	if c.TLS != nil && c.TLS.ClientAuth != tls.RequireAndVerifyClientCert {
-		errs = append(errs, fmt.Errorf("TLS does not require and verify client certificates, by which nodes know each other"))
+		errs = append(errs, fmt.Errorf("TLS does not require and verify client certificates, by which nodes authenticate each other"))
 	}
 	if s := &c.Server; s.SuperDigest != "" || s.DisableDigest || s.DigestAlgorithm != "" {
 		errs = append(errs, fmt.Errorf("Server.SuperDigest, DisableDigest and DigestAlgorithm are the node's: name a super user by SASL or by certificate"))

@@ -35,7 +35,7 @@ func (n *Node) maintain() {
 			if len(members.Servers) > largestSize {
 				largestSize = len(members.Servers)
 				n.saveMembers(largestSize) // notes on disk that this directory does not hold the whole cluster
-				n.log.Info("the cluster has more nodes than this one lists: list all hosts at its next start", "nodes", largestSize)
+				n.log.Info("the cluster has more nodes than this node lists: list all hosts at its next start", "nodes", largestSize)
 			}
 			err := n.advanceChanges(ctx, members)
 			if n.isChanging(members) {
@@ -49,7 +49,7 @@ func (n *Node) maintain() {
 		newFailure := err != nil && n.ctx.Err() == nil && err.Error() != lastWarning
 		if newFailure && (!isRetriable(err) || errors.Is(err, errMoveRefused)) {
 			lastWarning = err.Error()
-			n.log.Warn("a change of the cluster's nodes failed, and is tried again", "err", err,
+			n.log.Warn("a change of the cluster's nodes failed, and will be retried", "err", err,
 				"cure", "check that all nodes run with the same list of hosts, and that they reach each other")
 		}
 		if err == nil {

@@ -126,7 +126,7 @@ func (n *Node) warnOfMovedVoters() {
 	for _, h := range n.hosts {
 		stored, isMember := memberOf(n.Server.Membership(), h.spec().ID)
 		if len(n.cfg.Voters) > 1 && isMember && stored.Peer != h.spec().Peer {
-			n.log.Warn("a voter has a new address, which counts once the controller has this list too, or a majority has moved with it",
+			n.log.Warn("a voter has a new address, which takes effect once the controller has this list too, or a majority has moved with it",
 				"voter", h.id, "stored", stored.Peer, "new", h.spec().Peer,
 				"cure", "restart the other nodes with the same list of hosts")
 		}

@@ -335,7 +335,7 @@ func (c *Conn) read() {
 		trusted = max(trusted, size+size/2)
 		call, ok := c.takeCall(int32(binary.BigEndian.Uint32(body)))
 		if !ok {
-			c.Fail(fmt.Errorf("%w: %s answered out of order", ErrProtocol, c.key.addr))
+			c.Fail(fmt.Errorf("%w: %s responded out of order", ErrProtocol, c.key.addr))
 			return
 		}
 		if call.done != nil {

@@ -22,7 +22,7 @@ var (
 )
 
 var (
-	errBrokerFull      = errors.New("the broker has all the connections that max.connections or max.connections.per.ip allows, or its limit of descriptors")
+	errBrokerFull      = errors.New("the broker has reached max.connections, max.connections.per.ip or its limit of file descriptors")
 	errRequestTooLarge = errors.New("vivarium's brokers take requests of 4 MiB at most, Apache's of socket.request.max.bytes")
 )
 

@@ -274,7 +274,7 @@ func (p *Pool) checkConns(now time.Time, tick time.Duration) (anyLate bool) {
 			p.cluster.RefreshAvoiding(c.key.addr)
 		}
 		if timedOut {
-			c.Fail(fmt.Errorf("mq: %s did not answer in time: %w", c.key.addr, os.ErrDeadlineExceeded))
+			c.Fail(fmt.Errorf("mq: %s did not respond in time: %w", c.key.addr, os.ErrDeadlineExceeded))
 		}
 	}
 	return anyLate

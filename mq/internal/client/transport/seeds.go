@@ -61,9 +61,9 @@ func parseSeed(seed, protocol string) (string, error) {
 	case err != nil:
 		return "", fmt.Errorf("not an address HOST:PORT: %w", err)
 	case portErr != nil || n == 0:
-		return "", fmt.Errorf("%.40q is no port", port)
+		return "", fmt.Errorf("%.40q is not a port", port)
 	case host == "" || strings.ContainsAny(host, " \t/"):
-		return "", fmt.Errorf("%.100q is no host", host)
+		return "", fmt.Errorf("%.100q is not a host", host)
 	}
 	return seed, nil
 }

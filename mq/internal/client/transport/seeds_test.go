@@ -24,17 +24,17 @@ func TestSeeds(t *testing.T) {
 	for text, wrong := range map[string]string{
 		"":            "Seeds is empty",
 		" , ":         "Seeds is empty",
-		"a:1,b:x":     `"b:x": "x" is no port`,
-		"a:0":         `"0" is no port`,
-		"a:70000":     `"70000" is no port`,
-		"a:":          `"" is no port`,
-		":9092":       `"" is no host`,
+		"a:1,b:x":     `"b:x": "x" is not a port`,
+		"a:0":         `"0" is not a port`,
+		"a:70000":     `"70000" is not a port`,
+		"a:":          `"" is not a port`,
+		":9092":       `"" is not a host`,
 		"SSL://a:1":   "speaks PLAINTEXT, not SSL",
 		"a:1:2":       "not an address HOST:PORT",
 		"http://a":    "speaks PLAINTEXT, not http",
-		"a b:1":       `"a b" is no host`,
+		"a b:1":       `"a b" is not a host`,
 		"[::1":        "not an address HOST:PORT",
-		"a:1/cluster": `"1/cluster" is no port`,
+		"a:1/cluster": `"1/cluster" is not a port`,
 	} {
 		_, err := ParseSeeds([]string{text}, "PLAINTEXT")
 		require.ErrorContains(t, err, wrong, text)

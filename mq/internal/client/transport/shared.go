@@ -134,7 +134,7 @@ func (c *Conn) keepAlive(now time.Time) {
 		c.pool.cluster.RefreshAvoiding(c.key.addr) // asks the other brokers for metadata
 	}
 	for _, call := range overdue {
-		call.done(nil, fmt.Errorf("mq: %s did not answer in time: %w", c.key.addr, os.ErrDeadlineExceeded))
+		call.done(nil, fmt.Errorf("mq: %s did not respond in time: %w", c.key.addr, os.ErrDeadlineExceeded))
 	}
 	if ping {
 		_ = c.SendNow(kmsg.NewPtrApiVersionsRequest(), 0, func([]byte, error) {}) // if it fails, so has the connection

@@ -157,7 +157,7 @@ func (e *Entry) check() error {
 	case !Permissions.isSpecific(int8(e.Permission)):
 		return errors.New("the ACL neither allows nor denies")
 	case !utf8.ValidString(e.Host):
-		return fmt.Errorf("host %.100q is no text", e.Host)
+		return fmt.Errorf("host %.100q is not valid text", e.Host)
 	}
 	return CheckPrincipal(e.Principal)
 }

@@ -58,7 +58,7 @@ func EntityOf(parts []kmsg.AlterClientQuotasRequestEntryEntity) (e Entity, err e
 	for _, p := range parts {
 		switch part := e.Part(p.Type); {
 		case part == nil:
-			return e, fmt.Errorf("%.60q is no type of entities, want user, client-id or ip", p.Type)
+			return e, fmt.Errorf("%.60q is not an entity type, want user, client-id or ip", p.Type)
 		case part.Given:
 			return e, fmt.Errorf("the entity has two parts of type %s", p.Type)
 		case p.Name == nil:
@@ -77,7 +77,7 @@ func EntityOf(parts []kmsg.AlterClientQuotasRequestEntryEntity) (e Entity, err e
 	case e.IP.Given && len(parts) > 1:
 		return e, ErrMixed
 	case e.IP.Name != "" && addressErr != nil:
-		return e, fmt.Errorf("%.60q is no IP address", e.IP.Name)
+		return e, fmt.Errorf("%.60q is not an IP address", e.IP.Name)
 	}
 	return e, nil
 }

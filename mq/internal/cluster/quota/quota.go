@@ -37,7 +37,7 @@ func KindOf(e Entity, key string) (Kind, error) {
 		known = Keys[Connections:]
 	}
 	if !slices.Contains(known, key) {
-		return 0, fmt.Errorf("%.60q is no quota of this entity, want %s", key, strings.Join(known, ", "))
+		return 0, fmt.Errorf("%.60q is not a quota of this entity, want %s", key, strings.Join(known, ", "))
 	}
 	return Kind(slices.Index(Keys[:], key)), nil
 }

@@ -84,7 +84,7 @@ func DecodeBroker(data []byte) (Broker, error) {
 
 	if len(b.Endpoints) == 0 && v.Host != nil {
 		if v.Port < 0 || v.Port > math.MaxUint16 {
-			return Broker{}, decodeError("broker", data, fmt.Errorf("port %d of host %q is none", v.Port, *v.Host))
+			return Broker{}, decodeError("broker", data, fmt.Errorf("port %d of host %q is invalid", v.Port, *v.Host))
 		}
 		b.Endpoints = []Endpoint{{Listener: "PLAINTEXT", Host: *v.Host, Port: v.Port, Protocol: "PLAINTEXT"}}
 	}
@@ -263,7 +263,7 @@ func decodeReplicaMap(m map[string][]int32) (map[int32][]int32, error) {
 	for _, name := range slices.Sorted(maps.Keys(m)) {
 		p, ok := atoi(name)
 		if !ok {
-			return nil, fmt.Errorf("partition %.20q is no number", name)
+			return nil, fmt.Errorf("partition %.20q is not a number", name)
 		}
 		all[p] = m[name]
 	}

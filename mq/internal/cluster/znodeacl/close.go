@@ -59,7 +59,7 @@ func (p *Policy) Keep(ctx context.Context, c *zk.Client, self int32, brokers fun
 			walkedBefore = true
 			w.report(log)
 		case ctx.Err() == nil:
-			log.Warn("checking the ACLs of the brokers' znodes failed, and is tried again", "err", err,
+			log.Warn("checking the ACLs of the brokers' znodes failed, and will be retried", "err", err,
 				"cure", "check that a majority of the ZooKeeper servers runs, and that all brokers have the same login")
 		}
 		if retry.Sleep(ctx, delay) != nil {
@@ -190,7 +190,7 @@ func (w *walk) closeZnode(ctx context.Context, path string) (zk.Stat, error) {
 		return st, nil
 	}
 
-	w.policy.whyOpen.Store(new("they are being closed"))
+	w.policy.whyOpen.Store(new("they are being secured"))
 	st, err = w.client.SetACL(ctx, path, zk.AnyVersion, w.policy.closedACL(path)...)
 	if err != nil {
 		return st, w.tolerate(path, err)
@@ -221,6 +221,6 @@ func (w *walk) report(log *slog.Logger) {
 		w.policy.whyOpen.Store(&why)
 		log.Warn("another client owns znodes among the brokers'", "why", why)
 	} else if w.policy.whyOpen.Swap(nil) != nil {
-		log.Info("the brokers' znodes are closed", "changed", w.changed)
+		log.Info("the brokers' znodes are secured", "changed", w.changed)
 	}
 }

@@ -120,7 +120,7 @@ func (p *Policy) Probe(ctx context.Context, c *zk.Client) error {
 	open := worldWrites(list)
 	wasOpen := p.awaitsLogins.Swap(open)
 	if open && !wasOpen {
-		p.whyOpen.Store(new("they are closed once all brokers run with ZookeeperSetACL (zookeeper.set.acl) and the same login"))
+		p.whyOpen.Store(new("they are secured once all brokers run with ZookeeperSetACL (zookeeper.set.acl) and the same login"))
 	}
 	return nil
 }

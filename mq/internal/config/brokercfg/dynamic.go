@@ -178,7 +178,7 @@ func (c *Dynamic) BrokerConfigs() []backend.ConfigValue {
 	for _, k := range configkeys.DynamicKeys {
 		v := c.describe(k, k.Name, DefaultReplicas)
 		if k.Topic != "" { // the key is the broker-wide default of this topic config
-			v.Doc = k.Topic + " where a topic does not say: " + k.Doc
+			v.Doc = k.Topic + " for topics that do not set it: " + k.Doc
 		}
 		out = append(out, v)
 	}

@@ -35,7 +35,7 @@ func (c *Config) validateProperties(v *violations) {
 	for _, name := range slices.Sorted(maps.Keys(c.Properties)) {
 		switch k := configkeys.Find(name); {
 		case k == nil:
-			v.addf("Properties: %.100q is no key of server.properties", name)
+			v.addf("Properties: %.100q is not a key of server.properties", name)
 		case k.Use == configkeys.InField:
 			v.addf("Properties: %s has a field, %s", name, k.Field)
 		case k.Use == configkeys.InFile:

@@ -136,7 +136,7 @@ func (f *File) checkSyntax(p *properties.Property, k *Key) error {
 	}
 	mistake := p.Suspect(func(key string) bool { return FindInFile(key) != nil })
 	if mistake != nil && k.Secret() {
-		f.warn(p.Key, "%v, unless the password is so", mistake)
+		f.warn(p.Key, "%v, unless that is part of the password", mistake)
 		return nil
 	}
 	return mistake

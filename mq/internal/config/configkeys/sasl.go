@@ -161,7 +161,7 @@ func (f *File) SuperUsers() []string {
 		if kind, name, _ := strings.Cut(principal, ":"); kind == "" || name == "" {
 			f.Fail(key, "%.100q is not a principal such as User:alice", principal)
 		} else if strings.Contains(name, "User:") {
-			f.warn(key, "%.100q is one principal: a semicolon parts two", principal)
+			f.warn(key, "%.100q is one principal: separate principals with semicolons", principal)
 		}
 	}
 	return all

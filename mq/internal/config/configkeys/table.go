@@ -67,11 +67,11 @@ var fieldKeys = []Key{
 	},
 	{
 		Name: "max.connection.creation.rate", Type: int32s, Default: "2147483647", min: "0", Field: "MaxConnectionCreationRate", ours: "0",
-		Dynamic: true, dynamicMin: 1, Doc: "how many connections are accepted a second",
+		Dynamic: true, dynamicMin: 1, Doc: "how many connections are accepted per second",
 	},
 	{
 		Name: "max.connections", Type: int32s, Default: "2147483647", min: "0", Field: "MaxConnections", ours: "10000",
-		Dynamic: true, dynamicMin: 1, Doc: "how many connections may be open; those that are stay when it becomes less",
+		Dynamic: true, dynamicMin: 1, Doc: "how many connections may be open; lowering it closes no open connection",
 	},
 	{Name: "max.groups", Type: int32s, min: "1", Field: "GroupsMax", ours: "100000"},
 	{Name: "max.in.flight.requests", Type: int32s, min: "1", Field: "MaxInFlightRequests", ours: "100"},
@@ -202,7 +202,7 @@ var propertyKeys = []Key{
 	},
 	{
 		Name: "log.cleaner.min.cleanable.ratio", Type: fraction, Default: "0.5",
-		Topic: "min.cleanable.dirty.ratio", dynamicMax: 1, Doc: "share of new records from which on a log is compacted",
+		Topic: "min.cleanable.dirty.ratio", dynamicMax: 1, Doc: "share of new records at which a log is compacted",
 	},
 	{
 		Name: "log.cleaner.min.compaction.lag.ms", Type: int64s, Default: "0",
@@ -234,7 +234,7 @@ var propertyKeys = []Key{
 	},
 	{
 		Name: "log.roll.ms", Type: int64s, ours: "604800000", Synonyms: []string{"log.roll.hours"},
-		Topic: "segment.ms", dynamicMin: 1, topicMin: 1, Doc: "age at which a segment is followed by another",
+		Topic: "segment.ms", dynamicMin: 1, topicMin: 1, Doc: "age at which a new segment is rolled",
 	},
 	{
 		Name: "log.segment.delete.delay.ms", Type: int64s, Default: "60000", min: "0",
@@ -246,7 +246,7 @@ var propertyKeys = []Key{
 	},
 	{
 		Name: "max.connections.per.ip", Type: int32s, Default: "2147483647", min: "0", Field: "MaxConnectionsPerIP",
-		Dynamic: true, dynamicMin: 1, Doc: "the same from one host",
+		Dynamic: true, dynamicMin: 1, Doc: "how many connections may be open from one host",
 	},
 	{Name: "max.connections.per.ip.overrides", Type: text, Field: "MaxConnectionsPerIPOverrides"},
 	{Name: "node.id", Type: int32s, Default: "-1", min: "-1", Field: "NodeID"},
@@ -304,15 +304,15 @@ var propertyKeys = []Key{
 var dynamicOnlyKeys = []Key{
 	{
 		Name: "follower.replication.throttled.rate", Type: int64s, Default: "9223372036854775807",
-		Dynamic: true, Doc: "bytes a second that throttled replicas here copy while they catch up",
+		Dynamic: true, Doc: "bytes per second that throttled replicas here copy while they catch up",
 	},
 	{
 		Name: "leader.replication.throttled.rate", Type: int64s, Default: "9223372036854775807",
-		Dynamic: true, Doc: "bytes a second that throttled leaders here send to replicas that catch up",
+		Dynamic: true, Doc: "bytes per second that throttled leaders here send to replicas that catch up",
 	},
 	{
 		Name: "replica.alter.log.dirs.io.max.bytes.per.second", Type: int64s, Default: "9223372036854775807",
-		Dynamic: true, Doc: "bytes a second that are copied between data directories",
+		Dynamic: true, Doc: "bytes per second that are copied between data directories",
 	},
 }
 
@@ -320,13 +320,13 @@ var dynamicOnlyKeys = []Key{
 var topicOnlyKeys = []Key{
 	{Topic: "follower.replication.throttled.replicas", Type: list, Doc: throttledDoc + "follower.replication.throttled.rate holds"},
 	{Topic: acl.KeyQueue, Type: text, Internal: true, Doc: "the id of the AMQP or STOMP queue that the topic is deleted with; gateways set it"},
-	{Topic: acl.KeyPrivate, Type: text, Internal: true, Doc: "closes the topics and groups that gateways keep for themselves to wildcards; gateways set it"},
+	{Topic: acl.KeyPrivate, Type: text, Internal: true, Doc: "excludes the gateways' private topics and groups from wildcard ACLs; gateways set it"},
 	{Topic: "internal.segment.bytes", Type: int32s, topicMin: math.MinInt32, Internal: true, Doc: "overrides segment.bytes; tests for Kafka 4 use it for small segments"},
 	{Topic: "leader.replication.throttled.replicas", Type: list, Doc: throttledDoc + "leader.replication.throttled.rate holds"},
 	{Topic: "remote.log.copy.disable", Type: boolean, Default: "false", Doc: tieringDoc},
 	{Topic: "remote.log.delete.on.disable", Type: boolean, Default: "false", Doc: tieringDoc},
 	{Topic: "remote.storage.enable", Type: boolean, Default: "false", refusal: noTiering, Doc: "stored if it is false; " + noTiering},
-	{Topic: share.KeyDeleteFinished, Type: boolean, Default: "false", Doc: "whether records go when all queues have finished them, and not by their age; it needs a declared queue"},
+	{Topic: share.KeyDeleteFinished, Type: boolean, Default: "false", Doc: "whether records are deleted when all queues have finished them, and not by their age; it needs a declared queue"},
 	{Topic: share.KeyDeleteLetters, Type: boolean, Internal: true, Doc: "whether dead letters are deleted once they are redriven or dropped; job queues set it"},
 	{Topic: share.KeyOwned, Type: boolean, Internal: true, Doc: "whether the topic is deleted with its last queue; queues set it on the topics that they create"},
 	{Topic: share.KeyTakesLetters, Type: boolean, Default: "false", Doc: "whether share groups may write dead letters here"},

@@ -104,7 +104,7 @@ type NewTopic struct {
 var ErrControls = errors.New("this broker is the controller")
 
 // ErrResponseLost is returned by Admin.Forward when the controller may have executed the request.
-var ErrResponseLost = errors.New("the controller's answer was lost")
+var ErrResponseLost = errors.New("the controller's response was lost")
 
 // OnBehalf is a client's request that a broker forwards to the controller.
 type OnBehalf struct {
@@ -132,7 +132,7 @@ func Unseal(req kmsg.Request, sealed kmsg.Response) (kmsg.Response, error) {
 	envelope := sealed.(*kmsg.EnvelopeResponse)
 	resp := req.ResponseKind()
 	if envelope.ErrorCode != 0 {
-		return nil, fmt.Errorf("the controller does not take this broker's word: %v", kerr.Code(envelope.ErrorCode))
+		return nil, fmt.Errorf("the controller refuses the request that this broker forwarded: %v", kerr.Code(envelope.ErrorCode))
 	}
 	resp.SetVersion(req.GetVersion())
 	if err := wire.Decode(resp, envelope.ResponseData); err != nil {

@@ -76,7 +76,7 @@ func (c *Cluster) Do(ctx context.Context, op Op, queues ...Queue) (map[Name]*Res
 
 	for _, q := range queues {
 		if merged[q.Name] == nil {
-			merged[q.Name] = &Result{Name: q.Name, Error: c.incompleteError(kerr.CoordinatorNotAvailable, "no broker has answered for the queue")}
+			merged[q.Name] = &Result{Name: q.Name, Error: c.incompleteError(kerr.CoordinatorNotAvailable, "no broker has responded for the queue")}
 		}
 	}
 

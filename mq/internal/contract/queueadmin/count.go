@@ -131,7 +131,7 @@ func (c *Cluster) countAtLeaders(ctx context.Context, queues []Queue, infos []*I
 			if op == CountDelayed && info.DeadLetters != "" {
 				queues[i].Redriven = r.Redriven
 				if r.Redriven == nil {
-					info.Error = cmp.Or(info.Error, c.incompleteError(kerr.CoordinatorNotAvailable, "no broker knows which dead letters were dealt with"))
+					info.Error = cmp.Or(info.Error, c.incompleteError(kerr.CoordinatorNotAvailable, "no broker knows which dead letters were redriven or dropped"))
 				}
 			}
 		}

@@ -115,7 +115,7 @@ func (try attempt) afterSync(ctx context.Context, session *zksession.Session) (b
 // image shows the change.
 func (a *Admin) updateZnode(ctx context.Context, path string, try attempt, shown func(*metadata.Image) bool) backend.Outcome {
 	if zk.ValidatePath(path) != nil || len(path) > securityPathMax {
-		return backend.Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("the name cannot be kept in ZooKeeper: %.200q is no path, or too long", path)}
+		return backend.Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("the name cannot be kept in ZooKeeper: %.200q is not a valid path, or too long", path)}
 	}
 	session := a.view.Session()
 	if session == nil {

@@ -190,7 +190,7 @@ func (c *Conn) Receive(req kmsg.Request, corr int32) (kmsg.Response, error) {
 		return nil, err
 	}
 	if got := int32(binary.BigEndian.Uint32(c.in)); got != corr {
-		return nil, fmt.Errorf("mq: broker answered request %d, want %d", got, corr)
+		return nil, fmt.Errorf("mq: broker responded to request %d, want %d", got, corr)
 	}
 
 	body := c.in[4:]

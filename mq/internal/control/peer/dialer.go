@@ -43,7 +43,7 @@ func NewDialer(cfg *brokercfg.Config) *Dialer {
 func (d *Dialer) DialBroker(ctx context.Context, img *metadata.Image, broker int32, clientID string, bytesMax int) (*Conn, error) {
 	to := img.Brokers[broker]
 	if to == nil {
-		return nil, fmt.Errorf("mq: broker %d is not there", broker)
+		return nil, fmt.Errorf("mq: broker %d is not available", broker)
 	}
 	e, ok := to.Endpoint(d.cfg.InterBrokerListenerName)
 	if !ok {

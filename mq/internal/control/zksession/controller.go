@@ -153,7 +153,7 @@ func (r *Controller) carryOut(rd *controller.Ready) {
 		r.log.Info("a broker refuses connections: other in-sync replicas take over", "suspected", id)
 	}
 	for _, note := range rd.Notes {
-		r.log.Warn("the controller passes over a znode or a topic", "reason", note,
+		r.log.Warn("the controller skips a znode or a topic", "reason", note,
 			"cure", "correct or delete the znode or the topic that the reason names")
 	}
 	if rd.Watch { // the core may want other brokers watched
@@ -188,7 +188,7 @@ func (r *Controller) startWrite(w *controller.Write) {
 		}
 		// Unlike other refusals this one is temporary, so the core must not give the topic up.
 		if errors.Is(err, zk.ErrQuotaExceeded) {
-			r.log.Warn("the ensemble has no space for a change, which is tried again", "change", reason, "err", err,
+			r.log.Warn("the ensemble has no space for a change, which will be retried", "change", reason, "err", err,
 				"cure", "free space on the ZooKeeper servers' disks, delete topics or znodes, or raise TreeBytesMax")
 			time.AfterFunc(noSpacePause, func() { r.step(func(c *controller.Controller) { c.NoSpace(id) }) })
 			return

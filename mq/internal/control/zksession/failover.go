@@ -89,7 +89,7 @@ func (r *Controller) watchPeers() {
 		if !suspected {
 			refuteTimer = nil
 		} else if refuteTimer == nil {
-			r.log.Info("this broker is taken for dead: its address has refused another broker", "listener", r.cfg.InterBrokerListenerName)
+			r.log.Info("this broker is considered dead: its address has refused another broker's connection", "listener", r.cfg.InterBrokerListenerName)
 			refuteTimer = time.After(RefuteAfter)
 		}
 		r.updateWatchers(watching, peers)

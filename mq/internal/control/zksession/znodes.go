@@ -17,7 +17,7 @@ func ExplainNoAuth(err error) error {
 	if !errors.Is(err, zk.ErrNoAuth) {
 		return err
 	}
-	return fmt.Errorf("the cluster's znodes are closed to this broker: it needs ZookeeperSetACL (zookeeper.set.acl) and the login of the others: %w", err)
+	return fmt.Errorf("the cluster's znodes are secured, and this broker has no access: it needs ZookeeperSetACL (zookeeper.set.acl) and the login of the others: %w", err)
 }
 
 // CreateOp returns the operation that creates a znode with the configured ACL.
@@ -148,7 +148,7 @@ func ensureClusterID(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, n
 const CallTimeout = 30 * time.Second
 
 // ErrConnectTimeout is wrapped by the error of a Connect that has taken too long.
-var ErrConnectTimeout = errors.New("does not answer within zookeeper.connection.timeout.ms")
+var ErrConnectTimeout = errors.New("does not respond within zookeeper.connection.timeout.ms")
 
 // Connect begins a session with the ensemble, within zookeeper.connection.timeout.ms if that is set.
 func Connect(ctx context.Context, c *brokercfg.Config) (*zk.Client, error) {

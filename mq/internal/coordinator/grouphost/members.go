@@ -150,5 +150,5 @@ func (g *Host) warnOfOverdue(m consumergroup.Overdue) {
 	g.cfg.Broker.Logger.Warn("a consumer has stopped its heartbeats, and its partitions wait for the end of its session",
 		"group", fmt.Sprintf("%.300s", m.Group), "client", fmt.Sprintf("%.300s", m.ClientID), "partitions", m.Partitions,
 		"ends in", time.Duration(m.SessionLeft)*time.Millisecond,
-		"cure", "close consumers before their process ends, or lower their SessionTimeout")
+		"cure", "close consumers before their process exits, or lower their SessionTimeout")
 }

@@ -105,7 +105,7 @@ func sendConfirms(c *peer.Conn, requests []*confirmRequest) error {
 	codes := make([]kerr.Code, len(requests))
 	for i := range requests {
 		if i >= len(resp.Transactions) || len(resp.Transactions[i].Topics) != 1 || len(resp.Transactions[i].Topics[0].Partitions) != 1 {
-			return fmt.Errorf("mq: broker's answer about transaction %q has not one partition", requests[i].join.ID)
+			return fmt.Errorf("mq: broker's response about transaction %q does not have exactly one partition", requests[i].join.ID)
 		}
 		codes[i] = kerr.Code(resp.Transactions[i].Topics[0].Partitions[0].ErrorCode)
 	}

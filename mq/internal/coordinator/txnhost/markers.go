@@ -190,11 +190,11 @@ func sendMarkers(c *peer.Conn, requests []*markerRequest) error {
 	resp := got.(*kmsg.WriteTxnMarkersResponse)
 	for i, p := range requests {
 		if i >= len(resp.Markers) || len(resp.Markers[i].Topics) != len(p.partitions) {
-			return fmt.Errorf("mq: broker's answer about markers of producer id %d has not %d partitions", p.markers.Producer, len(p.partitions))
+			return fmt.Errorf("mq: broker's response about markers of producer id %d does not have %d partitions", p.markers.Producer, len(p.partitions))
 		}
 		for _, topic := range resp.Markers[i].Topics {
 			if len(topic.Partitions) != 1 {
-				return fmt.Errorf("mq: broker's answer about markers of producer id %d has not one partition a topic", p.markers.Producer)
+				return fmt.Errorf("mq: broker's response about markers of producer id %d does not have one partition per topic", p.markers.Producer)
 			}
 		}
 	}

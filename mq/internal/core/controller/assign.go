@@ -99,7 +99,7 @@ func checkAssignment(assignment [][]int32, replicas int, known, live func(int32)
 			return kerr.InvalidReplicaAssignment, fmt.Sprintf("partition %d has %d replicas, another %d", p, len(r), replicas)
 		}
 		if !slices.ContainsFunc(r, live) {
-			return kerr.InvalidReplicaAssignment, fmt.Sprintf("partition %d names brokers %v, none of which is there", p, r)
+			return kerr.InvalidReplicaAssignment, fmt.Sprintf("partition %d names brokers %v, none of which is available", p, r)
 		}
 	}
 	return kerr.None, ""
@@ -115,7 +115,7 @@ func checkBrokers(p int, replicas []int32, known func(int32) bool) string {
 			return fmt.Sprintf("partition %d names broker %d twice", p, b)
 		}
 		if !known(b) {
-			return fmt.Sprintf("partition %d names broker %d, which has never been there", p, b)
+			return fmt.Sprintf("partition %d names broker %d, which has never been registered", p, b)
 		}
 	}
 	return ""

@@ -202,7 +202,7 @@ func (c *Controller) clearWriting(p *pendingWrite, outcome zklayout.Outcome) {
 	case zklayout.Refused:
 		t.refusedWrites++
 		if t.refusedWrites == refusalsMax {
-			c.out.Notes = append(c.out.Notes, "topic "+p.topic+": writes refused though nothing changes; given up until it does")
+			c.out.Notes = append(c.out.Notes, "topic "+p.topic+": writes refused though nothing changes; no more attempts until something does")
 		}
 	}
 }

@@ -88,7 +88,7 @@ func (c *Controller) checkTopic(spec TopicSpec) ([][]int32, kerr.Code, string) {
 		return spec.Assignment, code, text
 	}
 
-	badFactorText := fmt.Sprintf("topic %q with replication factor %d; %d brokers are there", spec.Name, spec.Replicas, len(c.availableBrokers()))
+	badFactorText := fmt.Sprintf("topic %q with replication factor %d; %d brokers are available", spec.Name, spec.Replicas, len(c.availableBrokers()))
 	if spec.Replicas < 1 {
 		return nil, kerr.InvalidReplicationFactor, badFactorText
 	}
@@ -191,7 +191,7 @@ func (c *Controller) grownAssignment(t *topic, total int, assignment [][]int32) 
 		return nil, kerr.InvalidPartitions, fmt.Sprintf("topic %q with %d partitions; 1 to %d are possible", t.name, total, PartitionsMax)
 	}
 	if total <= len(have) || len(have) == 0 {
-		return nil, kerr.InvalidPartitions, fmt.Sprintf("topic %q has %d partitions; %d cannot be made of them", t.name, len(have), total)
+		return nil, kerr.InvalidPartitions, fmt.Sprintf("topic %q has %d partitions; that cannot be raised to %d", t.name, len(have), total)
 	}
 	rf := len(t.assignment(0).target())
 	if assignment != nil {
@@ -209,7 +209,7 @@ func (c *Controller) grownAssignment(t *topic, total int, assignment [][]int32) 
 		more = c.placeReplicas(placement.Spec{Partitions: total - len(have), Replicas: rf, Start: start, First: len(have)})
 	}
 	if more == nil {
-		return nil, kerr.InvalidReplicationFactor, fmt.Sprintf("topic %q has replication factor %d; %d brokers are there", t.name, rf, len(c.availableBrokers()))
+		return nil, kerr.InvalidReplicationFactor, fmt.Sprintf("topic %q has replication factor %d; %d brokers are available", t.name, rf, len(c.availableBrokers()))
 	}
 	return slices.Concat(have, more), kerr.None, ""
 }
@@ -244,7 +244,7 @@ func checkName(name string) string {
 	case name == "":
 		return "topic name is empty"
 	case name == "." || name == "..":
-		return fmt.Sprintf("topic name %q is a directory's", name)
+		return fmt.Sprintf("topic name %q is reserved for directories", name)
 	case len(name) > 249:
 		return fmt.Sprintf("topic name %.40q… has %d characters, more than 249", name, len(name))
 	}

@@ -186,7 +186,7 @@ func (c *Controller) ShutDown(token uint64, broker int32, incarnation int64) {
 	case !ok:
 		c.refuse(token, kerr.BrokerNotAvailable, "broker %d is not registered", broker)
 	case current != incarnation:
-		c.refuse(token, kerr.StaleBrokerEpoch, "broker %d lives its life %d, not %d", broker, current, incarnation)
+		c.refuse(token, kerr.StaleBrokerEpoch, "broker %d has the broker epoch %d, not %d", broker, current, incarnation)
 	default:
 		c.shuttingDown[broker] = incarnation
 		c.shutdowns = append(c.shutdowns, shutdown{token, broker})

@@ -166,9 +166,9 @@ func (c *Controller) electionResult(t *topic, tp TopicPartition, e *election) (k
 	case e.how == Preferred && len(replicas) > 0 && !c.healthyToLead(replicas[0], t, tp.Partition):
 		return kerr.PreferredLeaderNotAvailable, fmt.Sprintf("the preferred leader of %s-%d has a fault of its disk or its links", tp.Topic, tp.Partition)
 	case e.how == Preferred:
-		return kerr.PreferredLeaderNotAvailable, fmt.Sprintf("the preferred leader of %s-%d is not there or not in the ISR", tp.Topic, tp.Partition)
+		return kerr.PreferredLeaderNotAvailable, fmt.Sprintf("the preferred leader of %s-%d is offline or not in the ISR", tp.Topic, tp.Partition)
 	}
-	return kerr.EligibleLeadersNotAvailable, fmt.Sprintf("no replica of %s-%d is there", tp.Topic, tp.Partition)
+	return kerr.EligibleLeadersNotAvailable, fmt.Sprintf("no replica of %s-%d is online", tp.Topic, tp.Partition)
 }
 
 func compareTP(a, b TopicPartition) int {

@@ -49,7 +49,7 @@ func (p *Partition) cancelRefusal(now int64, t Target) error {
 	status, _ := p.StatusOf(now, t)
 	switch {
 	case status == StatusDying:
-		return fmt.Errorf("the message at offset %d is given up, and becomes a dead letter", t.Offset)
+		return fmt.Errorf("the message at offset %d is already being dead-lettered", t.Offset)
 	case status == StatusFinished || p.findEntry(t.Offset) != nil: // Cancel has found that entry done or cancelled
 		return nil
 	case p.inBacklog(t):

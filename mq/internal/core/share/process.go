@@ -10,7 +10,7 @@ import "strings"
 const ProcessSuffix = ".process"
 
 // OnlyLettersText explains why an operation on a queue is refused for such a group.
-const OnlyLettersText = "the name is that of the consumer group of Table.Process, which is no queue; " +
+const OnlyLettersText = "the name is that of the consumer group of Table.Process, which is not a queue; " +
 	"only its dead letters can be redriven or dropped, and its timers cancelled with CancelDelayed"
 
 // ProcessInput returns the input topic if a group is that of Table.Process and has dead letters, and otherwise nothing.

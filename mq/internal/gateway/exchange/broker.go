@@ -167,7 +167,7 @@ func (br *Broker) Metrics() []gateway.Metric {
 		gateway.Counter("dead_lettered_total", br.deadLettered.Load(), "Dead letters routed to a queue."),
 		gateway.Counter("delayed_total", br.delayed.Load(), "Messages that a delayed exchange has stored."),
 		gateway.Counter("letters_postponed_total", br.postponed.Load(), "Times that a dead letter or a delayed message was stored for another attempt."),
-		gateway.Counter("dropped_total", br.dropped.Load(), "Messages that this gateway gave up, and that no queue took as dead letters."),
+		gateway.Counter("dropped_total", br.dropped.Load(), "Messages that this gateway dead-lettered, and that no queue took."),
 	})
 }
 

@@ -44,7 +44,7 @@ func (p *peers) startEviction(id string) {
 	p.suspects[id] = true
 	p.goLocked(func() {
 		if p.evict(id) {
-			p.log.Warn("the "+p.protocol+" gateway takes another for dead, which does not respond", "gateway", id)
+			p.log.Warn("the "+p.protocol+" gateway considers another gateway dead, because it does not respond", "gateway", id)
 		}
 		p.mu.Lock()
 		defer p.mu.Unlock()

@@ -88,7 +88,7 @@ func (r *letterRouter) mayWrite(ctx context.Context, l *letter, topic string, is
 	}
 	r.warn("does not route a dead letter or a delayed message, because its user may not write the destination",
 		mq.ErrTopicAuthorizationFailed, "exchange", l.Exchange, "from", l.DiedIn, "topic", topic, "principal", l.Principal,
-		"cure", "give that user the right to write the topic by an ACL")
+		"cure", "grant that user Write on the topic with an ACL")
 	return false, nil
 }
 

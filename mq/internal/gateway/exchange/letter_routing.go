@@ -209,7 +209,7 @@ func (r *letterRouter) endAttemptLocked(a *attempt) {
 // postpone stores a letter until its next attempt, so that it holds up no other.
 func (r *letterRouter) postpone(l *letter) {
 	r.delays.store(r.ctx, l.envelope, l.message, l.pause(), func(err error) {
-		r.warnOfCluster("cannot store a letter for a later attempt", err, "topic", r.delays.topic, "from", l.DiedIn) // silent if err is nil
+		r.warnOfCluster("cannot store a dead letter or a delayed message for a later attempt", err, "topic", r.delays.topic, "from", l.DiedIn) // silent if err is nil
 		switch {
 		case err == nil:
 			r.counters.postponed.Add(1)

@@ -85,7 +85,7 @@ func (p *peers) subscribeUnlessAlone(ctx context.Context) error {
 func (p *peers) gatewayChangedLocked(id string, e *entry) {
 	switch {
 	case id == p.id && e == nil:
-		p.cancel(errors.New("another gateway has taken this one for dead"))
+		p.cancel(errors.New("another gateway has declared this gateway dead"))
 	case id == p.id && e.isSuspected(): // raising the znode's version clears the mark
 		p.goLocked(func() { _ = p.bumpVersion(id, e) }) // if this fails, the gateway is evicted
 	case e == nil:

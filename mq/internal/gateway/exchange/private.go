@@ -36,7 +36,7 @@ func (g *topicGuard) start(letterTopics ...string) error {
 		defer cancel()
 		err := private.Protect(ctx)
 		if !failing { // warn once for a run of failures; warnOfCluster ignores a nil error
-			g.warnOfCluster("cannot check that its private topics are closed to wildcards, and keeps trying", err)
+			g.warnOfCluster("cannot check that its private topics are excluded from wildcard ACLs, and keeps trying", err)
 		}
 		failing = err != nil
 		return err

@@ -109,6 +109,6 @@ func TestLoneGatewayWithANewWildcardLoginServes(t *testing.T) {
 		c.declare("pay")
 		c.send("pay", "a")
 		require.Equal(s, []string{"a"}, c.drain("pay"))
-		require.Contains(s, log.String(), "closed to this login")
+		require.Contains(s, log.String(), "excluded from this login")
 	})
 }

@@ -165,7 +165,7 @@ func (w *hopAuthorizer) check(ctx context.Context) (open bool, _ error) {
 			w.closed[k] = true
 			b.warn("does not route a message through the default exchange to a queue that its publisher may not write",
 				mq.ErrTopicAuthorizationFailed, "exchange", w.m.Exchange, "topic", k.topic, "publisher", c.principal,
-				"cure", "give that user the right to write the topic by an ACL")
+				"cure", "grant that user Write on the topic with an ACL")
 		case k.creator != c.principal: // case 2
 			w.delegated[k.topic] = true
 		default: // case 3; need asks the brokers again, since the refusal may be from the cache

@@ -84,7 +84,7 @@ func load(ctx context.Context, u *url.URL, secure *tls.Config, form url.Values) 
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		text := fmt.Sprintf("%s has answered with status %d", u.Redacted(), resp.StatusCode)
+		text := fmt.Sprintf("%s has responded with status %d", u.Redacted(), resp.StatusCode)
 		if form != nil && (resp.StatusCode == http.StatusBadRequest || resp.StatusCode == http.StatusUnauthorized) {
 			return nil, failed(text) // the token endpoint refuses the credentials: SASL_AUTHENTICATION_FAILED
 		}
@@ -93,7 +93,7 @@ func load(ctx context.Context, u *url.URL, secure *tls.Config, form url.Values) 
 
 	data, err := io.ReadAll(io.LimitReader(resp.Body, loadBytesMax+1))
 	if len(data) > loadBytesMax {
-		return nil, fmt.Errorf("%s has answered with more than %d bytes", u.Redacted(), loadBytesMax)
+		return nil, fmt.Errorf("%s has responded with more than %d bytes", u.Redacted(), loadBytesMax)
 	}
 	return data, err
 }

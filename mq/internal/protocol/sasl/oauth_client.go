@@ -26,7 +26,7 @@ func (l *Login) validateBearer() error {
 	for _, name := range slices.Sorted(maps.Keys(l.Extensions)) {
 		badName := name == "" || strings.ContainsFunc(name, notLetter) || name == "auth"
 		if badName || strings.Contains(l.Extensions[name], separator) {
-			return fmt.Errorf("extension %.60q: a name is of letters and not auth, and a value is text", name)
+			return fmt.Errorf("extension %.60q: a name must consist of letters and must not be auth, and a value must be text", name)
 		}
 	}
 
@@ -49,7 +49,7 @@ func (c *Client) bearer(ctx context.Context, exchange func([]byte) ([]byte, erro
 		return fmt.Errorf("getting a token: %w", err)
 	}
 	if token == "" || strings.Contains(token, separator) {
-		return errors.New("the token is empty, or no text")
+		return errors.New("the token is empty, or not text")
 	}
 
 	// RFC 7628: "n,," is the GS2 header for no channel binding and no authorization id.
@@ -112,7 +112,7 @@ func (c *Client) requestToken(ctx context.Context, now time.Time) (string, error
 		Seconds json.Number `json:"expires_in"`
 	}
 	if json.Unmarshal(data, &grant) != nil || grant.Token == "" {
-		return "", fmt.Errorf("%s has answered without an access_token", u.Redacted())
+		return "", fmt.Errorf("%s has responded without an access_token", u.Redacted())
 	}
 	// Without a valid expires_in, life is 0 and the token is not reused.
 	life, _ := time.ParseDuration(string(grant.Seconds) + "s")

@@ -68,7 +68,7 @@ func parseChallenge(message, clientNonce string) (scramChallenge, error) {
 	v, ok := attributes(message, "r", "s", "i") // nonce, salt, iterations
 	extendsNonce := ok && strings.HasPrefix(v[0], clientNonce) && v[0] != clientNonce
 	if !extendsNonce {
-		return scramChallenge{}, failed("the broker's first answer is malformed, or of another login")
+		return scramChallenge{}, failed("the broker's first response is malformed, or belongs to another login")
 	}
 	salt, err := b64.DecodeString(v[1])
 	iterations, _ := strconv.Atoi(v[2])

@@ -8,7 +8,7 @@ import (
 
 // cureUnavailable is the advice for a topic that cannot be read or written.
 func cureUnavailable(topic string) string {
-	return "see that the brokers with the replicas of " + topic + " are running, and that their disks have space"
+	return "check that the brokers with the replicas of " + topic + " are running, and that their disks have space"
 }
 
 // transactionWait is how long an open transaction holds up a queue before that is logged.

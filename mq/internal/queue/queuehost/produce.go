@@ -51,7 +51,7 @@ func (s *Service) produce(topic string, index int32, records []byte) error {
 	if r := resp.(*kmsg.ProduceResponse); len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 {
 		return errorOf(kerr.Code(r.Topics[0].Partitions[0].ErrorCode))
 	}
-	return errors.New("the leader's answer does not name the partition")
+	return errors.New("the leader's response does not name the partition")
 }
 
 type codeError struct{ kerr.Code }

@@ -65,12 +65,12 @@ func (r *Repairer) noteDamage(d *damage) bool {
 	log := r.log.With("topic", d.topic, "partition", d.key.Index, "err", d.cause)
 	switch _, mp := r.assigned(r.cfg.Image(), d.key); {
 	case errors.Is(d.cause, partition.ErrSalvaged):
-		log.Warn("a replica was salvaged: it is copied anew as soon as another one is in sync")
+		log.Warn("a replica was salvaged: it is copied again as soon as another replica is in sync")
 	case mp != nil && r.isLastCopy(mp):
-		log.Error("a replica is damaged, and no other one is in sync: its files stay as they are",
-			"cure", "to keep what is whole, stop the broker and run "+d.dir.RepairAdvice())
+		log.Error("a replica is damaged, and no other replica is in sync: its files stay as they are",
+			"cure", "to keep the intact records, stop the broker and run "+d.dir.RepairAdvice())
 	default:
-		log.Error("a replica is damaged: it leaves the ISR, and is copied anew from the others")
+		log.Error("a replica is damaged: it leaves the ISR, and is copied again from the others")
 	}
 	return true
 }
@@ -183,9 +183,9 @@ func (r *Repairer) Fault(mp *metadata.Partition, key logdir.Key) string {
 	case d == nil:
 		return ""
 	case errors.Is(d.cause, partition.ErrSalvaged):
-		return "was salvaged, and waits to be copied anew from another one"
+		return "was salvaged, and waits to be copied from another replica"
 	case r.isLastCopy(mp):
-		return "is damaged, and no other one is in sync: stop the broker and run " + d.dir.RepairAdvice()
+		return "is damaged, and no other replica is in sync: stop the broker and run " + d.dir.RepairAdvice()
 	case d.noSpace.Load():
 		return "is damaged, and its repair waits for the disk space of a second copy"
 	}

@@ -125,9 +125,9 @@ func (c *newCopy) preparePatch(erased int64, log *slog.Logger) (more bool) {
 	ps.hasTried = true
 	ps.records = records
 	if len(records) == 0 {
-		log.Error("a repair is stuck: neither the leader nor the damaged files have a whole batch at this offset",
+		log.Error("a repair is stuck: neither the leader nor the damaged files have an intact batch at this offset",
 			"topic", c.topic, "partition", c.key.Index, "offset", at.End,
-			"cure", "to go on without it, stop the leader and run vivarium repair DIR")
+			"cure", "to continue without it, stop the leader and run vivarium repair DIR")
 	}
 	return false
 }

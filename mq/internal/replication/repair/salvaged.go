@@ -43,7 +43,7 @@ func (r *Repairer) acceptSalvagedLog(ctx context.Context, s Session, t *metadata
 		return err
 	}
 	p.salvaged.Store(false)
-	r.log.Warn("a salvaged partition goes on without the records that it has lost", "topic", p.Topic, "partition", p.Key.Index)
+	r.log.Warn("a salvaged partition continues without the records that it has lost", "topic", p.Topic, "partition", p.Key.Index)
 	return nil
 }
 

@@ -126,7 +126,7 @@ func (s *scrubber) pass(verify func(p *Replica, from int64)) error {
 		journalDamage, err := s.dir.Journal().Scrub(s)
 		s.warn(err)
 		if journalDamage != nil {
-			s.log.Error("the journal of small partitions is damaged, and is written anew from memory", "err", journalDamage)
+			s.log.Error("the journal of small partitions is damaged, and is rewritten from memory", "err", journalDamage)
 		}
 	}
 
@@ -159,7 +159,7 @@ func (s *scrubber) savePosition(key logdir.Key, offset int64) {
 func (s *scrubber) warn(err error) {
 	ending := errors.Is(err, partition.ErrClosed) || s.ctx.Err() != nil || s.dir.Failure() != nil
 	if err != nil && !ending {
-		s.log.Warn("the scrub has to pass over a file", "dir", s.dir.Path(), "err", err)
+		s.log.Warn("the scrub has to skip a file", "dir", s.dir.Path(), "err", err)
 	}
 }
 

@@ -157,7 +157,7 @@ func (p *Replica) truncateOrReset(action replicastate.Action, epoch int32, rp *k
 		p.shared.log.Debug("dropping records that the new leader never got", "topic", p.topic, "partition", p.key.Index, "from", action.Offset, "end", p.log.LEO())
 		end, err = p.log.TruncateTo(epoch, action.Offset)
 	} else {
-		p.shared.log.Info("copying the log anew from where the leader's begins", "topic", p.topic, "partition", p.key.Index, "at", action.Offset, "end", p.log.LEO())
+		p.shared.log.Info("copying the log again from the leader's log start offset", "topic", p.topic, "partition", p.key.Index, "at", action.Offset, "end", p.log.LEO())
 		err = p.log.TruncateFullyAndStartAt(epoch, action.Offset, action.Erased, backend.FetchedProducers(rp))
 	}
 

@@ -45,12 +45,12 @@ func (p *Replica) logComparison(w *replicastate.StateWrite) {
 	case replicastate.Yield:
 		log.Info("another replica has a better log, and takes over", "topic", p.topic, "partition", index, "best", w.State.ISR, "end here", p.log.LEO())
 	case replicastate.Overrule:
-		log.Warn("a partition goes on without having compared all replicas: these set aside what the leader lacks",
+		log.Warn("a partition continues without having compared all replicas: the overruled replicas set aside the records that the leader lacks",
 			"topic", p.topic, "partition", index, "overruled", w.State.Overruled)
 	case replicastate.Await:
 		log.Error("a partition is offline: this replica lacks records, and waits for a replica that may have them",
 			"topic", p.topic, "partition", index, "end", p.log.LEO(), "damaged", w.State.Damaged,
-			"cure", "start the brokers that are down; to go on without the records, run "+electAdvice(p.topic, index))
+			"cure", "start the brokers that are down; to continue without the records, run "+electAdvice(p.topic, index))
 	case replicastate.Abandon:
 		log.Error("a partition is offline: all its replicas have lost records", "topic", p.topic, "partition", index,
 			"best", w.State.ISR, "cure", "to accept it as it is, run "+electAdvice(p.topic, index))
@@ -63,8 +63,8 @@ func (h *Host) logLost(p *Replica, acknowledged int64, only bool) {
 	d := p.dir.Load()
 	log := h.log.With("topic", p.topic, "partition", p.key.Index, "end", p.log.LEO(), "acknowledged below", acknowledged, "dir", d.PartitionDir(p.key))
 	if only {
-		log.Error("a replica has lost acknowledged records, and there is no other one",
-			"cure", "to keep what is whole, stop the broker and run "+d.RepairAdvice())
+		log.Error("a replica has lost acknowledged records, and there is no other replica",
+			"cure", "to keep the intact records, stop the broker and run "+d.RepairAdvice())
 	} else {
 		log.Error("a replica has lost acknowledged records: it does not lead, and copies them from a replica that has them")
 	}

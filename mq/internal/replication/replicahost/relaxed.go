@@ -108,6 +108,6 @@ func (rt *relaxedTopics) unlistHardened() {
 	stillRelaxed := rt.replicas.possiblyRelaxed()
 	hardened = slices.DeleteFunc(hardened, func(id zklayout.ID) bool { return stillRelaxed[id] })
 	if err := rt.dirs.ForgetRelaxed(hardened); err != nil {
-		rt.log.Warn("topics stay noted as relaxed", "topics", len(hardened), "err", err) // until the next checkpoint
+		rt.log.Warn("the data directory cannot record that topics no longer relax flushing", "topics", len(hardened), "err", err) // until the next checkpoint
 	}
 }

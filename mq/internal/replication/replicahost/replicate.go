@@ -408,7 +408,7 @@ func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
 	f.requestedAt.Store(0)
 	f.respondedAt.Store(f.ticks.Load())
 	if resp.ErrorCode != 0 {
-		return fmt.Errorf("the leader answers with error %d", resp.ErrorCode)
+		return fmt.Errorf("the leader responds with error %d", resp.ErrorCode)
 	}
 
 	switch {

@@ -123,13 +123,13 @@ func (h *Host) faultOf(img *metadata.Image, t *metadata.Topic, index int32, lagI
 	case p == nil && h.replicas.cannotOpen(key), p != nil && p.failed():
 		return "is offline"
 	case onlyReplica && p.lacksRecords() && !p.dir.Load().InMemory():
-		return "has lost records, and there is no other one: stop the broker and run " + p.dir.Load().RepairAdvice()
+		return "has lost records, and there is no other replica: stop the broker and run " + p.dir.Load().RepairAdvice()
 	case untrusted && h.repairSeesCluster():
-		return "may have lost records, and no other one is in sync: stop the process and run vivarium repair " + h.cfg.Owner.Root
+		return "may have lost records, and no other replica is in sync: stop the process and run vivarium repair " + h.cfg.Owner.Root
 	case untrusted:
-		return "may have lost records, and no other one is in sync: to accept it as it is, " + h.howToElectOne(img, t.Name, index)
+		return "may have lost records, and no other replica is in sync: to accept it as it is, " + h.howToElectOne(img, t.Name, index)
 	case meta.State.Pending == zklayout.PendingRecords && meta.State.Leader == h.self:
-		return "lacks records that an absent replica may have: to go on without them, " + h.howToElectOne(img, t.Name, index)
+		return "lacks records that an absent replica may have: to continue without them, " + h.howToElectOne(img, t.Name, index)
 	case p != nil && p.dir.Load().Refuses(p.topic):
 		return "is on a full disk"
 	}

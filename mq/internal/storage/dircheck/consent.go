@@ -53,7 +53,7 @@ func (r *repair) planConsent(stored map[logdir.Key]partition.SalvageConfig) erro
 	}
 	if identityErr != nil {
 		r.consent.Trust = true
-		r.addDamageUnless(r.earlierConsent.Trust, fmt.Sprintf("%v; the next start writes it anew", identityErr))
+		r.addDamageUnless(r.earlierConsent.Trust, fmt.Sprintf("%v; the next start rewrites it", identityErr))
 	}
 	if z == nil { // the ensemble's files cannot be read here, so there is nothing to compare with
 		if r.mode == RecoverTopics {

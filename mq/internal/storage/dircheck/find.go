@@ -53,7 +53,7 @@ func (r *repair) findPartitions() (map[logdir.Key]partition.SalvageConfig, error
 		}
 	}
 	if journalHasGaps && !r.endedCleanly {
-		r.Lost = append(r.Lost, "partitions that got their first records within seconds of the broker's end may be lost without a trace")
+		r.Lost = append(r.Lost, "partitions that got their first records within seconds of the broker's exit may be lost without a trace")
 	}
 	return found, nil
 }
@@ -73,7 +73,7 @@ func (r *repair) findOnDisk(topic string, found map[logdir.Key]partition.Salvage
 		case ok && isQuarantine:
 			quarantined[key] = true
 			r.Left = append(r.Left, fmt.Sprintf("%s: %s has the damaged files of an unfinished repair, and may have records that the replica lacks; "+
-				"the broker goes on with it: start it, and delete nothing", r.label(key), dir))
+				"the broker resumes the repair: start it, and delete nothing", r.label(key), dir))
 		case logdir.IsKept(name):
 			r.Left = append(r.Left, dir+" was kept by a repair, and may be the last copy of some records; move it away once you have read it")
 		case ok && isPartition(r.disk, dir):

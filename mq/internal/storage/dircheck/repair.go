@@ -136,7 +136,7 @@ func (r *repair) listRoot(dir string) ([]string, error) {
 
 	hasBrokerFiles := slices.Contains(names, identityFile) || (slices.Contains(names, topicsDir) && slices.Contains(names, lockFile))
 	if !hasBrokerFiles && !isMember {
-		return nil, fmt.Errorf("%s is no data directory of a broker", dir)
+		return nil, fmt.Errorf("%s is not a broker's data directory", dir)
 	}
 	return names, nil
 }
@@ -210,7 +210,7 @@ func (r *repair) planOwnFiles() error {
 	}
 
 	for _, err := range logdir.CheckOwnFiles(r.disk, r.root) {
-		r.Left = append(r.Left, fmt.Sprintf("%v; only the broker can mend this file, with the cluster's help: start it", err))
+		r.Left = append(r.Left, fmt.Sprintf("%v; only the broker can repair this file, with the cluster's help: start it", err))
 	}
 
 	// The set-aside files hold records that are no longer in any log, so a damaged one can be discarded.

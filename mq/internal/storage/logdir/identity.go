@@ -174,7 +174,7 @@ func (set *Set) MendIdentities(former []zklayout.Directory, lastCopy func() stri
 			return err
 		}
 		d.damagedIdentity.Store(nil)
-		d.log.Warn("a damaged identity is written anew: "+outcome, "dir", d.dir, "err", damage.cause)
+		d.log.Warn("a damaged identity is rewritten: "+outcome, "dir", d.dir, "err", damage.cause)
 	}
 	return nil
 }

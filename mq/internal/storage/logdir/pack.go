@@ -37,11 +37,11 @@ func (d *Dir) openPack(cfg *Config) {
 	d.fs = d.pack
 	err := d.pack.Err()
 	if d.JournalDamaged() {
-		cfg.Logger.Error("the journal of small partitions is damaged: they are copied anew from the other replicas", "err", err,
+		cfg.Logger.Error("the journal of small partitions is damaged: they are copied again from the other replicas", "err", err,
 			"cure", "for those without another replica in sync, stop the broker and run "+d.RepairAdvice())
 	} else if err != nil {
 		cfg.Logger.Error("small partitions are offline here", "err", err,
-			"cure", "mend the cause, and restart the broker")
+			"cure", "fix the cause, and restart the broker")
 	}
 }
 

@@ -25,7 +25,7 @@ const restoringFile = "restoring"
 // refuseUnfinished returns an error if a directory has the restoringFile.
 func refuseUnfinished(disk vfs.FS, dir string) error {
 	if names, _ := disk.ReadDir(dir); slices.Contains(names, restoringFile) {
-		return fmt.Errorf("%s is of a restore that has not finished: empty the directory above it, and restore again", dir)
+		return fmt.Errorf("%s belongs to a restore that has not finished: empty the directory above it, and restore again", dir)
 	}
 	return nil
 }

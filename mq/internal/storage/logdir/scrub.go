@@ -13,7 +13,7 @@ import (
 // while a pass is under way, and has the format of the high watermarks.
 const scrubFile = "scrub"
 
-const mendedMessage = "a damaged file of a data directory is written anew"
+const mendedMessage = "a damaged file of a data directory is rewritten"
 
 // ScrubPosition returns the replica and the offset that an unfinished scrub pass had reached. It returns false if none
 // is known.

@@ -102,7 +102,7 @@ const (
 	// OfflineMessage is logged when a directory goes offline.
 	OfflineMessage = "a data directory is offline with its replicas, until it works again"
 	// OfflineCure is the cure that goes with OfflineMessage.
-	OfflineCure = "mend or mount the disk; to replace or remove the directory, restart the broker"
+	OfflineCure = "repair or mount the disk; to replace or remove the directory, restart the broker"
 	// DiskCure is the cure that is logged with a failed operation on a directory's files.
 	DiskCure = "check the free space and the health of the disk, the rights to its files, and ulimit -n"
 )

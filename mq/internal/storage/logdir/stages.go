@@ -63,7 +63,7 @@ func (d *Dir) loadStages() error {
 	entries, err := readStages(d.fs, d.name(stagesFile))
 	d.stages.fileDamaged = partition.IsDamage(err)
 	if d.stages.fileDamaged {
-		d.log.Warn("the list of moves is damaged: the other data directories tell which copies count", "file", d.name(stagesFile), "err", err)
+		d.log.Warn("the list of moves is damaged: the other data directories decide which copies are valid", "file", d.name(stagesFile), "err", err)
 	} else if err != nil {
 		return fmt.Errorf("%s: %w", stagesFile, err)
 	}

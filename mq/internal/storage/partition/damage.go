@@ -188,7 +188,7 @@ func (ig *Integrity) rewriteIfDamaged(f sideFile) error {
 		return err
 	}
 
-	ig.store.cfg.Logger.Warn("a damaged file of a partition is written anew", "file", path, "err", err)
+	ig.store.cfg.Logger.Warn("a damaged file of a partition is rewritten", "file", path, "err", err)
 	ig.store.changeMu.lock()
 	defer ig.store.changeMu.unlock()
 	return f.mend()

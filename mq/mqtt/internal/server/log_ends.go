@@ -69,7 +69,7 @@ func (e *offsetFinder) find() session.Offsets {
 		requests.Go(func() {
 			listed, err := e.b.kafka.ListOffsets(ctx, topic, e.at)
 			if err != nil && e.b.ctx.Err() == nil && e.at == mq.OffsetLatest {
-				e.b.log.Warn("the MQTT gateway cannot find the end of a topic, and goes on from what it has read", "err", err,
+				e.b.log.Warn("the MQTT gateway cannot find the end of a topic, and continues from what it has read", "err", err,
 					"cure", gateway.Cure(err))
 			}
 			resultMu.Lock()

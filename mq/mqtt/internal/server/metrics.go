@@ -51,7 +51,7 @@ func (g *Gateway) ServeMetrics(w http.ResponseWriter, _ *http.Request) {
 		gateway.Counter("wills_total", g.counts.wills.Load(), "Wills written to their topics."),
 		gateway.Counter("delivered_total", g.counts.delivered.Load(), "PUBLISH packets sent to clients."),
 		gateway.Counter("skipped_total", g.counts.skipped.Load(), "Deliveries left out as expired, too large or not authorized."),
-		gateway.Counter("fell_behind_total", g.counts.fellBehind.Load(), "Times that a client's queue was full, so that it went on from the log."),
+		gateway.Counter("fell_behind_total", g.counts.fellBehind.Load(), "Times that a client's queue was full, so that it continued from the log."),
 	}
 	gateway.WriteMetrics(w, "vivarium_mqtt_", append(metrics, g.limits.Metrics()...))
 }

@@ -145,7 +145,7 @@ func (t *retained) take(r *mq.Record) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if r.Offset < t.mu.next {
-		t.b.cancel(fmt.Errorf("topic %s has lost records, or was created anew", r.Topic))
+		t.b.cancel(fmt.Errorf("topic %s has lost records, or was recreated", r.Topic))
 		return false
 	}
 

@@ -103,7 +103,7 @@ func (f *feed) takeTail(r *mq.Record) bool {
 	defer f.mu.Unlock()
 	next := &f.mu.tail.next[log][r.Partition]
 	if r.Offset < *next {
-		f.b.cancel(fmt.Errorf("partition %d of topic %s has lost records, or was created anew", r.Partition, r.Topic))
+		f.b.cancel(fmt.Errorf("partition %d of topic %s has lost records, or was recreated", r.Partition, r.Topic))
 		return false
 	}
 	f.offerLocked(&f.mu.tail, log, r)

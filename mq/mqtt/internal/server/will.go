@@ -61,7 +61,7 @@ func (b *backend) willRecord(will *session.Will, clientID string) (_ *mq.Record,
 	read, err := (&packet.Reader{Source: bytes.NewReader(will.Packet), Version: packet.V5}).Read()
 	p, ok := read.(*packet.Publish)
 	if err != nil || !ok {
-		return nil, false, errors.Join(errors.New("the stored will is no PUBLISH packet"), err)
+		return nil, false, errors.Join(errors.New("the stored will is not a PUBLISH packet"), err)
 	}
 	return new(recordOf(b.g.route(p.Topic), p, []byte(clientID), &b.dates)), p.Retain, nil
 }
@@ -82,7 +82,7 @@ func (b *backend) maySend(will *session.Will, topic string) bool {
 // would otherwise keep its client from connecting.
 func (b *backend) sendWill(ctx context.Context, l *lock, state *session.State) error {
 	giveUp := func(err error) error {
-		b.log.Error("the MQTT gateway gives up a will", "client", state.ClientID, "err", err)
+		b.log.Error("the MQTT gateway drops a will that it cannot send", "client", state.ClientID, "err", err)
 		return nil
 	}
 
