@@ -29,8 +29,15 @@ func (c *Client) ListStableOffsets(ctx context.Context, topic string, at int64) 
 }
 
 func (c *Client) listTopicOffsets(ctx context.Context, topic string, at int64, isolation Isolation) (map[int32]ListedOffset, error) {
+	early := c.listOffsetsEarly(ctx, topic, at, isolation)
+	defer early.stop()
+
 	found := make(map[int32]ListedOffset)
 	err := c.eachLeader(ctx, topic, nil, func(leader int32, partitions []int32) error {
+		asked, err := early.take(leader, partitions, found)
+		if asked {
+			return err
+		}
 		return c.listOffsets(ctx, leader, topic, partitions, at, isolation, found)
 	})
 	if err != nil {
