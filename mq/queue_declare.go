@@ -106,6 +106,10 @@ func (q *Queue) enroll(ctx context.Context) (configsByName, share.Limits, error)
 	if err != nil {
 		return nil, share.Limits{}, err
 	}
+	if err := q.refuseTableGroup(ctx, configs); err != nil {
+		return nil, share.Limits{}, err
+	}
+
 	cfg := q.cfg
 	if registry, err := share.ParseRegistry(configs[share.KeyReceivers].Value); registry != nil && err == nil {
 		// The empty arguments affect neither DeliveriesMax nor LockDuration.
@@ -114,6 +118,19 @@ func (q *Queue) enroll(ctx context.Context) (configsByName, share.Limits, error)
 	}
 	configs, err = q.declareAs(ctx, cfg, configs)
 	return configs, cfg.receiverConfig().Limits, err
+}
+
+// refuseTableGroup returns an error if the queue's name is that of the consumer group of Table.Process. Step 2 would
+// fail too, but the settings of step 1 would stay, and hide the table's dead letters (share.ProcessInput).
+func (q *Queue) refuseTableGroup(ctx context.Context, configs configsByName) error {
+	if !strings.HasSuffix(q.cfg.Name, share.ProcessSuffix) || configs.ownValue(share.KeyReset) != "" {
+		return nil
+	}
+	info, _ := q.c.DescribeGroup(ctx, q.cfg.Name) // after a failure, step 2 still refuses the name
+	if info.ProtocolType != "consumer" {
+		return nil
+	}
+	return fmt.Errorf("%s: %w", share.OnlyLettersText, ErrGroupIDNotFound)
 }
 
 // hasRegistry reports whether a group's settings come from brokers that know the registry's key.

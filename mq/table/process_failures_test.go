@@ -315,6 +315,33 @@ func TestDeadInputsAreCountedAndRedriven(t *testing.T) {
 	}
 }
 
+// The calls would store a queue's settings in the table's group, first before its dead letter and then after it.
+func TestDeadInputsStayCountedAfterCallsMeantForQueues(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		s.cluster.CreateTopic("in", 1)
+		tb := s.open()
+		process(s, tb, withLetters, increment)
+		s.cluster.WaitMembers("t.process", 1)
+		dead := s.deadInputs()
+
+		for letters := range int64(2) {
+			_, purgeErr := dead.Purge(s.ctx)
+			receiveErr := dead.Receive(s.ctx, func(context.Context, *mq.Message) error { return nil })
+			declareErr := dead.Declare(s.ctx)
+			s.cluster.ProduceRecords(&mq.Record{Topic: "in"})
+			s.processed(tb)
+			testwait.Sleep(time.Second)
+
+			queues := must(s.client.Queues(s.ctx))
+			require.Len(s, queues, 1)
+			require.Equal(s, letters+1, queues[0].Dead)
+			for _, err := range []error{purgeErr, receiveErr, declareErr} {
+				require.ErrorContains(s, err, "which is no queue")
+			}
+		}
+	})
+}
+
 func TestSyncAfterACommitWaitsForNoTimer(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		s.cluster.CreateTopic("in", 1)
