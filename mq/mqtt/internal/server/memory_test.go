@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"fmt"
 	"log/slog"
+	"net"
+	"net/http"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -54,6 +56,23 @@ func TestConnectionsAndRetainedMessagesKeepToTheBudget(t *testing.T) {
 		require.Len(s, g.Clients(), 49)
 		require.Equal(s, 8, g.metric("retained_messages"))
 		require.True(s, g.connect(durable("device")).ack.SessionPresent)
+	})
+}
+
+func TestDefaultBudgetAdmitsConnectionsMaxWebSockets(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		const connections = 2500 // a budget that does not grow with ConnectionsMax admits fewer than 2,000
+		g := s.start(1, mqtt.Config{ConnectionsMax: connections})
+		// With this request, a connection is charged about as much as a browser's with TLS.
+		request := &http.Request{RemoteAddr: "127.0.0.1:1", Header: http.Header{"Cookie": {strings.Repeat("x", 36<<10)}}}
+
+		for i := range connections {
+			near, far := net.Pipe()
+			go g.ServeUpgraded(far, request)
+			c := s.over(near, packet.V5)
+			c.send(clean(fmt.Sprint(i)))
+			require.Zero(s, expect[*packet.Connack](c).Code, "connection %d", i)
+		}
 	})
 }
 
