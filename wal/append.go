@@ -75,7 +75,7 @@ func (l *Log) appendLocked(recs []Record, keys keySource) error {
 		w.seg.file.endWrite()
 	}
 	if w.zerosErr != nil {
-		l.warnOnce("wal: no space for zeros ahead of the records; syncs take longer", "dir", l.dir, "err", w.zerosErr)
+		l.warnOnce("wal: no free space to preallocate the segment; syncs take longer", "dir", l.dir, "err", w.zerosErr)
 	}
 	rolledBack := false
 	if err != nil {
@@ -116,7 +116,7 @@ func checkRecords(recs []Record, next uint64) (int, error) {
 	for i := range recs {
 		r := &recs[i]
 		if r.Key < next || r.Key > KeyMax {
-			return 0, fmt.Errorf("%w: key %d where at least %d is due", ErrKeyOrder, r.Key, next)
+			return 0, fmt.Errorf("%w: key %d, want at least %d", ErrKeyOrder, r.Key, next)
 		}
 		if len(r.Payload) > RecordBytesMax {
 			return 0, fmt.Errorf("%w: %d bytes under key %d", ErrTooLarge, len(r.Payload), r.Key)

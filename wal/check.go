@@ -171,7 +171,7 @@ func Check(fsys vfs.FS, dir string) (*Report, error) {
 	return c.r, nil
 }
 
-var errNoLog = errors.New("it is no log: it has other files, and neither a manifest nor segments")
+var errNoLog = errors.New("not a log: the directory has other files, and neither a manifest nor segments")
 
 // checker is the state of one call of Check: the log, which is read-only, and the report so far.
 type checker struct {
@@ -246,9 +246,9 @@ func (c *checker) noteUnusedFiles(names []string, live map[uint32]bool) {
 		indexNum, isIndex := parseIndexName(name)
 		switch {
 		case isSegment && !live[segNum]:
-			c.r.add(Note, name, 0, "free: the manifest does not name it")
+			c.r.add(Note, name, 0, "unused: the manifest does not name it")
 		case isIndex && !live[indexNum]:
-			c.r.add(Note, name, 0, "free: the index of no segment")
+			c.r.add(Note, name, 0, "unused: the index has no segment")
 		case name == manifestName+".tmp":
 			c.r.add(Note, name, 0, "left by a crash")
 		case !isLogFile(name):
@@ -274,7 +274,7 @@ func (c *checker) checkSegment(e manifestEntry, exists, clean bool) error {
 		return err
 	}
 	if n := l.stats.TornBytes - torn; n > 0 {
-		r.add(Torn, s.file.name, s.end, "the records end here; %d bytes behind were never known synced", n)
+		r.add(Torn, s.file.name, s.end, "the records end here; the %d bytes that follow were never known to be synced", n)
 	}
 
 	f, err := l.flusher.files.pin(&s.file, openExisting)
@@ -392,7 +392,7 @@ func (k *segmentCheck) checkRecord(off int64) (h recHeader, reason string, err e
 	case off == segHeaderBytes && h.key != k.s.firstKey:
 		return h, fmt.Sprintf("the first record has key %d, not %d", h.key, k.s.firstKey), nil
 	case k.intact > 0 && h.key <= k.last, h.key > KeyMax:
-		return h, fmt.Sprintf("key %d behind key %d", h.key, k.last), nil
+		return h, fmt.Sprintf("key %d follows key %d", h.key, k.last), nil
 	case h.syncedMark > off: // only bytes before a record can have been synced when it was written
 		return h, fmt.Sprintf("it says that %d bytes were synced before it", h.syncedMark), nil
 	}

@@ -108,7 +108,7 @@ func TestCheckNothing(t *testing.T) {
 	require.ErrorIs(t, err, ErrLocked)
 	require.NoError(t, l.Append(recs(0, 1, 1)...))
 	_, err = Check(mem, "d")
-	require.ErrorContains(t, err, "it is no log")
+	require.ErrorContains(t, err, "not a log")
 	dir := t.TempDir()
 	r, err := Check(nil, dir)
 	require.NoError(t, err)

@@ -8,7 +8,7 @@ import (
 
 // Limits and defaults.
 const (
-	// SegmentBytesDefault is Config.SegmentBytes where it is 0.
+	// SegmentBytesDefault is the default of Config.SegmentBytes.
 	SegmentBytesDefault = 64 << 20
 	// RecordBytesMax is the longest payload: 256 MiB less one byte.
 	RecordBytesMax = 1<<28 - 1
@@ -23,15 +23,13 @@ const (
 type Config struct {
 	// FS is the file system; nil: vfs.OS.
 	FS vfs.FS
-	// SegmentBytes is the size at which a segment is followed by a new one; a
-	// record that is longer gets a segment of its own. 0: 64 MiB.
+	// SegmentBytes is the size at which the log rolls to a new segment; a longer record gets a segment of its own. 0:
+	// 64 MiB.
 	SegmentBytes int64
-	// PreallocateBytes is how far ahead of the records zeros are written once
-	// the log is being synced, which makes a sync cheaper. The step begins at
-	// 64 KiB and doubles up to this; logs with large syncs do without, and so
-	// does an append of more than half a step. After Roll has sealed a shorter
-	// segment, the step begins at that segment's size.
-	// 0: 256 KiB on a disk, none on vfs.Mem; negative: none.
+	// PreallocateBytes is how far ahead of the records zeros are written once the log is being synced, which makes a
+	// sync cheaper. The step begins at 64 KiB and doubles up to this; logs with large syncs skip preallocation, and so
+	// does an append of more than half a step. After Roll has sealed a shorter segment, the step begins at that
+	// segment's size. 0: 256 KiB on a disk, none on vfs.Mem; negative: none.
 	PreallocateBytes int64
 	// Flusher serves SyncAsync and bounds open files. Thousands of logs may share one; its creator closes it after the
 	// logs. If it is nil, the log creates its own.
@@ -55,17 +53,17 @@ type Config struct {
 	ReadOnly bool
 	// Progress is called by Open at the start, at least once for every 64 MiB read, and at the end. It may be nil.
 	Progress func(Progress)
-	// Clock dates the appends, for SegmentInfo; nil: the wall clock.
+	// Clock supplies the timestamps of appends, for SegmentInfo; nil: the wall clock.
 	Clock Clock
 }
 
-// Clock tells the time to a log whose owner does not go by the wall clock alone.
+// Clock supplies the time for a log whose owner does not rely on the wall clock alone.
 type Clock interface {
 	// Now returns the time in Unix milliseconds. Each append calls it, so it must be quick.
 	Now() int64
 }
 
-// Progress is how far Open has come.
+// Progress reports how far Open has got.
 type Progress struct {
 	// Segments counts the segments checked so far, out of SegmentsTotal.
 	Segments, SegmentsTotal int
@@ -90,15 +88,15 @@ type SegmentInfo struct {
 	ID uint64
 	// First and Last are the keys of its first and last record.
 	First, Last uint64
-	// Bytes is how much of the file its header and records take.
+	// Bytes is the size of the segment's header and records.
 	Bytes int64
 	// LastAppend is when the last record was appended, in Unix milliseconds; for
 	// records recovered after a crash, when they were recovered.
 	LastAppend int64
 	// Sealed says that nothing will be appended to it.
 	Sealed bool
-	// FirstAppend is when the first record was appended, in Unix milliseconds. It survives a crash and a Replacement.
-	// A segment from a release that did not store it has the last append of that release.
+	// FirstAppend is when the first record was appended, in Unix milliseconds. It survives a crash and a Replacement. A
+	// segment from a release that did not store it reports the time of that release's last append instead.
 	FirstAppend int64
 }
 
@@ -106,14 +104,14 @@ type SegmentInfo struct {
 type Stats struct {
 	Appends       uint64 // calls of Append that wrote something
 	Records       uint64 // records appended
-	BytesAppended uint64 // their payloads' length together
+	BytesAppended uint64 // total length of their payloads
 	Flushes       uint64 // times that files were synced for Sync or SyncAsync
 	Rolls         uint64 // segments begun
-	Recycled      uint64 // of those, in a file that had been used before
-	Replaced      uint64 // segments that a Replacement took the place of
+	Recycled      uint64 // segments begun in a reused file
+	Replaced      uint64 // segments that a Replacement has replaced
 	IndexesSaved  uint64 // index files written
-	IndexesLoaded uint64 // index files read and taken
-	TornBytes     int64  // what recovery cut off the tail
-	Segments      int    // now
-	Bytes         int64  // now, as Size
+	IndexesLoaded uint64 // index files read and accepted
+	TornBytes     int64  // bytes of torn tail that recovery truncated
+	Segments      int    // current number
+	Bytes         int64  // current size, as returned by Size
 }

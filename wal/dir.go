@@ -31,7 +31,7 @@ func (l *Log) makeDir() error {
 	}
 	err := l.syncDir(parent)
 	if errors.Is(err, fs.ErrPermission) {
-		l.warnOnce("wal: the directory above the log cannot be read, and so not be synced; a loss of power soon after a log was created may take it whole", "dir", parent, "err", err)
+		l.warnOnce("wal: the log's parent directory cannot be read, and so cannot be synced; a power failure soon after a log was created may lose the whole log", "dir", parent, "err", err)
 		return nil
 	}
 	return err
@@ -77,6 +77,6 @@ func (l *Log) syncDir(name string) error {
 	case !vfs.NoDirSync(err): // the sync itself has failed, which no retry can repair
 		return &unsyncedError{err}
 	}
-	l.warnOnce("wal: this file system cannot sync directories; a loss of power is survived only if it saves a file's name when the file is synced", "dir", name, "err", err)
+	l.warnOnce("wal: this file system cannot sync directories; the log survives a power failure only if syncing a file also makes its name durable", "dir", name, "err", err)
 	return nil
 }

@@ -13,12 +13,12 @@ var (
 	// ErrCorrupt says that bytes known to have been durable are damaged or
 	// missing. The error is a *CorruptError, which says where.
 	ErrCorrupt = errors.New("wal: corrupt")
-	// ErrPoisoned says that a write or sync failed, now or earlier; the error wraps
-	// that first cause. Only closing the log and opening it again helps.
+	// ErrPoisoned means that a write or sync failed, now or earlier; the error wraps that first cause. To recover,
+	// close the log and open it again.
 	ErrPoisoned = errors.New("wal: poisoned by an earlier failure")
 	// ErrReadOnly says that the log was opened with Config.ReadOnly.
 	ErrReadOnly = errors.New("wal: opened read-only")
-	// ErrLocked says that another holder has the directory open.
+	// ErrLocked means that another Log, in this or another process, has the directory open.
 	ErrLocked = vfs.ErrLocked
 	// ErrGone means that a reader's position was truncated away, and the caller must Seek. For a Replacement it means
 	// that the segments to replace are gone.
@@ -35,7 +35,7 @@ var (
 type CorruptError struct {
 	// File is the damaged file's name, with the directory as given to Open.
 	File string
-	// Offset is where in the file the damage was met, in bytes.
+	// Offset is the position of the damage in the file, in bytes.
 	Offset int64
 	// Reason says what is wrong.
 	Reason string

@@ -10,8 +10,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// store is a key-value store whose truth is its journal: a record for each
-// change, replayed when it is opened.
+// store is a key-value store whose source of truth is its journal: a record for each change, replayed when it is
+// opened.
 type store struct {
 	journal *wal.Log
 	mu      sync.Mutex
@@ -54,13 +54,13 @@ func (s *store) set(k, v string) error {
 	return err
 }
 
-// compact leaves in the sealed segments only what is still the latest.
+// compact keeps only each key's latest record in the sealed segments.
 func (s *store) compact() error {
 	p, err := s.journal.NewReplacement(0, wal.KeyMax)
 	if err != nil {
 		return err
 	}
-	defer p.Abort() // nothing, after Commit
+	defer p.Abort() // does nothing after Commit
 	segments := p.Segments()
 	for rec, err := range s.journal.All(segments[0].First) {
 		if err != nil {
@@ -83,8 +83,8 @@ func (s *store) compact() error {
 	return p.Commit()
 }
 
-// A key-value store's journal: every change is durable before it is seen, and
-// compaction replaces old segments while the store goes on.
+// A key-value store's journal: every change is durable before it is seen, and compaction replaces old segments while
+// the store keeps running.
 func Example_keyValueStore() {
 	disk := vfs.NewMem() // nil for the real disk
 	s, err := openStore(disk)

@@ -11,9 +11,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// machine is a replicated state machine on one node: a sum. Entries come from a
-// leader with their indexes, and may be taken back as long as they are not
-// applied; a snapshot stands for all entries up to its index.
+// machine is a replicated state machine on one node: a sum. Entries come from a leader with their indexes, and may be
+// truncated as long as they are not applied; a snapshot replaces all entries up to its index.
 type machine struct {
 	disk    vfs.FS
 	log     *wal.Log
@@ -38,14 +37,13 @@ func openMachine(disk vfs.FS) (*machine, error) {
 		return nil, err
 	}
 	if m.log.Next() <= m.applied {
-		// The process died between a snapshot from elsewhere and the Reset.
+		// The process died between installing the leader's snapshot and the Reset.
 		err = m.log.Reset(m.applied + 1)
 	}
 	return m, err
 }
 
-// accept takes entries from the leader of the day: those that it disagrees with
-// go first.
+// accept appends entries from the current leader, after truncating the entries that conflict with them.
 func (m *machine) accept(index uint64, values ...uint64) error {
 	if index < m.log.Next() {
 		if err := m.log.TruncateAfter(index - 1); err != nil {
@@ -106,7 +104,7 @@ func Example_stateMachine() {
 		}
 	}
 	must(m.accept(1, 10, 20, 30))
-	must(m.accept(3, 31, 40)) // a new leader: entry 3 is another
+	must(m.accept(3, 31, 40)) // a new leader replaces entry 3
 	must(m.commit(3))
 	must(m.snapshot())
 	fmt.Println("applied", m.applied, "sum", m.sum, "next", m.log.Next())

@@ -11,8 +11,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// A queue's log: a producer appends jobs, a consumer tails them and notes in a
-// file how far it has come, retention frees whole segments behind it.
+// A queue's log: a producer appends jobs, a consumer tails them and stores its position in a file, and retention frees
+// whole segments behind it.
 func Example_queue() {
 	disk := vfs.NewMem() // vfs.OS for the real disk
 	queue, err := wal.Open("queue", wal.Config{FS: disk, SegmentBytes: 1 << 10})
@@ -50,7 +50,7 @@ func Example_queue() {
 	if err := queue.TruncateBefore(next); err != nil {
 		log.Fatal(err)
 	}
-	// What retention by size or age needs to know stands with each segment.
+	// Each segment has the size and the times that retention needs.
 	oldest := queue.Segments()[0]
 	fmt.Println("segments:", before, "then", len(queue.Segments()))
 	fmt.Println("the oldest is sealed:", oldest.Sealed, "and has a last append:", oldest.LastAppend > 0)
@@ -60,8 +60,7 @@ func Example_queue() {
 	// the oldest is sealed: false and has a last append: true
 }
 
-// consume does so many jobs. One that was done but not yet noted is done again
-// after a crash.
+// consume runs the given number of jobs. A job whose position was not stored yet runs again after a crash.
 func consume(disk vfs.FS, queue *wal.Log, jobs int) error {
 	r := queue.NewReader(0)
 	defer r.Close()

@@ -30,7 +30,7 @@ func Example() {
 		log.Fatal(err)
 	}
 
-	disk = disk.CrashClone(rand.New(rand.NewPCG(1, 1))) // the power goes
+	disk = disk.CrashClone(rand.New(rand.NewPCG(1, 1))) // power is lost
 	l, err = wal.Open("journal", wal.Config{FS: disk})
 	if err != nil {
 		log.Fatal(err)
@@ -53,8 +53,8 @@ func Example() {
 	// 2 deposit 100
 }
 
-// A state machine: entries that a new leader disagrees with are cut off the
-// end; what a snapshot covers is freed at the front.
+// A state machine: entries that conflict with a new leader's are truncated from the end, and entries that a snapshot
+// covers are removed from the front.
 func ExampleLog_TruncateAfter() {
 	l, err := wal.Open("raft", wal.Config{FS: vfs.NewMem()})
 	if err != nil {
@@ -83,7 +83,7 @@ func ExampleLog_TruncateAfter() {
 	// any false next 1000
 }
 
-// A queue: a consumer waits at the end of the log for what comes.
+// A queue: a consumer waits at the end of the log for new records.
 func ExampleReader_Wait() {
 	l, err := wal.Open("queue", wal.Config{FS: vfs.NewMem()})
 	if err != nil {
@@ -122,8 +122,8 @@ func ExampleReader_Wait() {
 	// job 1: dry
 }
 
-// SyncAsync answers once what was appended before it is durable, while the
-// caller goes on. Many logs share one Flusher.
+// SyncAsync calls back once all earlier appends are durable, and does not block the caller. Many logs share one
+// Flusher.
 func ExampleLog_SyncAsync() {
 	flusher := wal.NewFlusher(2)
 	defer flusher.Close()

@@ -123,7 +123,7 @@ func TestFullDisk(t *testing.T) {
 	freeBytes *= 2
 	fill()
 	require.NoError(t, l.Close(), "what was appended is synced")
-	require.Equal(t, 1, strings.Count(said.String(), "no space for zeros"), said.String())
+	require.Equal(t, 1, strings.Count(said.String(), "no free space to preallocate"), said.String())
 	l = openT(t, mem, Config{})
 	require.Greater(t, int64(len(contents(t, l))), freeBytes/recordBytes(1000))
 	require.NoError(t, l.Close())

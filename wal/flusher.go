@@ -175,7 +175,7 @@ func (q *logQueue) pop() *Log {
 	return l
 }
 
-// Close flushes the queued logs and ends the workers. Further calls do nothing. A SyncAsync callback must not call
+// Close flushes the queued logs and stops the workers. Further calls do nothing. A SyncAsync callback must not call
 // Close.
 func (f *Flusher) Close() error {
 	f.mu.Lock()

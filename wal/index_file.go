@@ -126,7 +126,7 @@ func (l *Log) loadIndexLocked(s *segment) {
 		return
 	}
 	if err != nil {
-		l.log.Warn("wal: an index file is of no use", "file", indexName(s.fileNum), "dir", l.dir, "err", err)
+		l.log.Warn("wal: an index file is unusable", "file", indexName(s.fileNum), "dir", l.dir, "err", err)
 		l.markIndexStaleLocked(s.fileNum)
 		return
 	}

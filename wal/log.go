@@ -14,9 +14,8 @@ import (
 // the appended records, and writes the manifest if that has changed. A Flusher runs flushes in the background, possibly
 // for many logs.
 
-// Log is a durable log; Open makes one. Safe for concurrent use: appends take
-// effect in the order in which they are called, syncs share one fsync, readers
-// neither block nor wait for anybody.
+// Log is a durable log, created by Open. It is safe for concurrent use: appends take effect in the order in which they
+// are called, concurrent syncs share one fsync, and readers neither block other calls nor wait for them.
 type Log struct {
 	dir             string
 	fs              vfs.FS
@@ -151,8 +150,8 @@ func (l *Log) Synced() (uint64, bool) {
 	return l.syncedKey, l.hasSynced
 }
 
-// Next returns the least key that Append takes: one more than Last, or, in an
-// empty log, what Reset or truncation left; 0 in a new one.
+// Next returns the smallest key that Append accepts, which is one more than Last. In an empty log it is the value that
+// Reset or a truncation left, and in a new log it is 0.
 func (l *Log) Next() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -282,9 +281,8 @@ func (l *Log) leaveExclusiveLocked() {
 	l.scheduleFlushLocked()
 }
 
-// Close makes everything durable, seals the log so that the next Open need not
-// search its tail, and releases the directory. Callbacks of SyncAsync run
-// before it returns, so it must not be called from one. On a poisoned log it
+// Close makes everything durable, seals the log so that the next Open need not search its tail, and releases the
+// directory. SyncAsync callbacks run before Close returns, so a callback must not call Close. On a poisoned log it
 // writes nothing and returns the ErrPoisoned error. A second Close returns nil.
 func (l *Log) Close() error {
 	l.mu.Lock()

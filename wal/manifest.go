@@ -122,7 +122,7 @@ func (l *Log) removeDroppedFilesLocked() {
 func (l *Log) removeFile(base string) {
 	name := filepath.Join(l.dir, base)
 	if err := l.fs.Remove(name); err != nil {
-		l.log.Warn("wal: a file that is no longer needed stays", "file", name, "err", err)
+		l.log.Warn("wal: an obsolete file could not be removed", "file", name, "err", err)
 		if num, ok := parseSegName(base); ok && !errors.Is(err, fs.ErrNotExist) {
 			l.mu.Lock()
 			l.filesToRemove = append(l.filesToRemove, num)

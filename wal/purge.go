@@ -29,15 +29,16 @@ func (s *segment) noteStaleBytesLocked(now int64) {
 	}
 }
 
-// Purge takes the bytes of removed records out of the log's files. Truncations, Reset and replacements may leave them
-// in the file that the log keeps for reuse, and later behind the records of the segment that reuses it.
+// Purge erases the bytes of removed records from the log's files. Truncations, Reset and replacements may leave such
+// stale bytes in the file that the log keeps for reuse, and later after the records of the segment that reuses that
+// file.
 //
-// Purge removes what has been there for at least age, and all that Open has found. It reports whether younger bytes are
-// left. A busy log overwrites those by itself, which is cheaper than growing a new file.
+// Purge erases the bytes that have been stale for at least age, and all stale bytes that Open found. It reports whether
+// more recent ones remain. A busy log overwrites those by itself, which is cheaper than growing a new file.
 //
-// Purge does not sync: what a power failure brings back goes with the first Purge after Open. A failure does not poison
-// the log, and the next call tries again. Appends wait while a file is cut, for 32 MiB at a time. If a socket still has
-// to send an [Extent] of a truncated tail, it may send zeros instead.
+// Purge does not sync. If a power failure brings stale bytes back, the first Purge after Open erases them. A failure
+// does not poison the log, and the next call tries again. Appends wait while a file is truncated, 32 MiB at a time. If
+// a socket still has to send an [Extent] of a truncated tail, it may send zeros instead.
 func (l *Log) Purge(age time.Duration) (left bool, err error) {
 	now := l.now()
 	due := func(since int64) bool { // a time far in the future, from a wrong clock, counts as old

@@ -30,9 +30,9 @@ const (
 	beyondEnd  = "record reaches beyond the end of its segment"
 )
 
-// Reader iterates over a log's records from a key on, those not yet synced included, and tails it. It holds no file
-// and, before the first Next, no buffer. A Reader is for one goroutine at a time, but many Readers may run concurrently
-// with the Log.
+// Reader iterates over a log's records starting at a key, including records that are not synced yet, and can tail the
+// log. It holds no file and, before the first Next, no buffer. A Reader is for one goroutine at a time, but many
+// Readers may run concurrently with the Log.
 type Reader struct {
 	l              *Log
 	seg            *segment // nil: not positioned yet, must seek to fromKey
@@ -57,7 +57,7 @@ func (l *Log) NewReader(from uint64) *Reader {
 	return &Reader{l: l, fromKey: from}
 }
 
-// Seek positions the reader anew, as NewReader does. It keeps its buffer.
+// Seek repositions the reader, as NewReader does. It keeps its buffer.
 func (r *Reader) Seek(from uint64) {
 	r.seg = nil
 	r.fromKey = from
@@ -78,9 +78,9 @@ func (r *Reader) Close() error {
 }
 
 // Next returns the next record. Its payload is valid until the next call on this reader. At the end it returns io.EOF,
-// and may be called again when more was appended. It returns ErrGone if its position was truncated away, from then on
-// until Seek; ErrCorrupt for a damaged record, each time; ErrClosed after the log or the reader was closed. An error of
-// the file system may be transient.
+// and may be called again when more was appended. It returns ErrGone if its position was truncated away, and keeps
+// doing so until Seek. It returns ErrCorrupt each time it reaches a damaged record, and ErrClosed after the log or the
+// reader was closed. An error of the file system may be transient.
 func (r *Reader) Next() (Record, error) {
 	for {
 		if r.seg == nil || r.logChanged() || r.fileOffset() >= r.visibleEnd {

@@ -25,10 +25,10 @@ const (
 // pieces holds buffers for bytes that are only checked.
 var pieces = sync.Pool{New: func() any { return new([pieceBytes]byte) }}
 
-// AppendNext is Next for a caller that would copy the payload: it appends it to dst, a long one straight from the file,
-// and returns the extended slice and the key. If the payload is longer than bytesMax it returns io.ErrShortBuffer, and
-// the reader stays before that record. With any error it returns dst as it was; its spare capacity may have been
-// overwritten. A reader that uses only AppendNext holds no buffer at the end of the log.
+// AppendNext is Next for a caller that would copy the payload: it appends the payload to dst, reading a long one
+// straight from the file, and returns the extended slice and the key. If the payload is longer than bytesMax it returns
+// io.ErrShortBuffer, and the reader stays before that record. With any error it returns dst as it was; its spare
+// capacity may have been overwritten. A reader that uses only AppendNext holds no buffer at the end of the log.
 func (r *Reader) AppendNext(dst []byte, bytesMax int) (out []byte, key uint64, err error) {
 	return r.appendNext(dst, bytesMax, nil)
 }

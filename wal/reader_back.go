@@ -258,15 +258,14 @@ func (b *backBlock) split(seed uint32) (int64, bool) {
 	return end, len(b.bounds) > 1
 }
 
-// All iterates over the records from a key on, in order, those not yet synced
-// included, and ends where the log ends at that moment. An error is the last
-// thing that it yields. A payload is valid until the next iteration.
+// All iterates over the records in order, starting at a key and including records that are not synced yet. It stops
+// where the log ends at that moment, or after it has yielded an error. A payload is valid until the next iteration.
 func (l *Log) All(from uint64) iter.Seq2[Record, error] {
 	return l.iterate(from, (*Reader).Next)
 }
 
-// Backward iterates over the records with keys below a key, from the last one
-// back to the first; the greatest uint64 takes all. Otherwise it is as All.
+// Backward iterates over the records with keys below a key, from the last one back to the first; the greatest uint64
+// selects all records. Otherwise it behaves like All.
 func (l *Log) Backward(below uint64) iter.Seq2[Record, error] {
 	return l.iterate(below, (*Reader).Prev)
 }

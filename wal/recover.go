@@ -78,7 +78,7 @@ func (l *Log) recoverTail(s *segment, f vfs.File, progress Progress) error {
 		s.sealed = true
 		l.manifestDirty = true
 		l.stats.TornBytes = tornEnd - t.validEnd
-		l.log.Info("wal: cut a torn tail, behind all that was known to be synced", "file", s.file.name, "offset", t.validEnd, "bytes", l.stats.TornBytes)
+		l.log.Info("wal: truncated a torn tail, after the last record that was known to be synced", "file", s.file.name, "offset", t.validEnd, "bytes", l.stats.TornBytes)
 	}
 	return nil
 }

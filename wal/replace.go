@@ -370,8 +370,7 @@ func (p *Replacement) end() {
 	p.out = nil
 }
 
-// Abort gives the replacement up and removes what it wrote. Idempotent; after
-// Commit it does nothing.
+// Abort discards the replacement and removes what it wrote. Idempotent; after Commit it does nothing.
 func (p *Replacement) Abort() {
 	p.l.mu.Lock()
 	defer p.l.mu.Unlock()

@@ -14,17 +14,17 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// Loss is a stretch of a log in which [Salvage] found no whole record. It lies between the records that were reported
+// Loss is a region of a log in which [Salvage] found no intact record. It lies between the records that were reported
 // before and after it. Its slices are valid until the callback returns.
 type Loss struct {
-	// First is the least key that a record in the stretch may have had. Last is the greatest key that one is known to
-	// have had, and First if none is known.
+	// First is the smallest key that a record in the region may have had. Last is the greatest key that a record there
+	// is known to have had, or First if none is known.
 	First, Last uint64
-	// Payload is not nil if the stretch is one record with a whole header, whose key is First. It holds the bytes as
-	// they are now, which are wrong.
+	// Payload is not nil if the region is one record with an intact header, whose key is First. It holds the damaged
+	// bytes as they are now.
 	Payload []byte
-	// Likely is Payload with one byte changed so that the checksum fits, if there is such a byte. That is almost always
-	// what was appended, and nothing proves it: use it to tell what was lost, not as data.
+	// Likely is Payload with one byte changed so that the checksum matches, if there is such a byte. The result is
+	// almost always what was appended, but that cannot be proved: use it to tell what was lost, not as data.
 	Likely []byte
 }
 
@@ -40,12 +40,12 @@ type Salvaged struct {
 }
 
 // Salvage reads a log however damaged it is, and writes nothing. It calls whole for every record whose checksums are
-// right, in key order. It calls lost, which may be nil, for every damaged stretch that may have held records. It
+// right, in key order. It calls lost, which may be nil, for every damaged region that may have held records. It
 // continues past damage, unreadable sectors and a torn tail. One wrong byte in the manifest or in a record's header is
 // corrected. A payload is valid until the callback returns, and a callback's error ends the call.
 //
-// A record's checksums cover its position and its segment's random id, so no part of a payload is taken for a record.
-// The errors are those of [Check]. A nil fsys means vfs.OS.
+// A record's checksums cover its position and its segment's random id, so no part of a payload is mistaken for a
+// record. The errors are those of [Check]. A nil fsys means vfs.OS.
 func Salvage(fsys vfs.FS, dir string, whole func(Record) error, lost func(Loss) error) (Salvaged, error) {
 	result, err := runSalvage(fsys, dir, whole, lost)
 	if err != nil {

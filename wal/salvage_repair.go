@@ -26,13 +26,13 @@ import (
 // and manifestGuessed is set. The embedded salvage does the reading: its scan passes each intact record of a segment to
 // onRecord, adds damage to report.Findings, and advances minNextKey, the least key that the next record may have.
 
-// RepairConfig says what [Repair] does beyond keeping the whole records. The zero value does nothing more.
+// RepairConfig says what [Repair] does beyond keeping the intact records. The zero value does nothing more.
 type RepairConfig struct {
 	// FS is the file system; nil: vfs.OS.
 	FS vfs.FS
-	// Keep reports whether a whole record stays. Nil: all do.
+	// Keep reports whether an intact record is kept. Nil: all are kept.
 	Keep func(key uint64) bool
-	// Put are records to add, in key order. One that has the key of a whole record replaces it.
+	// Put lists records to add, in key order. A record with the key of an intact record replaces that record.
 	Put []Record
 	// Aside returns the path, in an existing directory of FS, to which a file of the log is copied before it is
 	// replaced. Nil: no copies are kept.

@@ -12,13 +12,13 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// Scrub verifies a piece of an open log against its checksums: about bytesMax of the records from the key from on, and
-// the header of their segment. It returns the key at which to go on, and how many bytes it has verified. The log stays
-// in use meanwhile. Scrub opens each file anew, and on Linux reads past the page cache, so it finds damage that readers
-// do not see yet.
+// Scrub verifies a part of an open log against its checksums: about bytesMax bytes of records, starting at the key
+// from, and the header of their segment. It returns the key at which to continue, and how many bytes it has verified.
+// The log stays in use meanwhile. Scrub reopens each file, and on Linux reads past the page cache, so it finds damage
+// that readers do not see yet.
 //
-// Damage is an ErrCorrupt. With no record left Scrub returns io.EOF, after it has checked the manifest. It rewrites a
-// damaged manifest, since the open log knows its content.
+// Scrub returns ErrCorrupt for damage. When no record is left, it returns io.EOF, after it has checked the manifest. It
+// rewrites a damaged manifest, since the open log knows its content.
 func (l *Log) Scrub(from uint64, bytesMax int) (next uint64, verified int64, err error) {
 	r := l.NewReader(from)
 	defer r.Close()
@@ -149,6 +149,6 @@ func (l *Log) repairManifest() error {
 	if err := l.usableLocked(); err != nil {
 		return err
 	}
-	l.log.Warn("wal: writing a damaged manifest anew", "err", damage)
+	l.log.Warn("wal: rewriting a damaged manifest", "err", damage)
 	return l.flushManifestLocked()
 }

@@ -118,7 +118,7 @@ func (l *Log) trimFileLocked(s *segment) {
 	err := l.truncateToRecords(s, withoutSync)
 	l.mu.Lock()
 	if err != nil {
-		l.log.Warn("wal: a segment that has ended keeps its file's length", "file", s.file.name, "err", err)
+		l.log.Warn("wal: a sealed segment's file could not be trimmed", "file", s.file.name, "err", err)
 	}
 }
 

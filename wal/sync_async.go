@@ -7,11 +7,10 @@ package wal
 // Log.durableChanges is the changeCount that is durable so far. usableLocked returns an error once the log is
 // closed, or poisoned by a failure.
 
-// SyncAsync calls done once what was appended before it is durable, or will
-// never be. It returns at once. The calls come in the order of the SyncAsyncs,
-// on a goroutine of the Flusher, which other logs wait for: done must be quick,
-// and must not call Close. synced is the last key known durable (0 if there is
-// none); err is nil, ErrPoisoned or ErrClosed.
+// SyncAsync returns at once, and calls done when all earlier appends are durable or can no longer become durable.
+// Callbacks run in the order of the SyncAsync calls, on a goroutine of the Flusher that other logs wait for, so done
+// must be quick and must not call Close. synced is the last key known to be durable (0 if there is none); err is nil,
+// ErrPoisoned or ErrClosed.
 func (l *Log) SyncAsync(done func(synced uint64, err error)) {
 	l.mu.Lock()
 	if !l.closed {

@@ -8,10 +8,9 @@ import "sort"
 // TruncateAfter and Reset take exclusive access, which keeps appends and flushes out even while the mutex is released
 // for I/O. Every truncation sets needsCleanClose, so that Close flushes and records a clean shutdown in the manifest.
 
-// TruncateAfter removes the records with keys above key; durable on return. The
-// next append begins a segment, so that nothing of the removed records can come
-// back. Next is then one more than the greatest key left, or, if none is left,
-// the lesser of what it was and key+1.
+// TruncateAfter removes the records with keys above key. The change is durable on return. The next append begins a new
+// segment, so that no removed record can reappear. Next is then one more than the greatest remaining key. If no record
+// remains, Next is key+1, unless it was already smaller.
 func (l *Log) TruncateAfter(key uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

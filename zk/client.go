@@ -43,14 +43,15 @@ type ClientConfig struct {
 	// a quorum. The state is then StateReadOnly, and writes fail with ErrNotReadOnly.
 	ReadOnly bool
 
-	// Reserved asks for one of the places that our servers keep beyond their limits on connections, sessions and file
-	// descriptors. Brokers set it, so that a flood of other clients cannot keep them out. It grants no rights, and
-	// Apache ZooKeeper ignores it.
+	// Reserved asks for one of the slots that vivarium's servers reserve beyond their limits on connections, sessions
+	// and file descriptors. Brokers set it, so that a flood of other clients cannot lock them out. It grants no
+	// permissions, and Apache ZooKeeper ignores it.
 	Reserved bool
 
-	// ShowKinds asks our servers to tell containers and znodes with a time to live from persistent ones, which a copy
-	// of the tree needs. Get and MultiRead then give the Stat.EphemeralOwner that ZooKeeper stores: math.MinInt64 for a
-	// container, and 0xff<<56 plus the milliseconds for a time to live. Apache ZooKeeper ignores it, and gives 0.
+	// ShowKinds asks vivarium's servers to distinguish containers and TTL znodes from persistent znodes, which is
+	// needed to copy a tree. Get and MultiRead then return the Stat.EphemeralOwner that ZooKeeper stores: math.MinInt64
+	// for a container, and 0xff<<56 plus the milliseconds for a time to live. Apache ZooKeeper ignores it, and returns
+	// 0.
 	ShowKinds bool
 
 	// Auth lists credentials to send on every connection; see Client.AddAuth.
@@ -59,9 +60,9 @@ type ClientConfig struct {
 	// SASL is the login for the scheme sasl, performed first on every connection. nil: no SASL.
 	SASL *SASLLogin
 
-	// SASLNewPassword lets the session outlast a change of that login's password. It returns the new password, or ""
-	// while there is none, and is called before each connection. If a server refuses the new password, the client tries
-	// the one that was last accepted. It is not called without SASL. nil: the password never changes.
+	// SASLNewPassword lets the session survive a change of the SASL password. It is called before each connection, and
+	// returns the new password, or "" if there is none. If a server refuses the new password, the client tries the one
+	// that was last accepted. It is not called without SASL. nil: the password never changes.
 	SASLNewPassword func() string
 
 	// Session resumes a session of an earlier client (Client.Session) instead of
@@ -73,7 +74,7 @@ type ClientConfig struct {
 	OnState func(State)
 
 	// RequestBytesMax is the largest request to send; a larger one fails with ErrTooLarge. 0: 1,048,575, which is also
-	// the most that a server with default settings takes (it closes the connection on a larger one).
+	// the limit of a server with default settings (the server closes the connection on a larger request).
 	RequestBytesMax int
 
 	// ReplyBytesMax is the largest reply to accept. A larger one fails with ErrTooLarge and is skipped. 0: 64 MiB.
@@ -85,30 +86,31 @@ type ClientConfig struct {
 	// Seed seeds the order of servers and the jitter of retries. 0: random.
 	Seed uint64
 
-	// Logger records connections gained and lost. Nil: only warnings, such as that of an outage of over 5 s, are
-	// logged, to slog.Default.
+	// Logger records when connections are established and lost. Nil: only warnings are logged, to slog.Default, such as
+	// the warning about an outage of over 5 s.
 	Logger *slog.Logger
 }
 
 // Session holds the id and the password with which a client can resume a session.
 type Session struct {
 	ID       int64
-	Password []byte // a secret: whoever has it can take over the session
+	Password []byte // a secret: any client that has it can take over the session
 }
 
-// Client is one session with a ZooKeeper ensemble. It keeps one connection, and moves to another server when that
-// breaks, with its session, ephemerals and watches intact. Requests of all goroutines are pipelined on the connection
-// and executed in the order of their submission.
+// Client is one session with a ZooKeeper ensemble. It keeps one connection, and moves to another server when the
+// connection breaks, with its session, ephemeral znodes and watches intact. Requests of all goroutines are pipelined on
+// the connection and executed in the order of their submission.
 //
-// All methods are safe for concurrent use. Every call ends when its context does. Without a connection, calls wait for
-// one: a client that reaches no server cannot know whether its session is alive, so only the context bounds the wait.
+// All methods are safe for concurrent use. Every call ends when its context does. While the client is disconnected,
+// calls wait until it reconnects: a client that reaches no server cannot know whether its session is alive, so only the
+// context bounds the wait.
 //
 // When a connection breaks, unsent requests and reads whose response was lost are sent on the next one, transparently.
 // A read during which ten connections have broken fails with ErrConnectionLoss. A write whose response was lost fails
 // with ErrConnectionLoss: its outcome is unknown. If that write came from Go or GoMulti, the writes queued behind it
 // may depend on it, so they fail too and are not executed. Writes submitted later are executed, even if the failed
-// write's done has not run yet. If a context ends while its write is in flight, the error matches both the context's
-// error and ErrConnectionLoss.
+// write's done callback has not run yet. If a context ends while its write is in flight, the error matches both the
+// context's error and ErrConnectionLoss.
 //
 // The caller may reuse the slices that it passed when the call returns, and owns the slices that are returned.
 type Client struct {
@@ -146,7 +148,8 @@ type Client struct {
 }
 
 // Connect starts a session. It returns when a server has granted the session, ctx ends, or a credential is refused. ctx
-// bounds only Connect, not the session. The caller must close the Client. An invalid cfg is an ErrBadArguments.
+// bounds only Connect, not the session. The caller must close the Client. Connect returns ErrBadArguments if cfg is
+// invalid.
 //
 // The oldest supported server is ZooKeeper 3.4. Later features, such as containers and persistent watches, fail there
 // with ErrUnimplemented, as do those that ClickHouse Keeper lacks. A client detects the features once, on its first
@@ -219,8 +222,8 @@ func (cfg *ClientConfig) setDefaults() error {
 	return errors.Join(errs...)
 }
 
-// Logger returns ClientConfig.Logger or, if that was nil, a logger that passes warnings and errors to slog.Default. It
-// leaves out lines that repeat too often. Recipes log there.
+// Logger returns ClientConfig.Logger or, if that was nil, a logger that passes warnings and errors to slog.Default. The
+// logger suppresses lines that repeat too often. Recipes use it too.
 func (c *Client) Logger() *slog.Logger { return c.log }
 
 // SessionID returns the session's id, as in Stat.EphemeralOwner.
@@ -243,7 +246,8 @@ func (c *Client) LastZxid() int64 { return c.lastZxid.Load() }
 // State returns the current state.
 func (c *Client) State() State { return State(c.state.Load()) }
 
-// Done returns a channel that is closed when the client has ended: expired, refused or closed. Err says which.
+// Done returns a channel that is closed when the client has stopped, because its session expired, a credential was
+// refused, or it was closed. Err says which.
 func (c *Client) Done() <-chan struct{} { return c.done }
 
 // Err returns nil until Done is closed, and then ErrSessionExpired, ErrAuthFailed or ErrClosed.
@@ -287,8 +291,8 @@ func (c *Client) WatchState(fn func(State)) (stop func()) {
 
 // WhileConnected returns a context that lasts as long as the client stays in StateConnected. It ends as soon as the
 // connection is known to be lost, whereas WatchState's callbacks wait for earlier callbacks. In any other state the
-// context has already ended. On our servers it ends before the session can expire: the client gives a connection up
-// when no leader has confirmed the session for two thirds of its timeout.
+// context has already ended. With vivarium's servers it ends before the session can expire, because the client drops a
+// connection when no leader has confirmed the session for two thirds of its timeout.
 func (c *Client) WhileConnected() context.Context {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -16,12 +16,12 @@ const (
 	deleteChunk = 100 // znodes that one of them deletes
 )
 
-// DeleteAll deletes path and its descendants, children first and many at a time, whatever their versions. A znode
-// that does not exist, or vanishes meanwhile, is no error.
+// DeleteAll deletes path and its descendants, children first and many at a time, whatever their versions. A znode that
+// does not exist, or vanishes meanwhile, is not an error.
 //
-// DeleteAll is not atomic: other clients see a partly deleted tree, and an error leaves it so. After a lost
-// connection it continues on the next one. ErrNotEmpty means that other clients keep creating znodes. If path is
-// "/", the root and /zookeeper remain.
+// DeleteAll is not atomic: other clients see a partly deleted tree, and an error leaves it partly deleted. After a lost
+// connection it continues on the next one. ErrNotEmpty means that other clients keep creating znodes. If path is "/",
+// the root and /zookeeper remain.
 func (c *Client) DeleteAll(ctx context.Context, path string) error {
 	d := deletion{c: c, slots: semaphore.NewWeighted(deletersMax)}
 	if err := d.deleteDescendants(ctx, path); err != nil || path == "/" {

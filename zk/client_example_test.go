@@ -9,7 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// exampleClient gives an ensemble of one server and a client of it.
+// exampleClient returns an ensemble of one server and a client of it.
 func exampleClient(ctx context.Context) (cl *zk.Client, closeAll func()) {
 	ens, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1})
 	if err != nil {
@@ -25,8 +25,8 @@ func exampleClient(ctx context.Context) (cl *zk.Client, closeAll func()) {
 	}
 }
 
-// A one-shot watch is armed by the read whose result it watches. Its callback has
-// returned before any call on the client returns something newer.
+// A one-shot watch is set by the read whose result it watches. Its callback has returned before any call on the client
+// returns newer data.
 func ExampleWatch() {
 	ctx := context.Background()
 	cl, closeAll := exampleClient(ctx)
@@ -45,7 +45,7 @@ func ExampleWatch() {
 	// v1 0 <nil>
 }
 
-// A recursive watch tells of everything below a znode, until it is removed.
+// A recursive watch reports every change below a znode, until it is removed.
 func ExampleClient_AddWatch() {
 	ctx := context.Background()
 	cl, closeAll := exampleClient(ctx)
@@ -97,8 +97,7 @@ func ExampleClient_Multi() {
 	// zk: exists /a: no such znode
 }
 
-// Requests are executed in the order in which they are passed; none waits for the
-// answer of the one before it.
+// Requests are executed in the order in which they are passed; none waits for the response to the previous one.
 func ExampleClient_Go() {
 	ctx := context.Background()
 	cl, closeAll := exampleClient(ctx)
@@ -120,7 +119,7 @@ func ExampleClient_Go() {
 	// /q-0000000002 <nil>
 }
 
-// What one identity may do, others may not.
+// An ACL grants one identity permissions that other clients lack.
 func ExampleAuthACL() {
 	ctx := context.Background()
 	cl, closeAll := exampleClient(ctx)

@@ -75,7 +75,7 @@ func (cn *clientConn) awaitLease() error {
 	var h jute.ReplyHeader
 	h.Decode(&d)
 	if h.Xid != jute.XidPing || !cn.extendLease(&d) {
-		return errors.New("the response to a ping is no lease")
+		return errors.New("the response to a ping is not a lease")
 	}
 	return nil
 }

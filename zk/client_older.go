@@ -42,7 +42,7 @@ const (
 
 func lacksProbe(level featureLevel) bool { return level == knowsOnly34 || level == knowsAtLeast34 }
 
-var errOlder = errors.New("the server knows the requests of ZooKeeper 3.4 only")
+var errOlder = errors.New("the server supports only the requests of ZooKeeper 3.4")
 
 // detectFeatures sends the probe, unless the servers are known to refuse it. A server that does not support the probe
 // closes the connection, so detectFeatures then fails and the client uses the next connection.

@@ -8,8 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// Create makes a znode and returns its path, which is path with the sequence number appended if mode is sequential.
-// Without acl it is WorldACL(PermAll). A nil data is stored as null, which reads as nil.
+// Create creates a znode and returns its path. If mode is sequential, the result is path with the sequence number
+// appended. Without acl, the znode gets WorldACL(PermAll). Nil data is stored as null, and is read back as nil.
 //
 // Errors: ErrNodeExists, ErrNoNode (the parent), ErrEphemeralParent, ErrInvalidACL, ErrNoAuth, ErrQuotaExceeded.
 func (c *Client) Create(ctx context.Context, path string, data []byte, mode CreateMode, acl ...ACL) (string, error) {
@@ -25,8 +25,8 @@ func (c *Client) Get(ctx context.Context, path string, opts ...ReadOption) ([]by
 	return res.Data, res.Stat, err
 }
 
-// Exists reads a znode's Stat. It returns ErrNoNode if there is none; a watch is still armed, and fires at its
-// creation.
+// Exists reads a znode's Stat. It returns ErrNoNode if the znode does not exist. A watch is set in that case too, and
+// fires when the znode is created.
 func (c *Client) Exists(ctx context.Context, path string, opts ...ReadOption) (Stat, error) {
 	res, err := c.doOp(ctx, ExistsOp(path), opts)
 	return res.Stat, err
@@ -38,22 +38,22 @@ func (c *Client) Children(ctx context.Context, path string, opts ...ReadOption) 
 	return res.Children, res.Stat, err
 }
 
-// Set replaces a znode's data if it has the version, or whatever version it has
-// if version is AnyVersion. Errors: ErrNoNode, ErrBadVersion, ErrNoAuth.
+// Set replaces a znode's data if the znode's version equals version. AnyVersion matches every version. Errors:
+// ErrNoNode, ErrBadVersion, ErrNoAuth.
 func (c *Client) Set(ctx context.Context, path string, data []byte, version int32) (Stat, error) {
 	res, err := c.Do(ctx, SetOp(path, data, version))
 	return res.Stat, err
 }
 
-// Delete deletes a znode if it has the version, or whatever version it has if version is AnyVersion. Errors: ErrNoNode,
-// ErrBadVersion, ErrNotEmpty, ErrNoAuth (at the parent).
+// Delete deletes a znode if the znode's version equals version. AnyVersion matches every version. Errors: ErrNoNode,
+// ErrBadVersion, ErrNotEmpty, ErrNoAuth (by the parent's ACL).
 func (c *Client) Delete(ctx context.Context, path string, version int32) error {
 	_, err := c.Do(ctx, DeleteOp(path, version))
 	return err
 }
 
-// Sync waits until the client's server has what was committed before the call: a read after it is not stale. path names
-// what the reads are about; it need not exist.
+// Sync waits until the client's server has every write that was committed before the call, so that a following read is
+// not stale. path names the znode that the caller is going to read; it need not exist.
 func (c *Client) Sync(ctx context.Context, path string) error {
 	// A broker can demand through ctx that a quorum confirms the sync. Apache ZooKeeper's servers cannot do that.
 	if !c.ownServers.Load() && quorumsync.Required(ctx) {
@@ -69,8 +69,9 @@ func (c *Client) Do(ctx context.Context, op Op) (OpResult, error) {
 }
 
 // Go submits one operation and returns. Requests are executed in the order of submission, and none waits for the
-// response to the previous one. done is called once with the outcome, in order with the callbacks of watches, on their
-// goroutine and under their rules. Go itself waits only while OutstandingMax requests are outstanding.
+// response to the previous one. done is called once with the outcome. It runs on the same goroutine as watch callbacks,
+// in order with them, and the same rules apply (see Watch). Go itself waits only while OutstandingMax requests are
+// outstanding.
 //
 // ctx bounds the operation; if it ends first, done gets its error. done may be nil.
 func (c *Client) Go(ctx context.Context, op Op, done func(OpResult)) {
@@ -95,7 +96,7 @@ func (c *Client) Multi(ctx context.Context, ops ...Op) ([]OpResult, error) {
 	return c.multi(ctx, jute.OpMulti, ops)
 }
 
-// GoMulti is to Multi as Go is to Do.
+// GoMulti is the asynchronous form of Multi; see Go.
 func (c *Client) GoMulti(ctx context.Context, done func([]OpResult, error), ops ...Op) {
 	callback := func(r *request) {
 		if done != nil {
@@ -112,7 +113,7 @@ func (c *Client) GoMulti(ctx context.Context, done func([]OpResult, error), ops 
 }
 
 // MultiRead executes get and children operations on one consistent state of the tree. Each has its own result; the
-// error is nil if the request as a whole succeeded. ZooKeeper has it since 3.6.
+// error is nil if the request as a whole succeeded. It needs ZooKeeper 3.6 or later.
 func (c *Client) MultiRead(ctx context.Context, ops ...Op) ([]OpResult, error) {
 	return c.multi(ctx, jute.OpMultiRead, ops)
 }
@@ -127,7 +128,7 @@ func (c *Client) ACL(ctx context.Context, path string) ([]ACL, Stat, error) {
 	return r.acl, r.res.Stat, err
 }
 
-// SetACL replaces a znode's ACL if its Stat.Aversion is aversion, or whatever it is if aversion is AnyVersion. Errors:
+// SetACL replaces a znode's ACL if its Stat.Aversion equals aversion. AnyVersion matches every version. Errors:
 // ErrNoNode, ErrBadVersion, ErrNoAuth, ErrInvalidACL.
 func (c *Client) SetACL(ctx context.Context, path string, aversion int32, acl ...ACL) (Stat, error) {
 	r, err := c.newSetACLRequest(path, aversion, acl)
@@ -139,7 +140,7 @@ func (c *Client) SetACL(ctx context.Context, path string, aversion int32, acl ..
 }
 
 // AddAuth sends a credential to the server, on this connection and all later ones. A server that rejects it closes the
-// connection, which ends the client with ErrAuthFailed.
+// connection, which stops the client with ErrAuthFailed.
 func (c *Client) AddAuth(ctx context.Context, auth Auth) error {
 	r, err := c.newAuthRequest(auth)
 	if err != nil {
@@ -148,9 +149,9 @@ func (c *Client) AddAuth(ctx context.Context, auth Auth) error {
 	return c.do(ctx, r)
 }
 
-// AddWatch arms a persistent watch: fn is called for every change until the watch is removed or the session ends. The
+// AddWatch sets a persistent watch: fn is called for every change until the watch is removed or the session ends. The
 // znode need not exist. After a reconnect fn gets an EventResync. See Watch for the order of callbacks and the rules
-// for them. ZooKeeper has it since 3.6.
+// for them. It needs ZooKeeper 3.6 or later.
 func (c *Client) AddWatch(ctx context.Context, path string, mode AddWatchMode, fn func(Event)) error {
 	if fn == nil {
 		return badOp("add watch", path, "a nil callback")
@@ -164,7 +165,8 @@ func (c *Client) AddWatch(ctx context.Context, path string, mode AddWatchMode, f
 
 // RemoveWatches removes this client's watches of a kind on a path; each gets an EventWatchRemoved. DataWatches are
 // those of Get and Exists, ChildWatches those of Children, PersistentWatches and RecursiveWatches those of AddWatch,
-// AnyWatches all. It is ErrNoWatcher if there are none. ZooKeeper has it since 3.5.
+// and AnyWatches covers them all. RemoveWatches returns ErrNoWatcher if there are none. It needs ZooKeeper 3.5 or
+// later.
 func (c *Client) RemoveWatches(ctx context.Context, path string, kind WatchKind) error {
 	r, err := c.newWatchesRequest("remove watches", jute.OpRemoveWatches, path, kind)
 	if err != nil {
@@ -173,8 +175,8 @@ func (c *Client) RemoveWatches(ctx context.Context, path string, kind WatchKind)
 	return c.do(ctx, r)
 }
 
-// CheckWatches asks the server whether this client has watches of a kind on a
-// path. It is ErrNoWatcher if there are none. ZooKeeper has it since 3.5.
+// CheckWatches asks the server whether this client has watches of a kind on a path. It returns ErrNoWatcher if there
+// are none. It needs ZooKeeper 3.5 or later.
 func (c *Client) CheckWatches(ctx context.Context, path string, kind WatchKind) error {
 	r, err := c.newWatchesRequest("check watches", jute.OpCheckWatches, path, kind)
 	if err != nil {
@@ -183,15 +185,15 @@ func (c *Client) CheckWatches(ctx context.Context, path string, kind WatchKind) 
 	return c.do(ctx, r)
 }
 
-// WhoAmI lists the identities under which the server knows this connection. ZooKeeper has it since 3.7.
+// WhoAmI lists the identities under which the server knows this connection. It needs ZooKeeper 3.7 or later.
 func (c *Client) WhoAmI(ctx context.Context) ([]ID, error) {
 	r := c.newWhoAmIRequest()
 	err := c.do(ctx, r)
 	return r.ids, err
 }
 
-// Ephemerals lists the paths of this session's ephemerals that begin with prefix
-// (a prefix of the string, not of the path), sorted. ZooKeeper has it since 3.6.
+// Ephemerals returns the sorted paths of this session's ephemeral znodes that begin with prefix. The prefix is compared
+// as a string, not by path components. Ephemerals needs ZooKeeper 3.6 or later.
 func (c *Client) Ephemerals(ctx context.Context, prefix string) ([]string, error) {
 	r, err := c.newEphemeralsRequest(prefix)
 	if err != nil {
@@ -201,7 +203,7 @@ func (c *Client) Ephemerals(ctx context.Context, prefix string) ([]string, error
 	return r.res.Children, err
 }
 
-// CountDescendants is the number of znodes below path. ZooKeeper has it since 3.6.
+// CountDescendants returns the number of znodes below path. It needs ZooKeeper 3.6 or later.
 func (c *Client) CountDescendants(ctx context.Context, path string) (int, error) {
 	r, err := c.newPathRequest("count descendants", jute.OpGetAllChildrenNumber, path)
 	if err != nil {
@@ -212,7 +214,7 @@ func (c *Client) CountDescendants(ctx context.Context, path string) (int, error)
 }
 
 // EnsurePath creates a persistent, empty znode at path and at every parent that is missing, as mkdir -p does. Without
-// acl it is WorldACL(PermAll). It also creates the client's chroot.
+// acl, the znodes get WorldACL(PermAll). It also creates the client's chroot.
 func (c *Client) EnsurePath(ctx context.Context, path string, acl ...ACL) error {
 	if err := c.checkPath("create", path); err != nil {
 		return err

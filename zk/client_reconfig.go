@@ -8,18 +8,17 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// ConfigPath is the znode that holds the ensemble's configuration, whatever the
-// client's Chroot. Reconfig alone changes it; it may be watched like any other by
-// a client without a Chroot.
+// ConfigPath is the znode that holds the ensemble's configuration, regardless of the client's Chroot. Only Reconfig
+// changes it. A client without a Chroot can watch it like any other znode.
 const ConfigPath = "/zookeeper/config"
 
-// Reconfiguration is a change of an ensemble: either Joining and Leaving, or
-// Members. Setting both kinds is an ErrBadArguments.
+// Reconfiguration is a change of an ensemble: either Joining and Leaving, or Members. Reconfig returns ErrBadArguments
+// if both kinds are set.
 type Reconfiguration struct {
 	Joining []ServerSpec // servers to add or change; each needs a Client address if all members have one
 	Leaving []int64      // ids of servers to remove
 	Members []ServerSpec // the whole new configuration
-	Version int64        // the Membership.Version that it replaces; -1: whatever is in force
+	Version int64        // the Membership.Version that the change replaces; -1: any version
 }
 
 // Config reads the configuration of the ensemble, which needs no permission. A Watch fires at the next change, with
@@ -38,18 +37,16 @@ func (c *Client) Config(ctx context.Context, opts ...ReadOption) (Membership, St
 	return c.membership(ctx, r)
 }
 
-// Reconfig changes the ensemble and returns its new configuration, once quorums of
-// the old and of the new one have it. A server that is to get a vote must run and
-// follow already: start it with a configuration that lists it and the others.
+// Reconfig changes the ensemble's members. It returns the new configuration once a quorum of the old configuration and
+// a quorum of the new one have stored it. A server that is to become a voter must already be running and following the
+// leader: start it with a configuration that lists it and the other servers.
 //
-// It needs the permission to write ConfigPath, which nobody has but the super
-// user. Errors: ErrReconfigDisabled, ErrNoAuth, ErrBadVersion,
-// ErrReconfigInProgress, ErrNewConfigNoQuorum (too few servers of the new
-// configuration follow the leader), ErrBadArguments, ErrUnimplemented (a server
-// that is no ensemble).
+// Reconfig needs write permission on ConfigPath, which only the super user has. Errors: ErrReconfigDisabled, ErrNoAuth,
+// ErrBadVersion, ErrReconfigInProgress, ErrNewConfigNoQuorum (too few servers of the new configuration follow the
+// leader), ErrBadArguments, ErrUnimplemented (a standalone server).
 func (c *Client) Reconfig(ctx context.Context, change Reconfiguration) (Membership, Stat, error) {
 	if change.Members != nil && len(change.Joining)+len(change.Leaving) > 0 {
-		return Membership{}, Stat{}, badOp("reconfig", ConfigPath, "Members beside Joining or Leaving")
+		return Membership{}, Stat{}, badOp("reconfig", ConfigPath, "Members cannot be combined with Joining or Leaving")
 	}
 	q := jute.ReconfigRequest{ConfigVersion: change.Version}
 	if change.Members != nil {

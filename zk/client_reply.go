@@ -39,7 +39,7 @@ func (cn *clientConn) handleReplyLocked(h jute.ReplyHeader, d *jute.Reader) erro
 	c := cn.c
 	if h.Xid == jute.XidSetWatches {
 		if h.Err != jute.CodeOK {
-			return fmt.Errorf("watches were not armed again: %w", Error(h.Err))
+			return fmt.Errorf("watches could not be set again: %w", Error(h.Err))
 		}
 		return nil
 	}
@@ -159,7 +159,7 @@ func (cn *clientConn) handleAuthLocked(h jute.ReplyHeader) error {
 	c := cn.c
 	r := cn.authSent.pop()
 	if r == nil {
-		return errors.New("malformed frame: a reply to no auth")
+		return errors.New("malformed frame: an auth reply without a request")
 	}
 
 	c.answeredLocked(r)

@@ -213,7 +213,7 @@ func (o Op) fault() (checkedPath, fault string) {
 	checkedPath = o.path
 	switch {
 	case o.kind == opInvalid:
-		return checkedPath, "an Op that no function made"
+		return checkedPath, "the zero Op is invalid: use CreateOp, GetOp or another constructor"
 	case o.kind == opCreate && (unknownMode || strayTTL):
 		return checkedPath, fmt.Sprintf("create mode %d", int64(o.mode))
 	case o.kind == opCreate && o.mode.Sequential():
@@ -339,7 +339,7 @@ func (c *Client) newMultiRequest(typ jute.OpCode, ops []Op) (*request, error) {
 			allowed = o.kind == opGet || o.kind == opChildren
 		}
 		if !allowed {
-			return nil, badOp(name, o.path, "a "+o.name()+" does not go into it")
+			return nil, badOp(name, o.path, "a "+o.name()+" is not allowed in this request")
 		}
 	}
 

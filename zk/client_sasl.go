@@ -11,8 +11,8 @@ import (
 
 // SASLLogin is a client's user name and password for the scheme sasl. The mechanism is DIGEST-MD5 (RFC 2831), and the
 // server must be Apache ZooKeeper with a JAAS file, or this package's with Config.SASLUsers. The server also proves
-// that it knows the password. The client ends with ErrAuthFailed if either proof fails or, like the Java client, if the
-// server does not offer SASL.
+// that it knows the password. The client stops with ErrAuthFailed if either proof fails or, like the Java client, if
+// the server does not offer SASL.
 //
 // MD5 is weak: an eavesdropper can try billions of passwords a second, and a man in the middle can take over the
 // connection after the login. Use TLS (ClientConfig.TLS) and long passwords.
@@ -64,7 +64,7 @@ func (cn *clientConn) saslToken(token []byte) ([]byte, error) {
 
 	switch {
 	case d.Err() != nil || h.Xid != cn.xid:
-		return nil, errors.New("not the reply to it")
+		return nil, errors.New("the response is malformed, or belongs to another request")
 	case h.Err == jute.CodeAuthFailed || h.Err == jute.CodeSessionClosedSASL:
 		return nil, ErrAuthFailed
 	case h.Err != jute.CodeOK:

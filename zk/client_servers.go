@@ -18,14 +18,14 @@ const DefaultPort = "2181"
 // "host1:2181,host2:2181/chroot", into the Servers and the Chroot of a
 // ClientConfig. A server without a port gets DefaultPort.
 //
-// Semicolons and blanks separate servers as commas do. The chroot may follow every server instead of only the last, and
-// a server may have the prefix zookeeper:// or zk://. An invalid string is an ErrBadArguments that names the fault. For
-// a chroot that contains a comma, a semicolon or a blank, set ClientConfig.Chroot instead.
+// Semicolons and spaces separate servers as commas do. The chroot may follow every server instead of only the last, and
+// a server may have the prefix zookeeper:// or zk://. For an invalid string the error matches ErrBadArguments, and says
+// what is wrong. For a chroot that contains a comma, a semicolon or a space, set ClientConfig.Chroot instead.
 func ParseConnectString(s string) (servers []string, chroot string, err error) {
 	for part := range strings.FieldsFuncSeq(s, func(r rune) bool { return r == ',' || r == ';' || unicode.IsSpace(r) }) {
 		server, path, err := parseServer(part)
 		if err == nil && path != chroot && chroot != "" {
-			err = fmt.Errorf("server %q behind one with the chroot %q: all have the same", part, chroot)
+			err = fmt.Errorf("server %q follows a server with the chroot %q: all servers must have the same chroot", part, chroot)
 		}
 		if err != nil {
 			return nil, "", fmt.Errorf("zk: connect string: %w: %w", ErrBadArguments, err)
@@ -60,7 +60,7 @@ func (cfg *ClientConfig) setServers() error {
 // the chroot behind it.
 func parseServer(part string) (address, chroot string, err error) {
 	if i := strings.LastIndexByte(part, '@'); i >= 0 { // what is before it may be secret
-		return "", "", fmt.Errorf("server %q with credentials in front: they go into ClientConfig.Auth", part[i+1:])
+		return "", "", fmt.Errorf("server %q includes credentials: put them in ClientConfig.Auth", part[i+1:])
 	}
 	rest := part
 	if scheme, behind, ok := strings.Cut(part, "://"); ok {
@@ -109,9 +109,9 @@ func parseAddress(s string) (string, error) {
 	case host == "":
 		return "", errors.New("no host")
 	case bracketed && err != nil:
-		return "", fmt.Errorf("%q in brackets is no IPv6 address", host)
+		return "", fmt.Errorf("%q in brackets is not an IPv6 address", host)
 	case strings.ContainsAny(host, `?#&=[]"'`):
-		return "", fmt.Errorf("%q is no host", host)
+		return "", fmt.Errorf("%q is not a host", host)
 	}
 
 	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {

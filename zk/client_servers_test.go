@@ -41,11 +41,11 @@ func TestParseConnectString(t *testing.T) {
 		"h/app/": `the chroot "/app/" ends with a slash`, "h//": "ends with a slash", "h/a/../b": "relative component",
 		"a:0": `port "0"`, "a:1,b:65536,c": `server "b:65536": port "65536" is not a number from 1 to 65535`, "a:-1": `port "-1"`, "a:": `port ""`, "a:x/y": `port "x"`,
 		"a:1:2": `server "a:1:2": neither host:port nor an IPv6 address`, "[::1": "neither", "[::1]7": "neither", "[a]:1": `"a" in brackets`, "1::2::3": "neither",
-		"a/x,b/y":           `server "b/y" behind one with the chroot "/x"`,
-		"a/x,b":             `server "b" behind one with the chroot "/x"`,
+		"a/x,b/y":           `server "b/y" follows a server with the chroot "/x"`,
+		"a/x,b":             `server "b" follows a server with the chroot "/x"`,
 		"http://a":          `the scheme "http"`,
-		"a?backup=b":        `"a?backup=b" is no host`,
-		"zk://u:secret@h:1": `server "h:1" with credentials in front`,
+		"a?backup=b":        `"a?backup=b" is not a host`,
+		"zk://u:secret@h:1": `server "h:1" includes credentials`,
 	} {
 		_, _, err := ParseConnectString(s)
 		require.ErrorIs(t, err, ErrBadArguments, "%q", s)

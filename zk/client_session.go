@@ -251,9 +251,9 @@ func (c *Client) warnOfEnd(state State) {
 	switch state {
 	case StateExpired:
 		c.log.Warn("zk: the session has expired, with its ephemerals and watches", "session", session, "timeout", c.SessionTimeout(),
-			"cure", "brokers, gateways and the lasting recipes start a new one; other code needs a new client, as from a recipes.SharedSession")
+			"cure", "brokers, gateways and recipes that outlive a session start a new session by themselves; other code needs a new client, for example from a recipes.SharedSession")
 	case StateAuthFailed:
-		c.log.Warn("zk: a server has refused a credential, and the client has ended", "session", session,
+		c.log.Warn("zk: a server has refused a credential, and the client has stopped", "session", session,
 			"cure", "correct the credential, and connect a new client")
 	}
 }
@@ -432,7 +432,7 @@ func (c *Client) detachConn(cn *clientConn) {
 				r.outcomeUnknown = true
 				items = c.failLocked(items, r, ErrConnectionLoss)
 			case c.seemsUnsupported(r):
-				items = c.failLocked(items, r, fmt.Errorf("%w: the server hangs up on it", ErrUnimplemented))
+				items = c.failLocked(items, r, fmt.Errorf("%w: the server closes the connection when it receives this request", ErrUnimplemented))
 			case r.abandoned || r.connsLost >= connsLostMax:
 				items = c.failLocked(items, r, ErrConnectionLoss)
 			default:

@@ -58,7 +58,7 @@ func TestConfigWithoutServerZero(t *testing.T) {
 	f, err := zk.LoadConfig(path)
 	require.NoError(t, err)
 	_, err = f.ServerConfig()
-	require.ErrorContains(t, err, path+": there is no server.0, which the file "+filepath.Join(dir, "myid")+" says")
+	require.ErrorContains(t, err, path+": there is no server.0, which is this server's id according to the file "+filepath.Join(dir, "myid"))
 }
 
 // The file that zkCli takes by -client-configuration says how to speak to a

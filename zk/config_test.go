@@ -271,11 +271,11 @@ func TestConfigsInUse(t *testing.T) {
 			check: func(c zk.Config) bool { return c.FrameBytesMax == 32<<20 },
 		},
 		{
-			name: "a prefix that means nothing", text: "clientPort=1\nzookeeper.tickTime=77", id: 1, client: ":1", warning: "zookeeper.tickTime means nothing",
+			name: "a prefix that means nothing", text: "clientPort=1\nzookeeper.tickTime=77", id: 1, client: ":1", warning: "zookeeper.tickTime has no effect",
 			check: func(c zk.Config) bool { return c.TickTime == 3*time.Second },
 		},
-		{name: "no port", text: "tickTime=2000", id: 1, warning: "no client will get in"},
-		{name: "classes", text: "clientPort=1\nauthProvider.1=com.example.OurProvider", id: 1, client: ":1", warning: "no OurProvider here"},
+		{name: "no port", text: "tickTime=2000", id: 1, warning: "no client can connect"},
+		{name: "classes", text: "clientPort=1\nauthProvider.1=com.example.OurProvider", id: 1, client: ":1", warning: "has no OurProvider"},
 		{
 			name: "who is asked, and what for", id: 1, client: ":1",
 			text: "clientPort=1\nauthProvider.1=org.apache.zookeeper.server.auth.EnsembleAuthenticationProvider\nzookeeper.ensembleAuthName= blue, azure \nDigestAuthenticationProvider.enabled=false",
@@ -283,7 +283,7 @@ func TestConfigsInUse(t *testing.T) {
 				return slices.Equal(c.EnsembleNames, []string{"blue", "azure"}) && c.DisableDigest
 			},
 		},
-		{name: "metrics", text: "clientPort=1\nmetricsProvider.className=org.example.Mine", id: 1, client: ":1", warning: "no org.example.Mine here"},
+		{name: "metrics", text: "clientPort=1\nmetricsProvider.className=org.example.Mine", id: 1, client: ":1", warning: "has no org.example.Mine"},
 		{name: "no syncing", text: "clientPort=1\nforceSync=no", id: 1, client: ":1", warning: "always synced"},
 		{name: "audit", text: "clientPort=1\naudit.enable=true", id: 1, client: ":1", warning: "no audit log"},
 	} {

@@ -50,15 +50,15 @@ func (c *Connector) endWithServer() {
 	case <-c.open.Done():
 	case <-c.server.Done():
 		c.stopGraceful()
-		c.refuse(fmt.Errorf("%w: its server has ended: %w", ErrClosed, c.server.Err()))
+		c.refuse(fmt.Errorf("%w: its server has stopped: %w", ErrClosed, c.server.Err()))
 	}
 }
 
 // Connect starts a new session, as the function [Connect] does, and creates the chroot if that is missing. No call,
-// watch or lock of another session carries over to it. Pass this method to recipes.NewSharedSession,
-// NewLeaderSelector, NewRegistrar or RunSessions, which go on from one session to the next.
+// watch or lock of another session carries over to it. Pass this method to recipes.NewSharedSession, NewLeaderSelector,
+// NewRegistrar or RunSessions, which start a new session when the old one expires.
 //
-// After Shutdown or Close it returns ErrClosed. If the server has ended by itself, the error wraps the server's too.
+// After Shutdown or Close it returns ErrClosed. If the server has stopped by itself, the error wraps the server's too.
 func (c *Connector) Connect(ctx context.Context) (*Client, error) {
 	if err := context.Cause(c.open); err != nil {
 		return nil, err
@@ -191,10 +191,10 @@ func (c *Connector) ownsNothing(session *Client) bool {
 // on an unlisted host. If a directory has several servers, it returns the first.
 func (c *Connector) Server() *Server { return c.server }
 
-// Shutdown ends the sessions that are still open, and then stops the server gracefully. Their locks and leaderships
-// are lost at once. They pass on when the program has closed the session, as the lasting recipes do after their
-// function has returned, or else after 3 s. Shutdown does not wait for a session without ephemerals. If ctx ends first,
-// it continues as Close.
+// Shutdown closes the sessions that are still open, and then stops the server gracefully. The sessions lose their locks
+// and leaderships at once. Other clients can acquire those as soon as the program has closed the session, or else after
+// 3 s. Recipes that outlive a session, such as LeaderSelector, close it when their function has returned. Shutdown does
+// not wait for a session without ephemeral znodes. If ctx ends first, Shutdown continues like Close.
 func (c *Connector) Shutdown(ctx context.Context) error {
 	releasing, cancel := context.WithTimeout(ctx, releaseWait)
 	defer cancel()
@@ -208,8 +208,8 @@ func (c *Connector) Shutdown(ctx context.Context) error {
 	return c.started.Shutdown(ctx)
 }
 
-// Close ends the sessions and the server without waiting for the sessions' holders. It may be called again, and after
-// Shutdown.
+// Close closes the sessions and stops the server, without waiting for the code that uses the sessions. It may be called
+// again, and after Shutdown.
 func (c *Connector) Close() error {
 	c.stopGraceful()
 	c.refuse(ErrClosed)

@@ -10,7 +10,7 @@ import (
 // Imported describes the state in a new data directory.
 type Imported struct {
 	Zxid     int64 // of the last transaction
-	Znodes   int   // the special ones included
+	Znodes   int   // including the system znodes
 	Sessions int
 }
 
@@ -36,8 +36,8 @@ func Import(cfg Config, dataDir, dataLogDir string) (Imported, error) {
 // Restore creates the data directory of server cfg.ID from the output of Server.WriteSnapshot. cfg.DataDir must be
 // empty or missing. Sessions are kept, and expire unless their clients return.
 //
-// Restore the same bytes for every new server before any starts, because each votes as if it had the whole history.
-// Or restore one server and start the others empty, so that they copy its data. The result is a new ensemble: its
+// Restore the same bytes for every new server before any starts, because each votes as if it had all of the ensemble's
+// data. Or restore one server and start the others empty, so that they copy its data. The result is a new ensemble: its
 // servers and those of the original refuse each other.
 //
 // Restore also reads a backup, from Server.WriteBackup or of a whole cluster. A backup has no sessions. The new
@@ -61,7 +61,7 @@ func Recover(cfg Config) (Imported, error) {
 // Exported says what Export has written.
 type Exported struct {
 	Zxid     int64 // of the last transaction
-	Znodes   int   // the special ones included
+	Znodes   int   // including the system znodes
 	Sessions int
 
 	// Options are the JVM options that Apache ZooKeeper needs for these znodes. Without
@@ -93,33 +93,34 @@ func ExportSnapshot(r io.Reader, dir string) (Exported, error) {
 	return Exported(done), err
 }
 
-// CheckDataDir reads a stopped server's log and every snapshot with their checksums, and checks that they are a history
-// without a hole. It changes nothing. The directories are on the operating system's disk; dataLogDir is empty unless
-// the server has one.
+// CheckDataDir verifies the checksums of a stopped server's log and of every snapshot, and checks that no transaction
+// is missing between them. It changes nothing. The directories are on the operating system's disk; dataLogDir is empty
+// unless the server has one.
 //
-// It calls checked for the log and for each file that it has read: with lines for people, which may be none, and with
-// the damage or the reason why it could not be read. Files that it does not name are not checked.
+// It calls checked for the log and for each file that it has read. It passes human-readable lines, which may be none,
+// and an error if the file is damaged or could not be read. Files for which checked is not called were not verified.
 func CheckDataDir(dataDir, dataLogDir string, checked func(path, summary string, err error)) {
 	datadir.CheckDataDir(dataDir, dataLogDir, checked)
 }
 
-// DataDirRepair says what RepairDataDir has found. Its texts are for people.
+// DataDirRepair describes what RepairDataDir has found. Its texts are meant for people, not for parsing.
 type DataDirRepair struct {
-	Damage []string // one line for each finding; none if the directory is whole
+	Damage []string // one line for each finding; none if the directory is intact
 	Zxid   int64    // of the last transaction that is kept
-	Lost   []string // the transactions that are not kept, or not for certain
+	Lost   []string // the transactions that are lost, or may be
 	Advice string   // what to do next; may be empty
 	Voters int      // how many servers vote in its ensemble; 0 if the files do not tell
 }
 
 // RepairDataDir lists the damage in a stopped server's directories, which are on the operating system's disk;
-// dataLogDir is empty unless the server has one. It is for a lone server, or for an ensemble without a whole majority:
-// other servers repair themselves. The error says that it could not read or write, not that there is damage.
+// dataLogDir is empty unless the server has one. Use it for a standalone server, or for an ensemble in which no
+// majority is intact. Other servers repair themselves. An error means that RepairDataDir could not read or write, not
+// that it found damage.
 //
-// With apply it renames all files of a damaged directory to aside-TIME.NAME, and writes a snapshot of what is left:
-// the newest whole snapshot, with every whole transaction after it applied. A transaction that depended on a lost one
-// then fails, and Lost names it. A lone server starts from the result. A member of an ensemble copies its leader's
-// znodes instead, unless [Recover] has made the result the whole truth.
+// With apply it renames all files of a damaged directory to aside-TIME.NAME, and writes a snapshot of what is left: the
+// newest intact snapshot, with every intact transaction after it applied. A transaction that depended on a lost one
+// then fails, and Lost names it. A standalone server starts from the result. A member of an ensemble copies its
+// leader's znodes instead, unless [Recover] has started a new ensemble from the result.
 func RepairDataDir(dataDir, dataLogDir string, apply bool) (DataDirRepair, error) {
 	found, err := datadir.RepairDataDir(vfs.OS, dataDir, dataLogDir, apply)
 	return DataDirRepair(found), err

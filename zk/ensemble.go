@@ -30,18 +30,18 @@ type EnsembleConfig struct {
 	// Clients returns the endpoints on which a server listens for clients. Nil: see Network.
 	Clients func(id int64) []Endpoint
 	// Server is the template of every server's configuration: limits and timeouts. Its TickTime defaults to 50 ms, its
-	// SyncLimit to 10, and with that tick on a disk its InitLimit to 100. Its DataDir and FS take the place of an empty
-	// DataDir above; a DataDir that differs from that one is ignored with a warning. Its DataLogDir holds the log of
-	// server 1, and a directory zk-N for each other server.
+	// SyncLimit to 10, and its InitLimit to 100 if the server has that tick and runs on a disk. Its DataDir and FS are
+	// used if EnsembleConfig.DataDir is empty. Otherwise a different Server.DataDir is ignored with a warning. Its
+	// DataLogDir holds the log of server 1, and a directory zk-N for each other server.
 	Server Config
-	// Backup is a backup to start from, of Server.WriteBackup or of a whole cluster; see Restore. DataDir must be
-	// empty, or not set. Nil: the ensemble starts from what DataDir holds.
+	// Backup is a backup to start from, written by Server.WriteBackup or taken of a whole cluster; see Restore. DataDir
+	// must be empty, or not set. Nil: the ensemble starts from what DataDir holds.
 	Backup io.Reader
 	Seed   uint64       // decides which unsynced writes survive a Kill in memory; 0: random
 	Logger *slog.Logger // nil: only warnings and errors are logged, to slog.Default
 	// ExpireSessions ends the sessions that DataDir holds, with their ephemerals, when the ensemble starts. Set it if
-	// all clients end with this process, so that none waits for the locks of a run that was killed. Restart keeps
-	// sessions. False: clients have their session timeout to return.
+	// all clients live in this process, so that no client waits for the locks of an earlier run that was killed.
+	// Restart keeps sessions. False: clients can reconnect within their session timeout.
 	ExpireSessions bool
 }
 
@@ -84,8 +84,8 @@ type Ensemble struct {
 // StartEnsemble starts an ensemble and returns when every server serves clients. The context bounds only the start;
 // after an error nothing is left running. If every server's directory is empty, the ensemble is new. A later start
 // needs the same number of servers, except that an ensemble of one may grow by servers that never had a vote. For other
-// changes see Client.Reconfig. It does not wait for a minority whose disks are full or fail, and it returns an error if
-// no majority has whole files.
+// changes see Client.Reconfig. It does not wait for a minority whose disks are full or failing, and it returns an error
+// if no majority has intact files.
 func StartEnsemble(ctx context.Context, cfg EnsembleConfig) (*Ensemble, error) {
 	if cfg.Network == nil {
 		cfg.Network = NewMemoryNetwork()
@@ -135,7 +135,7 @@ func (e *Ensemble) Server(id int64) *Server {
 // or restarting the server ends a hang.
 func (e *Ensemble) Disk(id int64) *vfs.Mem { return e.ensemble.Disk(id) }
 
-// Leader returns the id of the running server that leads, 0 if there is none.
+// Leader returns the id of the running server that is the leader, or 0 if there is none.
 func (e *Ensemble) Leader() int64 { return e.ensemble.Leader() }
 
 // Network returns the network that the ensemble is on.

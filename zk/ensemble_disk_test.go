@@ -155,7 +155,7 @@ func TestConfigViolationsAllAtOnce(t *testing.T) {
 		ID: 9, Servers: []zk.ServerSpec{{ID: 1, Peer: "x"}, {ID: 1, Peer: "y:1"}, {ID: 300, Peer: "z:1"}},
 		Clients: []zk.Endpoint{{Address: "0.0.0.0:2181"}, {Address: "127.0.0.1:http"}}, SnapCount: -1,
 	})
-	for _, want := range []string{"id 300", "id 1 is there twice", "ID 9 is not", "0.0.0.0:2181", "AllowInsecure", `"http"`, "SnapCount"} {
+	for _, want := range []string{"id 300", "id 1 is listed twice", "ID 9 is not", "0.0.0.0:2181", "AllowInsecure", `"http"`, "SnapCount"} {
 		require.ErrorContains(t, err, want)
 	}
 }

@@ -18,9 +18,8 @@ const (
 	ErrSystem               Error = -1
 	ErrRuntimeInconsistency Error = -2 // an operation of a multi that was not executed because another one failed
 	ErrDataInconsistency    Error = -3
-	// ErrConnectionLoss means that a request was sent and its answer lost with
-	// the connection; a read was sent ten times. Of a write it says that the outcome is unknown: it may have
-	// been executed, once, or not at all.
+	// ErrConnectionLoss means that a request was sent and its response was lost with the connection. A read fails with
+	// it only after ten attempts. For a write the outcome is unknown: it was executed either once or not at all.
 	ErrConnectionLoss      Error = -4
 	ErrMarshalling         Error = -5 // the server could not decode the request
 	ErrUnimplemented       Error = -6
@@ -63,10 +62,9 @@ var (
 	errNotServing   = server.ErrNotServing
 )
 
-// ErrTooLarge is returned for a request above ClientConfig.RequestBytesMax,
-// which is not sent, and for a reply above ReplyBytesMax, which is skipped. Our
-// servers refuse a read with it, and with ErrBadArguments, if the result is above
-// their Config.OutputBytesMax. The error names the limit, and the connection stays.
+// ErrTooLarge is returned for a request above ClientConfig.RequestBytesMax, which is not sent, and for a reply above
+// ReplyBytesMax, which is skipped. If the result of a read is above a vivarium server's Config.OutputBytesMax, the
+// error matches both ErrTooLarge and ErrBadArguments. The error names the limit, and the connection stays open.
 var ErrTooLarge = errors.New("too large")
 
 var errorText = map[Error]string{
@@ -117,13 +115,13 @@ type OpError struct {
 	Path string // as the caller wrote it; may be empty
 	Err  error  // an Error, a context's error, ErrClosed, ErrTooLarge, …
 
-	// Unknown says that the outcome is unknown: the request was sent, and its
-	// answer was lost or not waited for. It may have been executed, once, or not
-	// at all. errors.Is(err, ErrConnectionLoss) is true then, whatever Err is.
+	// Unknown reports that the outcome is unknown: the request was sent, but its response was lost or the caller
+	// stopped waiting. The request was executed either once or not at all. errors.Is(err, ErrConnectionLoss) is then
+	// true, whatever Err is.
 	Unknown bool
 }
 
-// Error is "zk: op path: reason".
+// Error returns "zk: op path: reason".
 func (e *OpError) Error() string {
 	s := "zk: " + e.Op
 	if e.Path != "" {
@@ -152,7 +150,7 @@ func (e *OpError) limit() string {
 	return ""
 }
 
-// Unwrap is Err.
+// Unwrap returns Err.
 func (e *OpError) Unwrap() error { return e.Err }
 
 // Is reports an unknown outcome as ErrConnectionLoss.

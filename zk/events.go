@@ -12,16 +12,16 @@ const (
 	EventDataChanged     EventType = 3
 	EventChildrenChanged EventType = 4
 
-	// EventWatchRemoved: RemoveWatches has removed the watch. It is its last event.
+	// EventWatchRemoved means that RemoveWatches has removed the watch. It is the watch's last event.
 	EventWatchRemoved EventType = 7
 
-	// EventResync comes to a persistent watch when the client has a new connection
-	// and the watch is armed again: changes in between were missed, so read
-	// again. What is read from now on, and the events after this one, are complete.
+	// EventResync is delivered to a persistent watch when the client has reconnected and has set the watch again.
+	// Changes in between were missed, so read the znodes again. Reads from now on, together with the events after this
+	// one, miss no change.
 	EventResync EventType = 100
 
-	// EventSession: the session has ended (State says how), and the watch with
-	// it. It is its last event.
+	// EventSession means that the session has ended (State says how), and the watch with it. It is the watch's last
+	// event.
 	EventSession EventType = 101
 )
 
@@ -30,7 +30,7 @@ var eventText = map[EventType]string{
 	EventWatchRemoved: "watch removed", EventResync: "resync", EventSession: "session",
 }
 
-// String is the type in words, "data changed".
+// String returns the type in words, such as "data changed".
 func (t EventType) String() string {
 	if s, ok := eventText[t]; ok {
 		return s
@@ -38,15 +38,15 @@ func (t EventType) String() string {
 	return fmt.Sprintf("event type %d", int32(t))
 }
 
-// Event is what a watch is told.
+// Event is the notification that a watch receives.
 type Event struct {
 	Type  EventType
-	State State  // of the client when the event came
+	State State  // of the client when the event arrived
 	Path  string // of the znode, without the client's chroot; EventResync: the watch's path
 	Zxid  int64  // of the change; 0 where the server does not say (ZooKeeper before 3.9)
 }
 
-// String is the event in words, "data changed /a".
+// String returns the event in words, such as "data changed /a".
 func (e Event) String() string {
 	if e.Type == EventSession {
 		return fmt.Sprintf("session %s: %s", e.State, e.Path)
@@ -59,7 +59,7 @@ type State int32
 
 // The states of a client. The last three are final.
 const (
-	StateConnecting State = iota // no connection: the session may or may not live on (Curator's SUSPENDED)
+	StateConnecting State = iota // disconnected: the session may or may not be alive (Curator's SUSPENDED)
 	StateConnected
 	StateReadOnly   // connected to a server that has lost its quorum; see ClientConfig.ReadOnly
 	StateExpired    // a server has said that the session has ended; a client that is cut off stays in StateConnecting
@@ -69,7 +69,7 @@ const (
 
 var stateText = [...]string{"connecting", "connected", "read-only", "expired", "authentication failed", "closed"}
 
-// String is the state in words.
+// String returns the state in words.
 func (s State) String() string {
 	if s >= 0 && int(s) < len(stateText) {
 		return stateText[s]
@@ -77,7 +77,8 @@ func (s State) String() string {
 	return fmt.Sprintf("state %d", int32(s))
 }
 
-// Final says whether the client has ended: expired, refused or closed.
+// Final reports whether the client has stopped for good: its session expired, a credential was refused, or it was
+// closed.
 func (s State) Final() bool { return s >= StateExpired }
 
 // ReadOption is an option of Get, Exists and Children, made by Watch. The zero
@@ -87,24 +88,21 @@ type ReadOption struct{ w *watcher }
 // watcher is one callback. Its address is its identity.
 type watcher struct{ fn func(Event) }
 
-// Watch arms a one-shot watch with the read that it is passed to: fn is called
-// once, for the first change of what was read, before any call on this client
-// returns something newer. If the session ends first, fn gets an EventSession.
+// Watch sets a one-shot watch with the read that it is passed to: fn is called once, for the first change of what was
+// read, before any call on this client returns newer data. If the session ends first, fn gets an EventSession.
 //
-//   - Get: the znode is set or deleted. Nothing is armed if it does not exist.
+//   - Get: the znode is set or deleted. No watch is set if it does not exist.
 //   - Exists: it is created, set or deleted.
-//   - Children: a child is created or deleted, or the znode is deleted. Nothing is
-//     armed if it does not exist.
+//   - Children: a child is created or deleted, or the znode is deleted. No watch is set if it does not exist.
 //
-// A failed read arms nothing otherwise. The same option passed again for the
-// same path while it is armed is armed once; two options are two watches.
+// Any other failed read sets no watch. Passing the same option again for the same path, while its watch is still set,
+// does not add a second watch. Two different options are two watches.
 //
-// Callbacks of a client run one after the other on one goroutine, in the order
-// of the changes. A callback may call the client. Until it returns, replies that
-// the server sent after its event are held back from other callers, for 100 ms
-// at most: it should not wait for a lock that is held around a call.
+// Callbacks of a client run one after the other on one goroutine, in the order of the changes. A callback may call the
+// client. Until it returns, replies that the server sent after its event are held back from other callers, for 100 ms
+// at most, so a callback should not wait for a lock that is held around a call.
 //
-// A nil fn arms nothing, like the zero ReadOption.
+// A nil fn sets no watch, like the zero ReadOption.
 func Watch(fn func(Event)) ReadOption {
 	if fn == nil {
 		return ReadOption{}
@@ -117,19 +115,17 @@ type AddWatchMode int32
 
 // The kinds of persistent watches.
 const (
-	// WatchPersistent reports created, deleted, data changed and children changed
-	// of one znode.
+	// WatchPersistent reports when one znode is created or deleted, and when its data or its children change.
 	WatchPersistent AddWatchMode = 0
-	// WatchRecursive reports created, deleted and data changed of a znode and all
-	// that is below it. It never reports children changed: the created and deleted
-	// of the children say as much.
+	// WatchRecursive reports when a znode or any of its descendants is created or deleted, or its data changes. It
+	// never reports a change of children, because each child's creation and deletion is reported instead.
 	WatchRecursive AddWatchMode = 1
 )
 
 // WatchKind is what RemoveWatches removes and CheckWatches looks for.
 type WatchKind int32
 
-// The kinds of watches. The last two are ZooKeeper's since 3.9.
+// The kinds of watches. The last two need ZooKeeper 3.9 or later.
 const (
 	ChildWatches      WatchKind = 1 // of Children
 	DataWatches       WatchKind = 2 // of Get and Exists

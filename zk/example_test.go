@@ -45,7 +45,7 @@ func Example() {
 	// bad version: true
 }
 
-// The ensemble goes on when its leader dies.
+// The ensemble keeps serving when its leader dies.
 func ExampleEnsemble_Kill() {
 	ctx := context.Background()
 	ensemble, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{})

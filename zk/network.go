@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// Network is how the parties of an ensemble reach one another: servers their
-// peers, clients their servers. The zero value of a configuration means TCP.
+// Network is the transport by which servers reach their peers, and clients reach servers. A nil Network in a
+// configuration means TCP.
 //
 // mq.Network has the same method set, so one value serves both. A pointer to
 //
@@ -19,10 +19,10 @@ import (
 //		net.ListenConfig
 //	}
 //
-// is a Network as it is; NewMemoryNetwork returns one that lives in this
-// process. Implementations are safe for concurrent use, honour ctx only while they
-// connect, and fail as package net does: net.ErrClosed, os.ErrDeadlineExceeded,
-// io.EOF. Package networktest checks one, and [the page on transports] has an example.
+// is a Network as it is; NewMemoryNetwork returns one that lives in this process. Implementations are safe for
+// concurrent use, honour ctx only while they connect, and fail as package net does: net.ErrClosed,
+// os.ErrDeadlineExceeded, io.EOF. Package networktest tests an implementation, and [the page on transports] has an
+// example.
 //
 // [the page on transports]: https://github.com/vivarium-go/vivarium/blob/main/zk/docs/guides/transports.md
 type Network interface {

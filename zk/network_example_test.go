@@ -9,8 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// telling is a Network of the host program's own: what it dials it tells. One
-// that tunnels, limits or measures has the same form.
+// telling is a custom Network that prints each dial. A Network that tunnels, limits or measures has the same form.
 type telling struct{ zk.Network }
 
 func (t telling) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
@@ -19,8 +18,7 @@ func (t telling) DialContext(ctx context.Context, network, address string) (net.
 	return t.Network.DialContext(ctx, network, address)
 }
 
-// A mix of networks: servers reach one another in memory, and are heard by
-// clients there and over TCP.
+// A mix of networks: servers reach one another in memory, and accept clients both in memory and over TCP.
 func ExampleNetwork() {
 	ctx := context.Background()
 	memory := zk.NewMemoryNetwork()

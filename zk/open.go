@@ -38,9 +38,9 @@ const (
 //	node:DIR?hosts=a,b,c&secret-file=FILE   this machine's member of an ensemble, in this process
 //	zk://a:2181,b:2181/CHROOT               any ZooKeeper; add ?secret-file=FILE for such members
 //
-// Under mem: and file: no port is opened. A member's ports admit only those who have the secret, and they may do
-// everything; "vivarium secret" makes one. Without hosts the member is alone on loopback, and keeps a secret in
-// DIR/secret unless it is given one. The options of node: are:
+// Under mem: and file: no port is opened. A member's ports admit only clients and peers that have the shared secret,
+// and those have full access; "vivarium secret" generates a secret. Without hosts the member is alone on loopback, and
+// keeps a secret in DIR/secret unless it is given one. The options of node: are:
 //
 //	hosts=A,B,C       all members, in the same order on each: HOST (ports 2181 and 2888),
 //	                  HOST:CLIENT (the other port shifted as far) or HOST:CLIENT:QUORUM
@@ -54,8 +54,8 @@ const (
 // Under file: Open ends the sessions of an earlier run, so that their locks are free. A server that Open starts permits
 // znodes with a time to live.
 //
-// Open returns when its server serves: a new ensemble waits for all its hosts, and a later start for a majority. For
-// zk:// it returns at once, and [Connector.Connect] dials. ctx bounds only the call.
+// Open returns when its server is ready for clients: a new ensemble waits for all its hosts, and a later start for a
+// majority. For zk:// it returns at once, and [Connector.Connect] dials. ctx bounds only the call.
 func Open(ctx context.Context, address string) (*Connector, error) {
 	return OpenWith(ctx, address, ClientConfig{})
 }
@@ -165,7 +165,7 @@ func storedServers(dir string) (servers, highestID int, _ error) {
 	names := clusterdir.Names(vfs.OS, dir)
 	brokers, servers := clusterdir.Members(names)
 	if brokers > 0 {
-		return 0, 0, fmt.Errorf("%s is the directory of a bus: use mq.Open, and its client's ConnectZookeeper", dir)
+		return 0, 0, fmt.Errorf("%s is the directory of a broker: use mq.Open, and its client's ConnectZookeeper", dir)
 	}
 	for _, name := range names {
 		switch name {

@@ -5,11 +5,9 @@ import (
 	"strings"
 )
 
-// ValidatePath reports what is wrong with path as the name of a znode, in
-// ZooKeeper's rules (org.apache.zookeeper.common.PathUtils): it begins with a
-// slash and does not end with one, except "/"; no component is empty, "." or
-// ".."; and there are no characters of U+0000-001F, U+007F-009F, U+D800-F8FF and
-// U+FFF0-FFFF. The error is an ErrBadArguments.
+// ValidatePath checks path against ZooKeeper's rules for znode paths (org.apache.zookeeper.common.PathUtils): a path
+// begins with a slash and does not end with one, except "/"; no component is empty, "." or ".."; and there are no
+// characters of U+0000-001F, U+007F-009F, U+D800-F8FF and U+FFF0-FFFF. The error matches ErrBadArguments.
 func ValidatePath(path string) error {
 	if reason := pathFault(path); reason != "" {
 		return fmt.Errorf("%w: path %q %s", ErrBadArguments, path, reason)
@@ -54,7 +52,7 @@ func pathFault(path string) string {
 	return ""
 }
 
-// ParentPath is the path of path's parent, "/" for "/" and its children.
+// ParentPath returns the path of path's parent. It returns "/" for "/" and for its children.
 func ParentPath(path string) string {
 	if i := strings.LastIndexByte(path, '/'); i > 0 {
 		return path[:i]
@@ -62,12 +60,12 @@ func ParentPath(path string) string {
 	return "/"
 }
 
-// BaseName is the last component of path, empty for "/".
+// BaseName returns the last component of path, or "" for "/".
 func BaseName(path string) string {
 	return path[strings.LastIndexByte(path, '/')+1:]
 }
 
-// JoinPath is the path of a child.
+// JoinPath returns the path of a child.
 func JoinPath(parent, name string) string {
 	if parent == "/" || parent == "" {
 		return "/" + name

@@ -45,8 +45,8 @@ type ServerStatus struct {
 // StartServer recovers a server from its data directory and starts it. It returns as soon as the server listens for
 // peers and clients; Ready waits for a leader. The context bounds only the start.
 //
-// A full or failing disk is no error: the server waits for it, and Health says so. Damaged files are an error only if
-// no other server has a vote.
+// A full or failing disk is not an error: the server waits for the disk, and Health reports the problem. Damaged files
+// are an error only if no other server has a vote.
 func StartServer(ctx context.Context, cfg Config) (*Server, error) {
 	return startServer(ctx, cfg.internal())
 }
@@ -72,14 +72,14 @@ func (s *Server) Ready(ctx context.Context) error { return s.server.Ready(ctx) }
 
 // Health returns nil while the server serves all requests. Otherwise it returns the error of Err, or one that wraps
 // ErrNotServing if the server has no leader, is read-only or under repair, if its disk is stalled, full or failing, or
-// if its Network has ended a listener. It does not block, so it suits a health check.
+// if its Network has closed a listener. It does not block, so it suits a health check.
 func (s *Server) Health() error { return s.server.Health() }
 
 // Status returns the server's state as of its last change.
 func (s *Server) Status() ServerStatus { return ServerStatus(s.server.Status()) }
 
-// Membership returns the configuration in force at this server: the newest one known to be committed, or the one that
-// the server was started with.
+// Membership returns this server's current configuration: the newest one known to be committed, or the one that the
+// server was started with.
 func (s *Server) Membership() Membership { return membershipOf(s.server.Membership()) }
 
 // Stats returns the server's counters. It takes time in proportion to the number of connections, watches and quotas,

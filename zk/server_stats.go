@@ -11,13 +11,13 @@ import (
 type Stats struct {
 	Status ServerStatus
 	Uptime time.Duration
-	// LeaderUptime is how long it has led; 0: it does not.
+	// LeaderUptime is how long the server has been the leader, or 0 if it is not the leader.
 	LeaderUptime time.Duration
 
 	PacketsReceived, PacketsSent int64 // frames of clients; reset by ResetStats
 	BytesReceived, BytesSent     int64
 	Connections                  int   // now, of clients
-	Outstanding                  int   // requests that are not answered yet
+	Outstanding                  int   // requests that await their response
 	UnreadBytes                  int64 // the used part of Config.OutputBytesTotalMax
 	ReadLatency, WriteLatency    Distribution
 	LastResponseBytes            int64 // of a client's reply; -1: none yet
@@ -25,7 +25,7 @@ type Stats struct {
 	MaxResponseBytes             int64
 
 	ConnectionsRejected   int64 // by the limits on connections
-	ConnectionsDropped    int64 // ended otherwise than by closing the session
+	ConnectionsDropped    int64 // connections that ended without a close of the session
 	ConnectionRequests    int64 // connect requests of clients
 	SessionsRevalidated   int64 // connect requests for existing sessions
 	AuthFailures          int64 // refused logins, of clients and at the AdminServer
@@ -48,16 +48,16 @@ type Stats struct {
 	ProposalLatency          Distribution // until it reached this learner
 	ProposalAckLatency       Distribution // until it was durable here
 	QuorumAckLatency         Distribution // until it was durable at a quorum, if this server leads
-	CommitPropagationLatency Distribution // until this learner knew that
+	CommitPropagationLatency Distribution // until this learner learned of the commit
 	PropagationLatency       Distribution // until clients could read it here
 
 	Proposals, Commits  int64 // as leader; applied here
 	LastProposalBytes   int64 // -1: none yet
 	MinProposalBytes    int64
 	MaxProposalBytes    int64
-	Learners            int   // synchronized, if it leads: followers, observers, and servers that are no members
-	SyncedFollowers     int   // of them
-	SyncedObservers     int   // of them
+	Learners            int   // if it leads: the synchronized followers, observers and non-members
+	SyncedFollowers     int   // of the Learners
+	SyncedObservers     int   // of the Learners
 	QuorumSize          int   // participants
 	DiffsSent           int64 // learners synchronized out of the log, as leader
 	SnapshotsSent       int64 // learners that got a snapshot, as leader
@@ -66,7 +66,7 @@ type Stats struct {
 	LocalSessions       int64
 	Lookings            int64        // times that it began to look for a leader
 	ElectionTime        Distribution // microseconds without an established leader
-	LeaderElectionTime  Distribution // those before it led itself
+	LeaderElectionTime  Distribution // those periods that ended with this server as the leader
 	LoadTime            Distribution // microseconds of reading the data directory
 	FsyncTime           Distribution // microseconds for each durable write
 	BatchSize           Distribution // entries of each durable write
@@ -84,8 +84,8 @@ type Stats struct {
 	Repairing     bool   // it has set damaged files aside, and has no verified copy yet
 	Repairs       int64  // completed since its start, from a leader or from memory
 
-	// Quotas are of the first namespaces, in order of name, that have a quota or had
-	// a write refused for one: 1,000 at most, with 64 KiB of names.
+	// Quotas lists the namespaces that have a quota, or in which a write was refused because of a quota, sorted by
+	// name. It is cut off at 1,000 namespaces, or at 64 KiB of names.
 	Quotas []QuotaStats
 }
 
@@ -100,20 +100,19 @@ type Distribution struct {
 // Avg returns the mean, 0 if there is none.
 func (d Distribution) Avg() float64 { return stats.Distribution(d).Avg() }
 
-// QuotaStats is what the quotas of a namespace say together. A namespace is a
-// child of the root with all below it. The sums are ZooKeeper's (QuotaMetricsUtils):
-// -1, which is no limit, is added like any other number.
+// QuotaStats sums up the quotas of a namespace, which is a child of the root with all its descendants. The sums are
+// computed as in ZooKeeper (QuotaMetricsUtils): -1, which means no limit, is added like any other number.
 type QuotaStats struct {
 	Namespace string // the child's name
-	// Quotas is how many there are. 0: none any more, or they lie beyond the
-	// 100,000 znodes below /zookeeper/quota that are looked at.
+	// Quotas is the number of quotas. It is 0 if they were removed, or if they lie beyond the first 100,000 znodes
+	// below /zookeeper/quota, which are all that the server scans.
 	Quotas     int
 	CountLimit int64 // of znodes: the hard limits, or the soft ones where there are none
 	BytesLimit int64 // of their data
 	CountUsage int64
 	BytesUsage int64
-	// Refusals counts the writes that were refused with ErrQuotaExceeded while this
-	// server led, a multi as one. No more than 1,000 namespaces are counted: the
-	// first ones that had a refusal since its start.
+	// Refusals counts the writes that were refused with ErrQuotaExceeded while this server was the leader. A multi
+	// counts as one write. No more than 1,000 namespaces are counted: the first ones that had a refusal since its
+	// start.
 	Refusals int64
 }

@@ -9,12 +9,11 @@ import (
 	"time"
 )
 
-// AnyVersion, as the version of Set, Delete, SetACL and the operations of Multi,
-// means whatever version there is.
+// AnyVersion, as the version of Set, Delete, SetACL and the operations of Multi, matches every version.
 const AnyVersion int32 = -1
 
-// Stat is what ZooKeeper keeps about a znode beside its data. Its field names
-// are ZooKeeper's ("ZooKeeper Stat Structure" in its programmer's guide).
+// Stat is the metadata that ZooKeeper keeps for a znode. Its field names are ZooKeeper's ("ZooKeeper Stat Structure" in
+// its programmer's guide).
 type Stat struct {
 	Czxid          int64 // zxid of the create
 	Mzxid          int64 // zxid of the last set
@@ -29,10 +28,10 @@ type Stat struct {
 	Pzxid          int64 // zxid of the last create or delete of a child
 }
 
-// CreatedAt is Ctime as a time: the clock of the ensemble's leader.
+// CreatedAt returns Ctime as a time. It comes from the clock of the ensemble's leader.
 func (s Stat) CreatedAt() time.Time { return time.UnixMilli(s.Ctime) }
 
-// ModifiedAt is Mtime as a time: the clock of the ensemble's leader.
+// ModifiedAt returns Mtime as a time. It comes from the clock of the ensemble's leader.
 func (s Stat) ModifiedAt() time.Time { return time.UnixMilli(s.Mtime) }
 
 // Perm is a set of permissions of an ACL.
@@ -48,7 +47,7 @@ const (
 	PermAll    Perm = PermRead | PermWrite | PermCreate | PermDelete | PermAdmin
 )
 
-// String is the permissions in zkCli's letters, "cdrwa".
+// String returns the permissions in zkCli's letters, such as "cdrwa".
 func (p Perm) String() string {
 	var b strings.Builder
 	for _, x := range []struct {
@@ -62,8 +61,8 @@ func (p Perm) String() string {
 	return b.String()
 }
 
-// ID is an identity: who somebody is under an authentication scheme, such as
-// {"digest", "ann:UA3k…="}, {"ip", "10.0.0.0/8"} or {"world", "anyone"}.
+// ID is an identity under an authentication scheme, such as {"digest", "ann:UA3k…="}, {"ip", "10.0.0.0/8"} or {"world",
+// "anyone"}.
 type ID struct {
 	Scheme string
 	ID     string
@@ -75,17 +74,16 @@ type ACL struct {
 	ID    ID
 }
 
-// String is the entry in zkCli's form, "world:anyone:cdrwa".
+// String returns the entry in zkCli's format, such as "world:anyone:cdrwa".
 func (a ACL) String() string {
 	return fmt.Sprintf("%s:%s:%s", a.ID.Scheme, a.ID.ID, a.Perms)
 }
 
-// WorldACL grants perms to everybody. A create without an ACL is a create with
-// WorldACL(PermAll).
+// WorldACL grants perms to every client. A znode that is created without an ACL gets WorldACL(PermAll).
 func WorldACL(perms Perm) ACL { return ACL{perms, ID{"world", "anyone"}} }
 
-// AuthACL grants perms to every identity that this client has added by AddAuth, or
-// has by SASL or a certificate; the server writes them out.
+// AuthACL grants perms to every identity that this client has added by AddAuth, or has gained by SASL or a certificate.
+// The server replaces the entry with those identities.
 func AuthACL(perms Perm) ACL { return ACL{perms, ID{"auth", ""}} }
 
 // DigestACL grants perms to clients that add DigestAuth(user, password). It hashes by SHA-1, which
@@ -101,13 +99,13 @@ func DigestACL(perms Perm, user, password string) ACL {
 // SASLACL grants perms to clients that authenticate by SASL as user.
 func SASLACL(perms Perm, user string) ACL { return ACL{perms, ID{"sasl", user}} }
 
-// Auth is a credential that a client shows to its servers.
+// Auth is a credential that a client presents to its servers.
 type Auth struct {
 	Scheme string
-	Data   []byte // read at each connect; not to be changed
+	Data   []byte // read at each connect; the caller must not modify it
 }
 
-// DigestAuth is the credential of the digest scheme.
+// DigestAuth returns a credential for the digest scheme.
 func DigestAuth(user, password string) Auth {
 	return Auth{"digest", []byte(user + ":" + password)}
 }
@@ -133,10 +131,9 @@ const (
 	ttlShift          = 8
 )
 
-// PersistentTTL is a znode that the server deletes when it has not been set for
-// ttl and has no children. The server wants 1 ms to about 34 years and
-// [Config].ExtendedTypes, which is zookeeper.extendedTypesEnabled of Apache
-// ZooKeeper; else the creation is ErrUnimplemented. [Open] sets it.
+// PersistentTTL is a znode that the server deletes when it has not been set for ttl and has no children. ttl must be
+// from 1 ms to about 34 years. The server needs [Config].ExtendedTypes, which is zookeeper.extendedTypesEnabled in
+// Apache ZooKeeper; otherwise the create fails with ErrUnimplemented. [Open] sets ExtendedTypes.
 func PersistentTTL(ttl time.Duration) CreateMode {
 	return flagTTL | CreateMode(ttl.Milliseconds())<<ttlShift
 }
@@ -146,13 +143,13 @@ func PersistentSequentialTTL(ttl time.Duration) CreateMode {
 	return flagTTLSequential | CreateMode(ttl.Milliseconds())<<ttlShift
 }
 
-// Sequential says whether the parent's counter is appended to the name.
+// Sequential reports whether the parent's counter is appended to the name.
 func (m CreateMode) Sequential() bool {
 	f := m.flags()
 	return f == int32(PersistentSequential) || f == int32(EphemeralSequential) || f == flagTTLSequential
 }
 
-// Ephemeral says whether the znode ends with its session.
+// Ephemeral reports whether the znode is deleted when its session ends.
 func (m CreateMode) Ephemeral() bool {
 	return m == Ephemeral || m == EphemeralSequential
 }

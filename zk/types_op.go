@@ -14,9 +14,8 @@ const (
 	opSync
 )
 
-// Op is one operation for Multi, MultiRead or Go, made by CreateOp, SetOp,
-// DeleteOp, CheckOp, GetOp, ExistsOp, ChildrenOp or SyncOp. The zero value is
-// invalid. It refers to the caller's data until it is passed on.
+// Op is one operation for Multi, MultiRead or Go, made by CreateOp, SetOp, DeleteOp, CheckOp, GetOp, ExistsOp,
+// ChildrenOp or SyncOp. The zero value is invalid. It refers to the caller's data until it is submitted.
 type Op struct {
 	kind        opKind
 	path        string
@@ -27,7 +26,7 @@ type Op struct {
 	withoutStat bool // the caller of a create needs no Stat
 }
 
-// Path is the path that the operation was made with.
+// Path returns the path that the operation was made with.
 func (o Op) Path() string { return o.path }
 
 // CreateOp creates a znode; see Client.Create. For Multi and Go.
@@ -66,9 +65,9 @@ func SyncOp(path string) Op { return Op{kind: opSync, path: path} }
 // OpResult is the outcome of an Op. Fields that do not apply to the operation are zero. The caller owns the slices.
 type OpResult struct {
 	Path     string   // create: the path created, with its sequence number; else the op's path
-	Stat     Stat     // create, set, get, exists, children; Apache ZooKeeper up to 3.8 leaves it zero for a create in a Multi, 3.4 without times for one of Go
+	Stat     Stat     // create, set, get, exists, children; Apache ZooKeeper up to 3.8 leaves it zero for a create in a Multi, and 3.4 omits the times for a create by Go
 	Data     []byte   // get
 	Children []string // children: names, sorted
 	Zxid     int64    // Go: the zxid of the reply; Multi: 0
-	Err      error    // nil: done. In a failed Multi: the cause for one op, ErrRuntimeInconsistency for those not executed because of it
+	Err      error    // nil on success. In a failed Multi, one op has the cause, and those not executed because of it have ErrRuntimeInconsistency
 }

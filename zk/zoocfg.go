@@ -8,7 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zoocfg"
 )
 
-// FileConfig is what a zoo.cfg says. ParseConfig and LoadConfig make it; ServerConfig turns it into the Config of one
+// FileConfig is a parsed zoo.cfg. ParseConfig and LoadConfig create it; ServerConfig turns it into the Config of one
 // server. Its fields may be changed before that.
 type FileConfig struct {
 	File string // where it was read, for messages
@@ -18,9 +18,9 @@ type FileConfig struct {
 	Server Config
 
 	MyID       int64        // of the file myid; 0: there is none
-	Members    []ServerSpec // server.N, with group.N and weight.N; empty: one server alone
-	Version    int64        // of the dynamic configuration; 0: not said
-	DataDir    string       // dataDir; our files are in its subdirectory vivarium, Apache's in version-2
+	Members    []ServerSpec // server.N, with group.N and weight.N; empty: a standalone server
+	Version    int64        // of the dynamic configuration; 0: not given
+	DataDir    string       // dataDir; vivarium's files are in its subdirectory vivarium, and Apache's in version-2
 	DataLogDir string       // dataLogDir; empty: as DataDir
 
 	ClientPort        int    // 0: a free one if the file says so, else none
@@ -35,8 +35,8 @@ type FileConfig struct {
 	Admin   AdminConfig   // admin.*
 	Metrics MetricsConfig // metricsProvider.*
 
-	// Properties are the keys that Apache ZooKeeper hands on as Java system properties, all those that it does not know
-	// among them, under their full names. Most mean nothing here. Passwords are among them.
+	// Properties are the keys that Apache ZooKeeper passes on as Java system properties, under their full names. They
+	// include every key that it does not know, and may include passwords. Most have no effect in vivarium.
 	Properties map[string]string
 	// Warnings describe settings that are valid but perhaps unintended.
 	Warnings []string
@@ -50,21 +50,21 @@ type AdminConfig struct {
 	Address    string // admin.serverAddress; empty: loopback, where Apache ZooKeeper takes all interfaces
 	Port       int    // admin.serverPort; 0: 8080
 	CommandURL string // admin.commandURL; empty: /commands
-	Explicit   bool   // the file names the port
+	Explicit   bool   // whether the file sets the port
 }
 
 // MetricsConfig is where metrics are served (Server.MetricsHandler).
 type MetricsConfig struct {
-	Enabled bool   // metricsProvider.className is the one of Prometheus
+	Enabled bool   // metricsProvider.className names the Prometheus provider
 	Host    string // metricsProvider.httpHost; empty: all interfaces
 	Port    int    // metricsProvider.httpPort; 0: 7000
 }
 
 // ParseConfig reads the text of a zoo.cfg. Keys that Apache ZooKeeper takes as system properties may have their
-// "zookeeper." prefix or not; keys that it does not know are kept in Properties, as it does. The text may have a
-// byte-order mark, and be in UTF-16 with one. The syntax is that of Java's properties, in which quotes around a value
-// and a comment behind it are part of it: such values are refused. The error joins a *ConfigError for each wrong value,
-// with file, line and key. ParseConfig opens no file: neither myid nor dynamicConfigFile nor certificates (see
+// "zookeeper." prefix or not; keys that it does not know are kept in Properties. The text may have a byte-order mark,
+// and may be in UTF-16 if it has one. The syntax is that of Java's properties, in which quotes around a value and a
+// comment after it are part of the value, so such values are refused. The error joins a *ConfigError for each wrong
+// value, with file, line and key. ParseConfig opens no file: neither myid nor dynamicConfigFile nor certificates (see
 // LoadConfig).
 func ParseConfig(file string, r io.Reader) (*FileConfig, error) {
 	return fileConfigOf(zoocfg.Parse(file, r))
@@ -128,13 +128,14 @@ func (f *FileConfig) internal() *zoocfg.FileConfig {
 	return &m
 }
 
-// MembersFile is where the lines server.N are or would be: the dynamic configuration file, or File if that names none.
+// MembersFile returns the file in which the server.N lines belong: the dynamic configuration file, or File if there is
+// none.
 func (f *FileConfig) MembersFile() string { return f.internal().MembersFile() }
 
-// ServerConfig returns the configuration of the server that the file is about: the one of Members with the id MyID, or
-// one alone. Defaults that differ between a zoo.cfg and a Config are the file's here (tickTime 3 s, maxSessionTimeout
-// 20 ticks). Addresses are open to other machines where the file says so, which a Warning repeats. FS, Bootstrap and
-// Logger are left to the caller.
+// ServerConfig returns the configuration of the server that the file describes: the entry of Members with the id MyID,
+// or a standalone server. Where the defaults of a zoo.cfg and of a Config differ, those of zoo.cfg apply (tickTime 3 s,
+// maxSessionTimeout 20 ticks). Addresses are open to other machines where the file says so, and Warnings mentions that.
+// FS, Bootstrap and Logger are left to the caller.
 func (f *FileConfig) ServerConfig() (Config, error) {
 	m := f.internal()
 	c, err := m.ServerConfig()
@@ -146,17 +147,17 @@ func (f *FileConfig) ServerConfig() (Config, error) {
 	return out, configErrorOf(err)
 }
 
-// ClientTLS returns what the keys ssl.* say of clients' connections to secureClientPort, nil if there are none. It
-// reads the files that they name: stores in JKS, PKCS12 or PEM, whatever they are called. New connections use renewed
-// files within a second, unless the file says client.certReload=false.
+// ClientTLS returns the TLS configuration of secureClientPort from the keys ssl.*, or nil if there are no such keys. It
+// reads the stores that they name, which may be JKS, PKCS12 or PEM regardless of their file names. New connections use
+// renewed files within a second, unless the file says client.certReload=false.
 func (f *FileConfig) ClientTLS() (*tls.Config, error) {
 	c, err := f.internal().ClientTLS()
 	return c, configErrorOf(err)
 }
 
-// PeerTLS returns what the keys ssl.quorum.* say of connections between servers, nil without sslQuorum=true. Where they
-// say nothing the keys ssl.* do not count. New connections use renewed files within a second, unless the file says
-// sslQuorumReloadCertFiles=false.
+// PeerTLS returns the TLS configuration for connections between servers from the keys ssl.quorum.*, or nil without
+// sslQuorum=true. It does not fall back on the keys ssl.*. New connections use renewed files within a second, unless
+// the file says sslQuorumReloadCertFiles=false.
 func (f *FileConfig) PeerTLS() (*tls.Config, error) {
 	c, err := f.internal().PeerTLS()
 	return c, configErrorOf(err)
@@ -177,12 +178,13 @@ func (f *FileConfig) SASLUsers() (map[string]string, error) {
 // Explain adds to an error of StartServer the file, line and key that caused it. It returns other errors unchanged.
 func (f *FileConfig) Explain(err error) error { return configErrorOf(f.internal().Explain(err)) }
 
-// ClientTLSFromProperties reads the file that zkCli takes by -client-configuration and returns what ClientConfig.TLS
-// wants: nil unless zookeeper.client.secure is true. The keys are zookeeper.ssl.keyStore.location, which a server may
-// demand, zookeeper.ssl.trustStore.location, without which the system's authorities count,
-// zookeeper.ssl.hostnameVerification and others of a zoo.cfg. Stores are as there, and are read again when they change.
-// The error joins a *ConfigError for each wrong value; keys that mean nothing here are passed over. A file for Kafka's
-// scripts, with zookeeper.ssl.client.enable=true and zookeeper.ssl.keystore.location, works too.
+// ClientTLSFromProperties reads the file that zkCli takes by -client-configuration and returns a value for
+// ClientConfig.TLS, which is nil unless zookeeper.client.secure is true. The keys are zookeeper.ssl.keyStore.location,
+// which a server may demand, zookeeper.ssl.trustStore.location, without which the system's certificate authorities are
+// trusted, zookeeper.ssl.hostnameVerification and others of a zoo.cfg. Stores have the same formats as in a zoo.cfg,
+// and are read again when they change. The error joins a *ConfigError for each wrong value; keys that have no effect in
+// vivarium are ignored. A file for Kafka's scripts, with zookeeper.ssl.client.enable=true and
+// zookeeper.ssl.keystore.location, works too.
 func ClientTLSFromProperties(path string) (*tls.Config, error) {
 	c, err := zoocfg.ClientTLS(path)
 	return c, configErrorOf(err)
@@ -198,17 +200,17 @@ func SASLLoginFromJAAS(path, section string) (*SASLLogin, error) {
 	return &SASLLogin{User: user, Password: password}, nil
 }
 
-// ConfigError is one thing that is wrong in a configuration file.
+// ConfigError describes one error in a configuration file.
 type ConfigError struct {
 	File string
-	Line int    // from 1; 0: the file as a whole, something that is missing
+	Line int    // from 1; 0: the whole file, as for a missing key
 	Key  string // as the file has it; empty: none
 	Err  error
 }
 
 func (e *ConfigError) Error() string { return (*zoocfg.Error)(e).Error() }
 
-// Unwrap returns what is wrong.
+// Unwrap returns the underlying error.
 func (e *ConfigError) Unwrap() error { return e.Err }
 
 // configErrorOf replaces each zoocfg.Error in err, which may be joined, with a ConfigError.

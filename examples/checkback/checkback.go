@@ -36,7 +36,7 @@ func NewSender(client *mq.Client, name string, checkAfter time.Duration) (*Sende
 //
 //	INSERT INTO outcomes (id, committed) VALUES ($1, true)  -- id is the primary key
 //
-// An error of commit may hide a success, so Send leaves the decision to the check then.
+// The transaction may have committed even if commit returns an error, so Send then leaves the decision to the check.
 func (s *Sender) Send(ctx context.Context, id string, value []byte, commit func() error) error {
 	if err := s.checks.Send(ctx, &mq.Message{ID: id, Value: value, Delay: s.checkAfter}); err != nil {
 		return err
@@ -52,7 +52,7 @@ func (s *Sender) Send(ctx context.Context, id string, value []byte, commit func(
 }
 
 // RunChecks handles the checks that come due, until ctx ends or the client shuts down. decide reports whether a
-// transaction has committed, and must keep one that has not from committing later:
+// transaction has committed, and must prevent an uncommitted transaction from committing later:
 //
 //	INSERT INTO outcomes (id, committed) VALUES ($1, false) ON CONFLICT DO NOTHING;
 //	SELECT committed FROM outcomes WHERE id = $1

@@ -2,7 +2,7 @@
 // shipped. Each step commits the order's state together with its mails and timers, so a crash neither loses nor
 // duplicates any of them.
 //
-// A table does not replace a database. The caller learns only that its step is stored, and not what came of it; a
+// A table does not replace a database. The caller learns only that its step is stored, and not the step's result; a
 // repeated step is harmless only because apply checks the status; and no step can change two orders together.
 //
 //	BUS=file:data go run ./examples/checkout    # on three replicas: BUS='node:data?hosts=a,b,c&secret-file=secret'

@@ -6,7 +6,7 @@
 //	curl localhost:8080/exports/alice/ID
 //	curl -X DELETE localhost:8080/exports/alice/ID
 //
-// A real service takes the customer from its login, and stops in order as examples/shop does.
+// A real service takes the customer from its login, and shuts down gracefully as examples/shop does.
 package main
 
 import (

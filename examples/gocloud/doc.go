@@ -5,9 +5,9 @@
 //	vivarium://orders?subscription=billing  a further subscription, which gets every message too
 //	vivarium://orders?create=false          fail with NotFound if the topic is missing, instead of creating it
 //
-// Importing the package registers the scheme, for the bus that the variable VIVARIUM_ADDRESS names. That bus stays open
-// until the process ends. To give each test its own bus, or to stop one in order, use a [URLOpener].
-// Shut subscriptions down before their client, which waits for the messages that Go CDK has fetched ahead.
+// Importing the package registers the scheme, for the broker or cluster that the variable VIVARIUM_ADDRESS names. Its
+// client stays open until the process exits. To give each test its own broker, or to shut down gracefully, use a
+// [URLOpener]. Shut subscriptions down before their client, which waits for the messages that Go CDK has fetched ahead.
 //
 // A subscription is an [mq.JobQueue], named "orders" or "orders--billing". A message is redelivered after a Nack, with
 // a growing wait, or when its subscription closes without an Ack. The topic keeps a message until all its subscriptions

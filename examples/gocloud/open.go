@@ -25,9 +25,9 @@ func init() {
 	pubsub.DefaultURLMux().RegisterSubscription(Scheme, opener)
 }
 
-// URLOpener opens topics and subscriptions on one bus.
+// URLOpener opens topics and subscriptions through one client.
 type URLOpener struct {
-	// Client is the bus. Nil: the first call opens the address in the variable VIVARIUM_ADDRESS.
+	// Client is the client to use. Nil: the first call opens the address in the variable VIVARIUM_ADDRESS.
 	Client *mq.Client
 
 	opening sync.Mutex

@@ -143,7 +143,7 @@ func (*subscription) SendNacks(ctx context.Context, ids []driver.AckID) error {
 }
 
 // settle sends the verdicts concurrently, so that they share requests. Settle fails for a message that has its verdict
-// already, or whose lock is lost so that it comes again. Neither may end the subscription, as an error here would.
+// already, or whose lock is lost so that it is redelivered. Neither may end the subscription, as an error here would.
 func settle(ctx context.Context, ids []driver.AckID, verdict error) error {
 	var settling sync.WaitGroup
 	for _, id := range ids {

@@ -49,7 +49,7 @@ func run(ctx context.Context, tcp, web string, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	defer gateway.Close() // with a DataDir, Shutdown spares subscribers some repetitions
+	defer gateway.Close() // with a DataDir, Shutdown spares subscribers some redeliveries
 
 	listener, err := net.Listen("tcp", web)
 	if err != nil {

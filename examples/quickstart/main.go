@@ -5,14 +5,12 @@
 //	go run ./examples/quickstart [-data DIR] [FILE…]
 //	go run ./examples/quickstart -console [-console-port PORT] [-data DIR]
 //
-// It starts three ZooKeeper servers and three Kafka brokers in memory (or below
-// DIR). An idempotent producer sends each line, keyed by its file, to a topic of
-// six partitions with three replicas each; two members of a consumer group count
-// words. After a third of the lines is acknowledged the broker that leads most
-// partitions is killed, after half of them the ensemble's leader; both come back
-// before two thirds are. At the end the counts that came through the bus are
-// compared with counts made from the files, and what the restarted servers hold
-// with what the others hold. Any difference makes it exit 1.
+// It starts three ZooKeeper servers and three Kafka brokers in memory (or below DIR). An idempotent producer sends each
+// line, keyed by its file, to a topic of six partitions with three replicas each; two members of a consumer group count
+// words. After a third of the lines is acknowledged the broker that leads most partitions is killed, after half of them
+// the ensemble's leader; both come back before two thirds are. At the end the counts that came through the cluster are
+// compared with counts made from the files, and what the restarted servers hold with what the others hold. Any
+// difference makes it exit 1.
 //
 // With -console it leaves the killing to you: a small shop runs on the cluster
 // until Ctrl-C, and a browser opens the console, with its buttons for faults.

@@ -8,8 +8,7 @@ import (
 	"time"
 )
 
-// progress shows how far things are: one line that changes on a terminal, a
-// plain line now and then elsewhere.
+// progress shows the run's progress: one line that changes on a terminal, a plain line now and then elsewhere.
 type progress struct {
 	mu       sync.Mutex
 	w        io.Writer

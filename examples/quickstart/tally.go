@@ -10,8 +10,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// tally counts what comes out of the bus. Deliveries are at least once, so a
-// line that was seen before is a duplicate and counts no words.
+// tally counts the records that are consumed. Deliveries are at least once, so a line that was seen before is a
+// duplicate and counts no words.
 type tally struct {
 	mu         sync.Mutex
 	want       int
@@ -38,7 +38,7 @@ func (t *tally) add(r *mq.Record) error {
 	seen := t.seen[string(r.Key)]
 	outOfRange := line < 0 || line >= len(seen)
 	if !ok || err != nil || outOfRange {
-		return fmt.Errorf("a record that nobody sent: partition %d offset %d key %q line %q", r.Partition, r.Offset, r.Key, number)
+		return fmt.Errorf("a record that was never sent: partition %d offset %d key %q line %q", r.Partition, r.Offset, r.Key, number)
 	}
 	if seen[line] {
 		t.duplicates++

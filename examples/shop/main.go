@@ -1,5 +1,5 @@
-// Shop is an HTTP service with a bus inside. It publishes an event for each order, queues a mail job for each event,
-// keeps its prices in a table, writes a nightly report, and stops on SIGTERM.
+// Shop is an HTTP service with an embedded broker. It publishes an event for each order, queues a mail job for each
+// event, keeps its prices in a table, writes a nightly report, and stops on SIGTERM.
 //
 //	BUS=file:data go run ./examples/shop    # or BUS=mem:, or BUS=kafka://a:9092,b:9092
 //	curl -X PUT -d 250 localhost:8080/prices/tea
@@ -123,7 +123,7 @@ func (s *shop) serve(signaled context.Context, listener net.Listener) error {
 	})
 	<-running.Done()
 
-	stopping, cancel := context.WithTimeout(ctx, 25*time.Second) // less than the platform waits before it kills
+	stopping, cancel := context.WithTimeout(ctx, 25*time.Second) // shorter than the platform's grace period before SIGKILL
 	defer cancel()
 	if err := errors.Join(server.Shutdown(stopping), s.bus.Shutdown(stopping)); err != nil {
 		return err // without waiting for a handler that is stuck
@@ -172,7 +172,7 @@ func (s *shop) putPrice(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// queueMail turns an event into a job, so that a mail which fails holds up no other order.
+// queueMail turns an event into a job, so that a failing mail does not block other orders.
 func (s *shop) queueMail(ctx context.Context, o order, _ *mq.Record) error {
 	return orderJSON.Send(ctx, s.mails, o)
 }

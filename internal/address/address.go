@@ -86,7 +86,7 @@ func (s Syntax) Parse(text string) (a Address, err error) {
 	case isRemote:
 		err = a.readZookeeper(rest[2:])
 	case quotablePattern.Get().MatchString(text):
-		err = fmt.Errorf("%.100q is no known form", quotablePattern.Get().FindString(text))
+		err = fmt.Errorf("%.100q has no known form", quotablePattern.Get().FindString(text))
 	default:
 		err = errors.New("the address has no known form")
 	}

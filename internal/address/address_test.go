@@ -36,11 +36,11 @@ func TestForms(t *testing.T) {
 func TestErrorsShowTheFormsAndNoPassword(t *testing.T) {
 	for text, want := range map[string]string{
 		"":                             "empty",
-		"host:9092":                    `"host:9092" is no known form`,
-		"kafka:9092":                   `"kafka:9092" is no known form`,
-		"./data":                       `"./data" is no known form`,
-		"mem":                          `"mem" is no known form`,
-		"amqp://u:hunter2@a":           `"amqp://" is no known form`,
+		"host:9092":                    `"host:9092" has no known form`,
+		"kafka:9092":                   `"kafka:9092" has no known form`,
+		"./data":                       `"./data" has no known form`,
+		"mem":                          `"mem" has no known form`,
+		"amqp://u:hunter2@a":           `"amqp://" has no known form`,
 		"u:hunter2@a:9092":             "no known form",
 		"u:1hunter2":                   "no known form",
 		"mem:name":                     "nothing may follow",

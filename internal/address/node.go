@@ -68,7 +68,7 @@ func ParseHost(text string) (Host, error) {
 	h := Host{Name: bracketed + plain}
 	ip, _ := netip.ParseAddr(h.Name)
 	if ip.IsUnspecified() || (bracketed != "" && !ip.Is6()) {
-		return Host{}, errors.New("is no address at which others can reach a node")
+		return Host{}, errors.New("is not an address at which other machines can reach a node")
 	}
 	for _, digits := range strings.Split(ports, ":")[1:] {
 		port, err := strconv.ParseUint(digits, 10, 16)

@@ -56,7 +56,7 @@ func TestNodeErrors(t *testing.T) {
 		closed + "hosts=":               "is empty",
 		closed + "hosts":                "is empty",
 		closed + "hosts=a,,c":           "entry 2",
-		closed + "hosts=0.0.0.0":        "others can reach",
+		closed + "hosts=0.0.0.0":        "other machines can reach",
 		closed + "hosts=a:1:2":          "want 1 or 3",
 		closed + "hosts=a&hosts=b":      "exactly one value",
 		closed + "hosts=a&port=9093":    "does not go with",

@@ -8,16 +8,14 @@ import (
 	"strconv"
 )
 
-// FS is a file system. Names are slash or OS paths as package path/filepath
-// cleans them. Errors are *fs.PathError (or *os.LinkError) and answer errors.Is
-// for fs.ErrNotExist, fs.ErrExist and the like. Safe for concurrent use.
+// FS is a file system. Names are slash or OS paths as package path/filepath cleans them. Errors are *fs.PathError (or
+// *os.LinkError) and work with errors.Is for fs.ErrNotExist, fs.ErrExist and the like. Safe for concurrent use.
 type FS interface {
 	// OpenFile opens a file with the flags of package os (O_RDONLY or O_RDWR,
 	// with O_CREATE, O_EXCL, O_TRUNC). Its directory must exist.
 	OpenFile(name string, flag int, perm fs.FileMode) (File, error)
-	// Rename moves a file over another name of the same directory, replacing
-	// what was there. Durable after SyncDir, or, on a system where that does
-	// nothing, on return.
+	// Rename moves a file over another name of the same directory, replacing what was there. Durable after SyncDir, or
+	// on return on a system where SyncDir does nothing.
 	Rename(oldName, newName string) error
 	// Remove removes a file or an empty directory. Durable after SyncDir.
 	Remove(name string) error

@@ -47,16 +47,15 @@ func lockedError(name, holder string) error {
 	return &fs.PathError{Op: "lock", Path: name, Err: fmt.Errorf("%w%s: %s", ErrLocked, holder, cure)}
 }
 
-// Lock takes an exclusive lock named by a file, which it creates. It fails with
-// an error that Is ErrLocked when this or another process holds it. The lock
-// ends with Close, with the process, and on Mem with a crash. On a file system that
-// neither is nor wraps one of this package, the error Is errors.ErrUnsupported.
+// Lock takes an exclusive lock named by a file, which it creates. It fails with an error that matches ErrLocked when
+// this or another process holds the lock. The lock ends with Close, with the process, and on Mem with a crash. On a
+// file system that neither is nor wraps one of this package, the error matches errors.ErrUnsupported.
 //
-// A file named "lock", in upper or lower case, stands for its directory: that lock holds even if the file is deleted.
+// A file named "lock", in upper or lower case, locks its directory, so the lock holds even if the file is deleted.
 func Lock(fsys FS, name string) (io.Closer, error) { return lock(fsys, name, false) }
 
 // LockShared takes a shared lock, which conflicts only with an exclusive one. It creates nothing: for a missing file it
-// returns an error that Is fs.ErrNotExist.
+// returns an error that matches fs.ErrNotExist.
 func LockShared(fsys FS, name string) (io.Closer, error) { return lock(fsys, name, true) }
 
 func lock(fsys FS, name string, shared bool) (io.Closer, error) {

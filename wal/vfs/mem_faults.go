@@ -2,8 +2,8 @@ package vfs
 
 // This file lets tests make a Mem, the in-memory file system, hang or run out of space.
 
-// Hang makes every operation that changes the disk or syncs it block until Resume, as on a frozen file system. Reads go
-// on, and so do CrashClone, Clone and Crashes, whose results do not hang. A blocked call is durably blocked for
+// Hang makes every operation that changes the disk or syncs it block until Resume, as on a frozen file system. Reads
+// continue, and so do CrashClone, Clone and Crashes, whose results do not hang. A blocked call is durably blocked for
 // testing/synctest; call Hang inside the bubble.
 func (m *Mem) Hang() {
 	resumed := make(chan struct{})
@@ -27,10 +27,10 @@ func (m *Mem) waitWhileHung() {
 	}
 }
 
-// SetCapacity limits the sum of the files' sizes to so many bytes; a negative number removes the limit. A write that
-// needs more stores what fits and fails with syscall.ENOSPC, and so does a Truncate that would extend a file.
-// Overwriting needs no space, nor do directories and empty files. Removing or truncating a file frees its space at
-// once. [Space] reports the capacity and what is left of it. Clones have the same capacity.
+// SetCapacity limits the sum of the files' sizes to the given number of bytes; a negative number removes the limit. A
+// write that needs more stores what fits and fails with syscall.ENOSPC, and so does a Truncate that would extend a
+// file. Overwriting needs no space, nor do directories and empty files. Removing or truncating a file frees its space
+// at once. [Space] reports the capacity and what is left of it. Clones have the same capacity.
 func (m *Mem) SetCapacity(bytes int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -85,12 +85,10 @@ func (f osFile) Size() (int64, error) {
 // syncs. On Linux it copies such writes into a shared mapping of the file, which
 // spares each a system call. On other systems it behaves as OS.
 //
-// The files and the promises are the same: a write that has returned survives the
-// death of the process, Sync makes it durable, and a failed write returns an error.
-// The price is paid when the disk stands still or the file system is frozen. The Go
-// runtime cannot interrupt a goroutine that waits in a page fault, so the next garbage
-// collection stops the whole process until the disk answers. With OS only the writer
-// waits.
+// The files and the promises are the same: a write that has returned survives the death of the process, Sync makes it
+// durable, and a failed write returns an error. The price is paid when the disk stalls or the file system is frozen.
+// The Go runtime cannot interrupt a goroutine that waits in a page fault, so the next garbage collection stops the
+// whole process until the disk responds. With OS only the writer waits.
 //
 // Deprecated: A stalled disk can stop the whole process. Use [OS], and append several records in one call.
 var Mapped FS = mappedFS{}

@@ -9,9 +9,9 @@ import (
 const volumeBytesMax = 1 << 62
 
 // Space returns the size of the volume that holds a directory, and how much of it this process may still use, in bytes.
-// Like [Lock] it reaches through wrappers. With an error both results are -1. The error Is errors.ErrUnsupported for a
-// [Mem] without a capacity, for a foreign file system, for a volume that reports no size, and on systems other than
-// Linux, macOS, FreeBSD and Windows.
+// Like [Lock] it reaches through wrappers. With an error both results are -1. The error matches errors.ErrUnsupported
+// for a [Mem] without a capacity, for a foreign file system, for a volume that reports no size, and on systems other
+// than Linux, macOS, FreeBSD and Windows.
 func Space(fsys FS, dir string) (total, free int64, err error) {
 	if l, ok := locate(fsys, dir); ok {
 		return l.space(l.name)

@@ -27,7 +27,7 @@ var rules = []rule{
 	{"AddressInUse", "two servers on one address is a configuration error that must be seen", addressInUse},
 	{"Refused", "a dead server is told from a silent one at once", refused},
 	{"DialHonoursContext", "connecting never outlives its caller", dialContext},
-	{"ConnOutlivesContext", "a dial's context ends as soon as the dial has returned, and the connection goes on", connOutlivesContext},
+	{"ConnOutlivesContext", "a dial's context ends as soon as the dial has returned, and the connection stays open", connOutlivesContext},
 	{"ListenerOutlivesContext", "the context of Listen bounds only a server's start", listenerOutlivesContext},
 	{"ConnOutlivesListener", "a server that shuts down closes its listener first, and then sends its last responses", connOutlivesListener},
 	{"Restart", "a server that starts again at its address is reached there", restart},
@@ -39,7 +39,7 @@ var rules = []rule{
 	{"WriteDeadline", "a deadline ends a write that nobody reads", writeDeadline},
 	{"AtomicWrites", "concurrent writes do not mix: a frame is one Write", atomicWrites},
 	{"PendingCalls", "another goroutine ends a blocked read or write, by a deadline or by Close: how servers stop", pendingCalls},
-	{"Duplex", "a write that blocks holds up no read of the same connection, and no other connection: heartbeats go on", duplex},
+	{"Duplex", "a write that blocks delays no read of the same connection, and no other connection: heartbeats continue", duplex},
 	{"Buffers", "a read may take a part of a write, and the writer reuses its buffer at once", buffers},
 	{"Ensemble", "three servers elect a leader, serve a client, and take a restarted one back", ensemble},
 }

@@ -18,7 +18,7 @@ import (
 // Only one program at a time should raise and lower it. A call is repeated after a lost response, which can undo
 // another program's change.
 type Barrier struct {
-	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
+	// ACL is the ACL of the znodes that the recipe creates. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
 
 	c    *zk.Client
@@ -26,15 +26,15 @@ type Barrier struct {
 	gone watches
 }
 
-// NewBarrier makes a Barrier at path.
+// NewBarrier returns a Barrier at path.
 func NewBarrier(c *zk.Client, path string) *Barrier { return &Barrier{c: c, path: path} }
 
-// Raise raises the barrier. If it is up already nothing happens.
+// Raise raises the barrier. It does nothing if the barrier is already up.
 func (b *Barrier) Raise(ctx context.Context) error {
 	return wrapError("raise", b.path, ensurePath(ctx, b.c, b.path, b.ACL))
 }
 
-// Lower lets everybody pass. If it is down already nothing happens.
+// Lower lets all waiters pass. It does nothing if the barrier is already down.
 func (b *Barrier) Lower(ctx context.Context) error {
 	for {
 		err := b.c.Delete(ctx, b.path, zk.AnyVersion)
@@ -72,9 +72,9 @@ func (b *Barrier) Wait(ctx context.Context) error {
 // counted party still exists. The transaction by which a party enters checks that the barrier is still closed, so a
 // party of the next round waits until this round's parties have left.
 type DoubleBarrier struct {
-	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
+	// ACL is the ACL of the znodes that the recipe creates. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
-	// Data is kept in the znode of a party, to show who it is.
+	// Data is stored in a party's znode, to identify the party.
 	Data []byte
 
 	c       *zk.Client
@@ -90,8 +90,8 @@ const (
 	barrierOpen = "open"
 )
 
-// NewDoubleBarrier makes a DoubleBarrier at path, which opens when parties have
-// entered. All parties have to agree on their number.
+// NewDoubleBarrier returns a DoubleBarrier at path, which opens when the given number of parties has entered. All
+// parties must use the same number.
 func NewDoubleBarrier(c *zk.Client, path string, parties int) *DoubleBarrier {
 	return &DoubleBarrier{c: c, path: path, parties: parties}
 }

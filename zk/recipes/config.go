@@ -16,13 +16,13 @@ type ConfigWatch struct {
 	changed watches // reuses a watch that has not fired, so that abandoned waits do not pile up watches
 }
 
-// NewConfigWatch makes a ConfigWatch of path.
+// NewConfigWatch returns a ConfigWatch of path.
 func NewConfigWatch(c *zk.Client, path string) *ConfigWatch { return &ConfigWatch{c: c, path: path} }
 
 // Config is the data of a znode at some point in time.
 type Config struct {
 	Exists  bool   // whether there is a znode; the rest is zero if not
-	Data    []byte // the receiver's
+	Data    []byte // owned by the receiver
 	Version int32  // for a conditional Set of the client
 	Mzxid   int64  // of its last change: a greater one is newer
 }

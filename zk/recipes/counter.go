@@ -17,14 +17,14 @@ import (
 // A change is a compare-and-set on the znode's version, repeated until it succeeds. With many concurrent writers
 // most attempts fail.
 type Counter struct {
-	// ACL is for the znode made. Empty: zk.WorldACL(zk.PermAll).
+	// ACL is the ACL of the znode that the recipe creates. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
 
 	c    *zk.Client
 	path string
 }
 
-// NewCounter makes a Counter at path, zero at first.
+// NewCounter returns a Counter at path, which starts at zero.
 func NewCounter(c *zk.Client, path string) *Counter { return &Counter{c: c, path: path} }
 
 // Value reads the number. The result may be stale unless the caller calls Client.Sync first.
@@ -36,8 +36,8 @@ func (k *Counter) Value(ctx context.Context) (int64, error) {
 	return v, wrapError("read the counter", k.path, err)
 }
 
-// Add adds delta and returns the sum. If it fails nothing was added, unless the
-// error is ErrConnectionLoss: then it was added once or not at all.
+// Add adds delta and returns the sum. After an error nothing was added, except after ErrConnectionLoss, when delta was
+// added either once or not at all.
 func (k *Counter) Add(ctx context.Context, delta int64) (int64, error) {
 	return k.update(ctx, func(v int64) (int64, bool, error) {
 		if sum := v + delta; (sum > v) == (delta > 0) { // no overflow
@@ -47,7 +47,7 @@ func (k *Counter) Add(ctx context.Context, delta int64) (int64, error) {
 	})
 }
 
-// CompareAndSwap sets the number if it is old, and says whether it did. Its errors are those of Add.
+// CompareAndSwap sets the number if its current value is old, and reports whether it did. Its errors are those of Add.
 func (k *Counter) CompareAndSwap(ctx context.Context, old, new int64) (bool, error) {
 	swapped := false
 	_, err := k.update(ctx, func(v int64) (int64, bool, error) {

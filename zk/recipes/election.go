@@ -9,16 +9,16 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Election has one leader among those who campaign, in the order of arrival. Its
-// znodes are named as those of Curator's LeaderLatch.
+// Election elects one leader among its candidates, in the order of arrival. Its znodes are named as those of Curator's
+// LeaderLatch.
 //
-// Leadership is a Grant: it can be lost at any time, and a leader whose process is
-// paused does not notice. What leaders write elsewhere should bear Grant.Token, and
-// into ZooKeeper Grant.Check. LeaderSelector campaigns again after each loss.
+// Leadership is a Grant: it can be lost at any time, and a leader whose process is paused does not notice. A leader
+// should fence its writes to other systems with Grant.Token, and its writes to ZooKeeper with Grant.Check.
+// LeaderSelector campaigns again after each loss.
 type Election struct {
-	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
+	// ACL is the ACL of the znodes that the recipe creates. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
-	// Data is what others see of this candidate: its name, where it is reached.
+	// Data is what other clients see of this candidate, such as its name or address.
 	Data []byte
 	// ContainerParents makes the missing znodes above the path containers; see Mutex.ContainerParents.
 	ContainerParents bool
@@ -29,15 +29,15 @@ type Election struct {
 
 const kindLatch = "latch-"
 
-// NewElection makes an Election at path.
+// NewElection returns an Election at path.
 func NewElection(c *zk.Client, path string) *Election {
 	e := &Election{waiters: newWaitQueue(c, path)}
 	e.waiters.ensureParent = parentsBy(&e.ContainerParents)
 	return e
 }
 
-// Campaign waits until this candidate leads. It resigns by Grant.Release. Calling
-// it twice makes two candidates.
+// Campaign waits until this candidate is the leader. To resign, call Grant.Release. Calling Campaign twice makes two
+// candidates.
 func (e *Election) Campaign(ctx context.Context) (*Grant, error) {
 	g, err := e.waiters.acquire(ctx, acquireRequest{kind: kindLatch, rivalKinds: []string{kindLatch}, data: e.Data, acl: e.ACL})
 	return g, wrapError("campaign", e.waiters.path, err)
@@ -46,7 +46,7 @@ func (e *Election) Campaign(ctx context.Context) (*Grant, error) {
 // Candidate is a participant in an Election.
 type Candidate struct {
 	Path  string // of its znode
-	Token int64  // its Grant.Token; 0: there is nobody
+	Token int64  // its Grant.Token; 0: there is no candidate
 	Data  []byte
 }
 
@@ -72,7 +72,7 @@ func (e *Election) Leader(ctx context.Context) (Candidate, error) {
 	}
 }
 
-// Candidates lists all who campaign, the leader first.
+// Candidates lists all candidates, the leader first.
 func (e *Election) Candidates(ctx context.Context) ([]Candidate, error) {
 	entries, err := e.waiters.entries(ctx, kindLatch)
 	if err != nil {

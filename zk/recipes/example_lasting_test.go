@@ -19,8 +19,8 @@ func check(err error) {
 	}
 }
 
-// A map with watches and compare-and-set, on three members. A key is a znode, reads are local, and everything goes on
-// after an expired session. Each replica of a service would open one member, over TCP.
+// A map with watches and compare-and-set, on three members. A key is a znode, reads are local, and the map keeps
+// working after an expired session. Each replica of a service would open one member, over TCP.
 func Example_replicatedMap() {
 	ctx, network := context.Background(), zk.NewMemoryNetwork()
 	dir, err := os.MkdirTemp("", "map")

@@ -10,8 +10,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/recipes"
 )
 
-// exampleClient gives a client of an ensemble of one server in this process. Any
-// ZooKeeper will do: zk.Connect.
+// exampleClient returns a client of an ensemble of one server in this process. Any ZooKeeper will do: zk.Connect.
 func exampleClient(ctx context.Context) (c *zk.Client, closeAll func()) {
 	ens, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1})
 	if err != nil {
@@ -27,8 +26,7 @@ func exampleClient(ctx context.Context) (c *zk.Client, closeAll func()) {
 	}
 }
 
-// Work under a lock gets a context that ends when the lock may be lost, and what
-// it writes bears the fencing token.
+// Work under a lock gets a context that ends when the lock may be lost, and its writes carry the fencing token.
 func ExampleMutex() {
 	ctx := context.Background()
 	client, closeAll := exampleClient(ctx)
@@ -44,7 +42,7 @@ func ExampleMutex() {
 	defer stop()
 	fmt.Println("working:", work.Err() == nil, "token:", lock.Token() > 0)
 
-	// A write to ZooKeeper under the lock: refused if it is lost by then.
+	// A write to ZooKeeper under the lock: refused if the lock is lost by then.
 	_, err = client.Multi(work, lock.Check(), zk.CreateOp("/report", []byte("42"), zk.Persistent))
 	fmt.Println("written:", err)
 	// Output:
@@ -176,7 +174,7 @@ func ExampleDoubleBarrier() {
 	// end
 }
 
-// An item that is claimed and not acknowledged comes again.
+// An item that is claimed and not acknowledged is redelivered.
 func ExampleQueue() {
 	ctx := context.Background()
 	client, closeAll := exampleClient(ctx)
@@ -313,7 +311,7 @@ func ExamplePersistentEphemeral() {
 		log.Fatal(err)
 	}
 	made := p.Grant()
-	client.Delete(ctx, "/alive", zk.AnyVersion) // somebody tidies up
+	client.Delete(ctx, "/alive", zk.AnyVersion) // another client deletes the znode
 	<-made.Done()
 	for config, err := range recipes.NewConfigWatch(client, "/alive").Values(ctx) {
 		if err != nil || config.Exists {
@@ -325,7 +323,7 @@ func ExamplePersistentEphemeral() {
 	// Output: here <nil>
 }
 
-// A live copy of a subtree: read as often as one likes.
+// A live copy of a subtree: reads are local and cheap.
 func ExampleCache() {
 	ctx := context.Background()
 	client, closeAll := exampleClient(ctx)
@@ -416,7 +414,7 @@ func ExampleMembership_upAndDown() {
 	// nobody is up
 }
 
-// Naming: a path is a name that is given once, or a number that nobody else has.
+// Naming: a path can be created only once, and a sequential znode gets a unique number.
 func Example_naming() {
 	ctx := context.Background()
 	client, closeAll := exampleClient(ctx)

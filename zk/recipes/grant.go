@@ -11,8 +11,8 @@ import (
 )
 
 // Grant is something held in the ensemble: a lock, a lease, leadership, a membership. It stands for an ephemeral znode
-// of the client's session, and ends by Release, with the session, or when somebody deletes the znode. All methods are
-// safe for concurrent use.
+// of the client's session, and ends by Release, with the session, or when another client deletes the znode. All methods
+// are safe for concurrent use.
 type Grant struct {
 	c          *zk.Client
 	path       string
@@ -163,20 +163,20 @@ func (g *Grant) end(err error) bool {
 	return true
 }
 
-// Done is closed when the grant has ended; Err says why. An open channel does not prove that the grant is held: see
-// Doubt.
+// Done returns a channel that is closed when the grant has ended; Err says why. An open channel does not prove that the
+// grant is held: see Doubt.
 func (g *Grant) Done() <-chan struct{} { return g.mu.done }
 
-// Err is nil until Done is closed, and then ErrLost with its cause, or ErrReleased.
+// Err returns nil until Done is closed, and then ErrLost with its cause, or ErrReleased.
 func (g *Grant) Err() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.mu.err
 }
 
-// Doubt gives a channel that is closed while the grant is in doubt: the client has no connection to a server with a
-// quorum, so the session may have expired without its knowledge. When a connection is back and the session lives, Doubt
-// gives another channel. It stays closed once the grant has ended.
+// Doubt returns a channel that is closed while the grant is in doubt: the client has no connection to a server with a
+// quorum, so the session may have expired without its knowledge. When the client has reconnected and the session is
+// alive, Doubt returns a new channel. Once the grant has ended, the channel stays closed.
 func (g *Grant) Doubt() <-chan struct{} {
 	online := g.c.WhileConnected()
 	g.mu.Lock()
@@ -185,8 +185,9 @@ func (g *Grant) Doubt() <-chan struct{} {
 	return g.mu.doubt
 }
 
-// Confirm asks the ensemble, not this process, whether the grant is held. It is nil if it was at some point during the
-// call. If not, it is ErrLost, and the grant has ended. Without a connection it waits for one, as long as ctx allows.
+// Confirm asks the ensemble, not this process, whether the grant is held. It returns nil if the grant was held at some
+// point during the call. Otherwise it returns ErrLost, and the grant has ended. Without a connection it waits for one,
+// as long as ctx allows.
 func (g *Grant) Confirm(ctx context.Context) error {
 	if err := g.Err(); err != nil {
 		return err
@@ -211,17 +212,17 @@ func (g *Grant) endIfDeleted(ctx context.Context) error {
 	return err
 }
 
-// Token is the fencing token: the czxid of the grant's znode. It is greater than
-// the tokens of all earlier holders of the same thing.
+// Token returns the fencing token: the czxid of the grant's znode. It is greater than the tokens of all earlier holders
+// of the same thing.
 func (g *Grant) Token() int64 { return g.token }
 
-// Path is the path of the grant's znode.
+// Path returns the path of the grant's znode.
 func (g *Grant) Path() string { return g.path }
 
-// Check is an operation for a Multi that makes it fail, with ErrNoNode, unless the grant is held when the Multi is
+// Check returns an operation that makes a Multi fail with ErrNoNode, unless the grant is held when the Multi is
 // executed. Writes to ZooKeeper that carry it need no other fence.
 //
-// Call Check anew for each Multi. An operation from before the grant's end tests only that a znode exists at Path, and
+// Call Check again for each Multi. An operation from before the grant's end tests only that a znode exists at Path, and
 // later holders reuse the paths of members, instances, queue items and persistent ephemerals.
 func (g *Grant) Check() zk.Op {
 	if g.Err() != nil {
@@ -230,8 +231,9 @@ func (g *Grant) Check() zk.Op {
 	return zk.CheckOp(g.path, zk.AnyVersion)
 }
 
-// Context gives a context that ends with parent, when the grant ends (the cause is its Err), or when it comes into
-// doubt (the cause is ErrInDoubt). It does not begin again when the doubt is over. Call cancel when done with it.
+// Context returns a context that ends with parent, when the grant ends (the cause is its Err), or when it comes into
+// doubt (the cause is ErrInDoubt). The context stays cancelled when the client reconnects. Call cancel when done with
+// it.
 func (g *Grant) Context(parent context.Context) (ctx context.Context, cancel context.CancelFunc) {
 	ctx, cancelCause := context.WithCancelCause(parent)
 	key := &cancelCause
@@ -256,14 +258,14 @@ func (g *Grant) Context(parent context.Context) (ctx context.Context, cancel con
 	}
 }
 
-// Data is the data of the grant's znode, which others see.
+// Data returns the data of the grant's znode, which other clients can read.
 func (g *Grant) Data(ctx context.Context) ([]byte, error) {
 	data, _, err := g.c.Get(ctx, g.path)
 	return data, err
 }
 
-// SetData replaces the data of the grant's znode. Since nobody else sets it, an
-// unknown outcome is resolved by setting it again.
+// SetData replaces the data of the grant's znode. No other client sets that data, so SetData simply retries after an
+// unknown outcome.
 func (g *Grant) SetData(ctx context.Context, data []byte) error {
 	for {
 		if err := g.Err(); err != nil {
@@ -277,8 +279,8 @@ func (g *Grant) SetData(ctx context.Context, data []byte) error {
 }
 
 // Release gives back what is held, by deleting the znode. If ctx ends before the deletion is known to be done, or the
-// client's server has no quorum, it goes on in the background, and the error says why. If the grant was lost before,
-// the error says so. Releasing again does nothing.
+// client's server has no quorum, the deletion continues in the background, and the error says why. If the grant was
+// lost before, the error says so. Releasing again does nothing.
 func (g *Grant) Release(ctx context.Context) error {
 	if wasHeld := g.end(ErrReleased); !wasHeld {
 		if err := g.Err(); !errors.Is(err, ErrReleased) {

@@ -14,10 +14,10 @@ type Instance struct {
 	Address    string            `json:"address"`
 	Port       int               `json:"-"`                   // 0: none
 	SSLPort    int               `json:"sslPort,omitempty"`   // 0: none
-	Load       float64           `json:"load,omitempty"`      // as recorded by the instance: whatever unit, the same for all
+	Load       float64           `json:"load,omitempty"`      // reported by the instance, in any unit that all instances share
 	Metadata   map[string]string `json:"-"`                   // the payload as a map; for other shapes, only its strings, numbers and booleans
 	Payload    json.RawMessage   `json:"payload,omitempty"`   // a payload that Metadata cannot express; if set, it replaces Metadata
-	Disabled   bool              `json:"-"`                   // it asks not to be used: Pick passes it over
+	Disabled   bool              `json:"-"`                   // the instance asks not to be used, so Pick skips it
 	Registered int64             `json:"registrationTimeUTC"` // ms since 1970, by the instance's clock; set by Register
 }
 
@@ -41,8 +41,7 @@ type uriPart struct {
 	Variable bool   `json:"variable"`
 }
 
-// ForSpringCloud returns the instance with its Metadata in a Payload as programs of Spring
-// Cloud register it.
+// ForSpringCloud returns the instance with its Metadata in a Payload in the form that Spring Cloud programs register.
 func (in Instance) ForSpringCloud() Instance {
 	payload := struct {
 		Class    string            `json:"@class"`

@@ -11,7 +11,7 @@ import (
 // LeaderSelector keeps a program in an Election through outages and expired sessions, and runs a function whenever the
 // program leads. It has sessions of its own. Curator's LeaderSelector does the same with autoRequeue.
 type LeaderSelector struct {
-	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
+	// ACL is the ACL of the znodes that the recipe creates. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
 	// Data is what others see of this candidate; see Election.Data.
 	Data []byte
@@ -22,8 +22,8 @@ type LeaderSelector struct {
 	path    string
 }
 
-// NewLeaderSelector makes a LeaderSelector for the Election at path. It calls connect for each session, and closes the
-// client afterwards.
+// NewLeaderSelector returns a LeaderSelector for the Election at path. It calls connect for each session, and closes
+// the client afterwards.
 func NewLeaderSelector(connect func(context.Context) (*zk.Client, error), path string) *LeaderSelector {
 	return &LeaderSelector{connect: connect, path: path}
 }
@@ -32,9 +32,9 @@ func NewLeaderSelector(connect func(context.Context) (*zk.Client, error), path s
 // (see Grant.Context): lead must return when it ends. If the leadership has survived a lost connection, Run calls lead
 // again with the same grant. If lead returns earlier, Run logs its error, resigns and campaigns again.
 //
-// When ctx ends, Run waits for lead, resigns and returns ctx's error. Without a server that takes a second or two. Run
-// returns earlier only with an error that a retry cannot cure: a bad path or configuration, a refused credential, a
-// denying ACL, or zk.ErrClosed from connect.
+// When ctx ends, Run waits for lead, resigns and returns ctx's error. If no server is reachable, resigning takes a
+// second or two. Run returns earlier only with an error that a retry cannot fix: a bad path or configuration, a refused
+// credential, a denying ACL, or zk.ErrClosed from connect.
 func (s *LeaderSelector) Run(ctx context.Context, lead func(context.Context, *zk.Client, *Grant) error) error {
 	if err := zk.ValidatePath(s.path); err != nil {
 		return wrapError("campaign", s.path, err)

@@ -15,7 +15,7 @@ import (
 // Use one Membership for all names that a client joins under. A second Membership would mistake the session's znodes
 // for its own.
 type Membership struct {
-	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
+	// ACL is the ACL of the znodes that the recipe creates. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
 
 	path              string
@@ -24,15 +24,14 @@ type Membership struct {
 	includePersistent bool // persistent znodes count as members too
 }
 
-// NewMembership makes a Membership at path.
+// NewMembership returns a Membership at path.
 func NewMembership(c *zk.Client, path string) *Membership {
 	return &Membership{path: path, ephemerals: namedEphemerals{c: c}}
 }
 
-// Join makes this program a member. While somebody else has the name, such as an
-// earlier session of this program that has not ended yet, it waits. It is
-// ErrTaken if this Membership has joined under the name already. Leave by
-// Grant.Release; change the data by Grant.SetData.
+// Join makes this program a member. It waits while another session holds the name, such as an earlier session of this
+// program that has not expired yet. It returns ErrTaken if this Membership has already joined under the name. To leave,
+// call Grant.Release; to change the data, call Grant.SetData.
 func (m *Membership) Join(ctx context.Context, name string, data []byte) (*Grant, error) {
 	path := zk.JoinPath(m.path, name)
 	if err := checkName("member", name); err != nil {
@@ -54,7 +53,7 @@ func checkName(what, name string) error {
 type Member struct {
 	Name  string
 	Data  []byte
-	Token int64 // its Grant.Token: the same name joining again has a greater one
+	Token int64 // its Grant.Token, which is greater each time that the same name joins
 }
 
 // Members lists the members, sorted by name. The result may be stale unless the caller calls Client.Sync first.

@@ -6,19 +6,17 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Mutex is a lock that one holder has at a time, among all clients of the
-// ensemble that use its path. Waiters are served in the order of arrival, and
-// each release wakes one. It is not re-entrant: Lock called twice waits for the
-// first grant's release, also on the same Mutex.
+// Mutex is an exclusive lock among all clients of the ensemble that use its path. Waiters are served in the order of
+// arrival, and each release wakes one waiter. It is not re-entrant: Lock called twice waits for the first grant's
+// release, also on the same Mutex.
 //
-// Its znodes are named as those of Curator's InterProcessMutex and of
-// go-zookeeper's Lock, so all three exclude one another on one path. A Lock of
-// kazoo is respected, too; it respects this one if it is made with
+// Its znodes are named as those of Curator's InterProcessMutex and of go-zookeeper's Lock, so all three exclude one
+// another on one path. A Mutex also waits for kazoo's Lock, and kazoo's Lock waits for a Mutex if it is created with
 // extra_lock_patterns=["lock-"].
 type Mutex struct {
-	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
+	// ACL is the ACL of the znodes that the recipe creates. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
-	// Data is kept in the znode of the holder or waiter, to show who it is.
+	// Data is stored in the znode of the holder or waiter, to identify it.
 	Data []byte
 	// ContainerParents makes the missing znodes above the path containers, which servers delete when they are empty.
 	// Set it for locks by key, such as /orders/17/lock. By default those znodes are persistent.
@@ -27,7 +25,7 @@ type Mutex struct {
 	waiters *waitQueue
 }
 
-// NewMutex makes a Mutex at path.
+// NewMutex returns a Mutex at path.
 func NewMutex(c *zk.Client, path string) *Mutex {
 	m := &Mutex{waiters: newWaitQueue(c, path)}
 	m.waiters.ensureParent = parentsBy(&m.ContainerParents)
@@ -60,15 +58,14 @@ func (m *Mutex) request() acquireRequest {
 	return acquireRequest{kind: kindLock, rivalKinds: []string{kindLock, kindKazoo}, logLongWait: true, data: m.Data, acl: m.ACL}
 }
 
-// RWMutex is a lock that many readers or one writer hold. Both are served in the
-// order of arrival: a reader waits for the last writer before it, a writer for
-// everybody before it, so neither starves.
+// RWMutex is a lock that many readers or one writer hold. Both are served in the order of arrival: a reader waits for
+// the last writer before it, and a writer for all callers before it, so neither starves.
 //
 // Its znodes are named as those of Curator's InterProcessReadWriteLock.
 type RWMutex struct {
-	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
+	// ACL is the ACL of the znodes that the recipe creates. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
-	// Data is kept in the znode of the holder or waiter, to show who it is.
+	// Data is stored in the znode of the holder or waiter, to identify it.
 	Data []byte
 	// ContainerParents makes the missing znodes above the path containers; see Mutex.ContainerParents.
 	ContainerParents bool
@@ -76,7 +73,7 @@ type RWMutex struct {
 	waiters *waitQueue
 }
 
-// NewRWMutex makes a RWMutex at path.
+// NewRWMutex returns a RWMutex at path.
 func NewRWMutex(c *zk.Client, path string) *RWMutex {
 	m := &RWMutex{waiters: newWaitQueue(c, path)}
 	m.waiters.ensureParent = parentsBy(&m.ContainerParents)
@@ -107,10 +104,9 @@ func (m *RWMutex) TryRLock(ctx context.Context) (*Grant, error) {
 	return g, wrapError("lock for reading", m.waiters.path, err)
 }
 
-// Downgrade turns a grant for writing into one for reading, with no writer in
-// between: readers that stand behind it, up to the next writer, come in. The
-// grant's data is replaced by a mark. There is no upgrade: two readers that each
-// wait for the other to leave would wait for ever.
+// Downgrade turns a write lock into a read lock, with no writer in between. The readers that wait behind it, up to the
+// next writer, then get the lock too. The grant's data is replaced by a marker. There is no upgrade, because two
+// readers that each wait for the other to leave would deadlock.
 func (m *RWMutex) Downgrade(ctx context.Context, g *Grant) error {
 	return wrapError("downgrade", m.waiters.path, g.SetData(ctx, []byte(downgraded)))
 }

@@ -7,61 +7,58 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Queue hands each item to one consumer, in the order in which the items were
-// put. A consumer that takes nothing waits in line, and each item wakes one.
+// Queue hands each item to one consumer, in the order in which the items were put. Consumers that find no item wait in
+// order of arrival, and each new item wakes one of them.
 //
-// ZooKeeper is a poor place for much data: an item is a znode, of 1 MiB at most,
-// and a list of items is read whole. Keep queues to thousands of small items; a
-// message log is in package mq.
+// ZooKeeper is a poor place for much data: an item is a znode, of 1 MiB at most, and a list of items is read whole.
+// Keep queues to thousands of small items; for more, use package mq.
 //
 // Two ways to consume, which may be mixed:
 //
-//   - Take removes an item and gives it: at most once. If the consumer dies with
-//     it, it is gone.
-//   - Claim gives an item to one consumer and keeps it; Item.Ack removes it. If
-//     the consumer dies or releases it first, another gets it: at least once.
+//   - Take removes an item and returns it: at most once. If the consumer then dies, the item is lost.
+//   - Claim reserves an item for one consumer, and Item.Ack removes it: at least once. If the consumer dies or releases
+//     the item first, another consumer gets it.
 //
 // If Put returns nil, the item was added exactly once. After ErrConnectionLoss the outcome is unknown.
 type Queue struct {
-	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
+	// ACL is the ACL of the znodes that the recipe creates. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
 
 	queue *queue
 }
 
-// NewQueue makes a Queue at path.
+// NewQueue returns a Queue at path.
 func NewQueue(c *zk.Client, path string) *Queue { return &Queue{queue: newQueue(c, path)} }
 
-// Put appends an item. An error that is ErrConnectionLoss says that it was put
-// once or not at all, and perhaps taken already: put it again, and it may be there
-// twice.
+// Put appends an item. After ErrConnectionLoss the item was added either once or not at all, and a consumer may already
+// have taken it. Putting it again may add a duplicate.
 func (q *Queue) Put(ctx context.Context, data []byte) error {
 	return q.queue.put(ctx, data, 0, q.ACL)
 }
 
-// Take waits for an item, removes it and returns it. If it fails the item stays,
-// unless the error is ErrConnectionLoss: then it may have been removed.
+// Take waits for an item, removes it and returns it. After an error the item stays in the queue, except after
+// ErrConnectionLoss, when it may have been removed.
 func (q *Queue) Take(ctx context.Context) ([]byte, error) { return q.queue.take(ctx, q.ACL) }
 
 // Claim waits for an item and holds it for this consumer.
 func (q *Queue) Claim(ctx context.Context) (*Item, error) { return q.queue.claim(ctx, q.ACL) }
 
-// TryClaim is Claim if there is an item that nobody holds, else ErrNone.
+// TryClaim is like Claim, but returns ErrNone if there is no unclaimed item.
 func (q *Queue) TryClaim(ctx context.Context) (*Item, error) { return q.queue.tryClaim(ctx, q.ACL) }
 
-// Len is the number of items, with those that are held.
+// Len returns the number of items, including claimed ones.
 func (q *Queue) Len(ctx context.Context) (int, error) { return q.queue.len(ctx) }
 
-// PriorityQueue is a Queue whose items are taken by priority, the lowest number
-// first, and by age within one.
+// PriorityQueue is a Queue whose items are taken by priority, the lowest number first, and oldest first within a
+// priority.
 type PriorityQueue struct {
-	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
+	// ACL is the ACL of the znodes that the recipe creates. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
 
 	queue *queue
 }
 
-// NewPriorityQueue makes a PriorityQueue at path.
+// NewPriorityQueue returns a PriorityQueue at path.
 func NewPriorityQueue(c *zk.Client, path string) *PriorityQueue {
 	return &PriorityQueue{queue: newQueue(c, path)}
 }
@@ -79,24 +76,24 @@ func (q *PriorityQueue) Claim(ctx context.Context) (*Item, error) {
 	return q.queue.claim(ctx, q.ACL)
 }
 
-// TryClaim is Claim if there is an item that nobody holds, else ErrNone.
+// TryClaim is like Claim, but returns ErrNone if there is no unclaimed item.
 func (q *PriorityQueue) TryClaim(ctx context.Context) (*Item, error) {
 	return q.queue.tryClaim(ctx, q.ACL)
 }
 
-// Len is the number of items, with those that are held.
+// Len returns the number of items, including claimed ones.
 func (q *PriorityQueue) Len(ctx context.Context) (int, error) { return q.queue.len(ctx) }
 
-// DelayQueue is a Queue whose items can be taken from a point in time on, the
-// earliest first. Producers and consumers go by their own clocks.
+// DelayQueue is a Queue whose items become available at a given time, the earliest first. Producers and consumers use
+// their own clocks.
 type DelayQueue struct {
-	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
+	// ACL is the ACL of the znodes that the recipe creates. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
 
 	queue *queue
 }
 
-// NewDelayQueue makes a DelayQueue at path.
+// NewDelayQueue returns a DelayQueue at path.
 func NewDelayQueue(c *zk.Client, path string) *DelayQueue {
 	q := newQueue(c, path)
 	q.delayed = true
@@ -116,11 +113,10 @@ func (q *DelayQueue) Claim(ctx context.Context) (*Item, error) {
 	return q.queue.claim(ctx, q.ACL)
 }
 
-// TryClaim is Claim if there is an item that is due and that nobody holds, else
-// ErrNone.
+// TryClaim is like Claim, but returns ErrNone if no unclaimed item is due.
 func (q *DelayQueue) TryClaim(ctx context.Context) (*Item, error) {
 	return q.queue.tryClaim(ctx, q.ACL)
 }
 
-// Len is the number of items, with those that are held or not due.
+// Len returns the number of items, including those that are claimed or not due yet.
 func (q *DelayQueue) Len(ctx context.Context) (int, error) { return q.queue.len(ctx) }

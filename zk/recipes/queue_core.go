@@ -331,8 +331,8 @@ func (q *queue) take(ctx context.Context, acl []zk.ACL) ([]byte, error) {
 	}
 }
 
-// Item is an item of a queue that is held for one consumer. As a Grant it tells
-// when it was lost, so that another consumer may have it; Release gives it back.
+// Item is a queue's item that one consumer has claimed. Its Grant reports when the claim is lost, after which another
+// consumer may get the item. Release returns the item to the queue.
 type Item struct {
 	*Grant
 	Data []byte

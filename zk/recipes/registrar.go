@@ -9,10 +9,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Registrar keeps an instance in a Registry through outages and expired sessions, and when somebody deletes its znode.
-// It has sessions of its own.
+// Registrar keeps an instance in a Registry through outages and expired sessions, and when another client deletes its
+// znode. It has sessions of its own.
 type Registrar struct {
-	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
+	// ACL is the ACL of the znodes that the recipe creates. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
 	// Logger gets the errors after which Run tries again, and a long wait for an ID that another session holds. Nil:
 	// slog.Default for the errors, and the client's logger for the wait.
@@ -28,18 +28,18 @@ type Registrar struct {
 	}
 }
 
-// NewRegistrar makes a Registrar of an instance in the Registry at path. It calls connect for each session, and closes
-// the client afterwards.
+// NewRegistrar returns a Registrar of an instance in the Registry at path. It calls connect for each session, and
+// closes the client afterwards.
 func NewRegistrar(connect func(context.Context) (*zk.Client, error), path string, in Instance) *Registrar {
 	r := &Registrar{connect: connect, path: path, loadChanged: make(chan struct{}, 1)}
 	r.mu.instance = in
 	return r
 }
 
-// Run keeps the instance registered until ctx ends. Then it removes the instance and returns ctx's error. Without a
-// server that takes a second or two, and the instance goes when its session expires. Run returns earlier only with an
-// error that a retry cannot cure: a bad instance, path or configuration, a refused credential, a denying ACL, or
-// zk.ErrClosed from connect.
+// Run keeps the instance registered until ctx ends. Then it removes the instance and returns ctx's error. If no server
+// is reachable, Run gives up after a second or two, and the instance disappears when its session expires. Run returns
+// earlier only with an error that a retry cannot fix: a bad instance, path or configuration, a refused credential, a
+// denying ACL, or zk.ErrClosed from connect.
 func (r *Registrar) Run(ctx context.Context) error {
 	if _, _, err := encodeInstance(r.path, r.instance()); err != nil {
 		return err

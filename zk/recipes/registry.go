@@ -15,18 +15,18 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Registry tells who serves what, and how busy they are. A service is a znode
-// below its path, an instance a znode below that, with an Instance in JSON. Ours are
-// ephemeral; those that Curator calls STATIC or PERMANENT are not.
+// Registry provides service discovery: it records the instances of each service, and how busy they are. A service is a
+// znode below the registry's path. An instance is a znode below its service, and holds an Instance in JSON. Register
+// creates ephemeral znodes; the instances that Curator calls STATIC or PERMANENT are persistent.
 type Registry struct {
-	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
+	// ACL is the ACL of the znodes that the recipe creates. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
 
 	path       string
 	ephemerals namedEphemerals
 }
 
-// NewRegistry makes a Registry at path.
+// NewRegistry returns a Registry at path.
 func NewRegistry(c *zk.Client, path string) *Registry {
 	return &Registry{path: path, ephemerals: namedEphemerals{c: c}}
 }
@@ -39,8 +39,8 @@ type Registration struct {
 	instance  Instance
 }
 
-// Register makes an instance known until it is released or its session ends. While
-// an earlier session has the same ID it waits.
+// Register makes an instance known until it is released or its session ends. It waits while an earlier session holds
+// the same ID.
 func (r *Registry) Register(ctx context.Context, in Instance) (*Registration, error) {
 	in.Registered = time.Now().UnixMilli()
 	path, data, err := encodeInstance(r.path, in)
@@ -65,7 +65,7 @@ func encodeInstance(registry string, in Instance) (path string, data []byte, err
 	return path, data, wrapError("register", path, err)
 }
 
-// SetLoad records how busy the instance is, for those who choose.
+// SetLoad records how busy the instance is, for clients that pick an instance.
 func (r *Registration) SetLoad(ctx context.Context, load float64) error {
 	select { // one at a time, so that the last to begin is the last to be written
 	case r.recording <- struct{}{}:
@@ -81,8 +81,7 @@ func (r *Registration) SetLoad(ctx context.Context, load float64) error {
 	return wrapError("set the load of", r.Path(), r.SetData(ctx, data))
 }
 
-// Services lists the names of services that have been registered, sorted. One may
-// have no instance.
+// Services lists the names of services that have been registered, sorted. A listed service may have no instances.
 func (r *Registry) Services(ctx context.Context) ([]string, error) {
 	names, _, err := r.ephemerals.c.Children(ctx, r.path)
 	if errors.Is(err, zk.ErrNoNode) {
@@ -91,8 +90,7 @@ func (r *Registry) Services(ctx context.Context) ([]string, error) {
 	return names, wrapError("list", r.path, err)
 }
 
-// Instances reads the instances of a service once, by ID. Znodes that do not hold
-// an Instance are left out.
+// Instances reads the instances of a service once, sorted by ID. Znodes that do not hold an Instance are left out.
 func (r *Registry) Instances(ctx context.Context, service string) ([]Instance, error) {
 	group := NewMembership(r.ephemerals.c, zk.JoinPath(r.path, service))
 	group.includePersistent = true
@@ -133,13 +131,15 @@ type countedInstance struct {
 	picks int
 }
 
-// Service begins to follow the instances of a service, for as long as the client's session lasts. Close it.
+// Service begins to follow the instances of a service, for as long as the client's session lasts. The caller must close
+// the Service.
 func (r *Registry) Service(ctx context.Context, service string) (*Service, error) {
 	return startService(ctx, NewCache(r.ephemerals.c, zk.JoinPath(r.path, service)))
 }
 
-// NewLastingService is Registry.Service for the Registry at path, but goes on when a session expires; see
-// NewLastingCache. It returns when it has read the instances, and ctx bounds only that. Close it.
+// NewLastingService is Registry.Service for the Registry at path, but continues when a session expires; see
+// NewLastingCache. It returns when it has read the instances, and ctx bounds only that first read. The caller must
+// close the Service.
 func NewLastingService(ctx context.Context, session *SharedSession, path, service string) (*Service, error) {
 	return startService(ctx, NewLastingCache(session, zk.JoinPath(path, service)))
 }
@@ -209,21 +209,21 @@ func (s *Service) forgetPicksLocked(n int) {
 	}
 }
 
-// Stale says that the view may be old; see Cache.Stale. Instances that were there
-// last are still worth a try then.
+// Stale reports whether the view may be out of date; see Cache.Stale. The last known instances are then still worth
+// trying.
 func (s *Service) Stale() bool { return s.cache.Stale() }
 
-// Done is closed when the view is kept no more; see Cache.Done.
+// Done returns a channel that is closed when the view is no longer updated; see Cache.Done.
 func (s *Service) Done() <-chan struct{} { return s.cache.Done() }
 
 // Err says why Done is closed; see Cache.Err.
 func (s *Service) Err() error { return s.cache.Err() }
 
-// Close ends the view.
+// Close stops updating the view.
 func (s *Service) Close() { s.cache.Close() }
 
-// Instances lists the instances by ID. Their Metadata and Payload are shared: not to
-// be changed.
+// Instances lists the instances, sorted by ID. Their Metadata and Payload are shared, so the caller must not modify
+// them.
 func (s *Service) Instances() []Instance {
 	s.cache.warnIfStale()
 	s.mu.Lock()
@@ -259,12 +259,11 @@ func (s *Service) Watch(ctx context.Context) iter.Seq2[[]Instance, error] {
 	}
 }
 
-// Pick chooses the instance with the least load, ErrNone if there is none that is
-// not Disabled.
-// Every pick counts as one unit of load until the instance records a new one, so
-// that between records the picks spread, and all pickers do not rush to one. Picks
-// that all instances have had alike are forgotten, and so are all picks when an
-// instance joins: it gets its share from then on. Pick also chooses from a Stale view, and logs that.
+// Pick returns the instance with the least load, or ErrNone if there is no instance that is not Disabled. Each pick
+// adds one unit to the instance's load until the instance reports a new load. So picks are spread between reports, and
+// clients do not all rush to one instance. The number of picks that all instances have in common is discarded. When an
+// instance joins, all picks are discarded, so that it gets an even share from then on. Pick also uses a Stale view, and
+// logs that it does.
 func (s *Service) Pick() (Instance, error) {
 	s.cache.warnIfStale()
 	s.mu.Lock()

@@ -18,7 +18,7 @@ type Op string
 
 // The usual operations. Each covers all its variants, such as create2 and createTTL, and also matches inside a Multi.
 const (
-	AnyOp    Op = "any" // but Connect and Ping
+	AnyOp    Op = "any" // every request except Connect and Ping
 	Create   Op = "create"
 	Delete   Op = "delete"
 	Exists   Op = "exists"
@@ -67,12 +67,12 @@ type Fault struct {
 	Skip int
 	// Times is the number of requests to hit, or Always. 0 means one request, or all if the fault has no effect.
 	Times int
-	// Optional lets the test pass although the fault was never hit.
+	// Optional lets the test pass even if the fault never hit a request.
 	Optional bool
 
-	// Delay makes the request wait before anything else happens to it, and Hold does so until the fault is removed.
-	// The connection's later requests and pings wait behind it, so a client gives the connection up after two thirds of
-	// its session timeout.
+	// Delay makes the request wait before anything else happens to it, and Hold does so until the fault is removed. The
+	// connection's later requests and pings wait behind it, so a client drops the connection after two thirds of its
+	// session timeout.
 	Delay time.Duration
 	Hold  bool
 	// Err is the error code of the reply, and the request has no effect. In a Multi it is the result of the selected
@@ -111,7 +111,7 @@ type effect struct {
 	op Op
 }
 
-// Injected is a fault in force. Its methods are safe for concurrent use, but only the test's goroutine may call Wait.
+// Injected is an active fault. Its methods are safe for concurrent use, but only the test's goroutine may call Wait.
 type Injected struct {
 	e     *Ensemble
 	fault *inject.Fault[*Request, effect]
@@ -167,7 +167,7 @@ func (i *Injected) Wait(n int) {
 	i.fault.Wait(n, nil, i.e.patience())
 }
 
-// Remove ends the fault. The requests that it holds or delays go on.
+// Remove ends the fault. The requests that it holds or delays continue.
 func (i *Injected) Remove() { i.fault.Remove() }
 
 func (f effect) matches(r *Request) bool {

@@ -85,7 +85,7 @@ func (e *Ensemble) ownClient(ctx context.Context) (*zk.Client, error) {
 	return client, client.Sync(ctx, "/")
 }
 
-// Put gives a znode its data. It creates the znode and its parents as persistent ones if they are missing. When it
+// Put sets a znode's data. It creates the znode and its parents as persistent ones if they are missing. When it
 // returns, a client of any server reads that data, unless the server is cut off from the leader.
 func (e *Ensemble) Put(znode, data string) {
 	e.t.Helper()

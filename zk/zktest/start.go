@@ -114,9 +114,9 @@ func start(owner *inject.Owner, configs []zk.EnsembleConfig) (_ *Ensemble, err e
 // For returns the same ensemble for use by another test: a subtest, or any test after [StartShared]. Any goroutine may
 // call it.
 //
-// The result's methods fail t. What they start ends with t: clients, injected faults, kills, stops, partitions and the
-// faults of disks. Znodes stay. A fault hits the clients of all tests that run at the time, so parallel tests should
-// select requests by paths of their own.
+// The result's methods fail t. When t ends, its clients are closed, and its injected faults, kills, stops, partitions
+// and disk faults are undone. Znodes stay. A fault hits the clients of all tests that run at the time, so parallel
+// tests should select requests by paths of their own.
 func (e *Ensemble) For(t testing.TB) *Ensemble {
 	t.Helper()
 	undo, err := e.owner.Bind(t, e.awaitRecovery)
@@ -136,9 +136,9 @@ func (e *Ensemble) awaitRecovery() error {
 // Close and Stop hide methods of the embedded *zk.Ensemble. Those can be called on an Ensemble value, so these have
 // value receivers.
 
-// Close ends the ensemble abruptly, with its ports and all of its goroutines. The clients of Connect belong to the
-// test: they see an outage until the test closes them, or ends. The end of the test that has called Start calls Close.
-// It may be called again. Shutdown ends only the servers, which Restart can start again.
+// Close stops the ensemble abruptly, with its ports and all of its goroutines. The clients of Connect belong to the
+// test: they see an outage until the test closes them, or ends. Close is called automatically when the test that called
+// Start ends, and it is idempotent. Shutdown stops only the servers, which Restart can start again.
 func (e Ensemble) Close() error {
 	e.owner.ClosePorts()
 	return errors.Join(e.Ensemble.Close(), e.owner.Close())
@@ -150,7 +150,7 @@ func (e Ensemble) Stop(ctx context.Context, id int64) error {
 	return e.Ensemble.Stop(ctx, id)
 }
 
-// CheckClosed fails the test if it starts an ensemble or a server by itself and leaves that running. The error names
-// the line that started it. It is then closed, so that a synctest bubble can end. Call CheckClosed first; it sees the
-// test's goroutine and those that this one creates.
+// CheckClosed fails the test if it starts an ensemble or a server by itself and leaves it running. The error names the
+// line that started it. The ensemble or server is then closed, so that a synctest bubble can end. Call CheckClosed
+// first; it sees the test's goroutine and the goroutines that the test starts.
 func CheckClosed(t testing.TB) { testwatch.FailOnLeaks(t) }

@@ -276,8 +276,8 @@ func (e *Ensemble) LoseReply(c *zk.Client) {
 	}
 }
 
-// Heal ends every partition, delay, and fault of a disk, and every injected fault that has an effect. It leaves the
-// faults that an unrelated test has injected.
+// Heal ends every partition, delay and disk fault, and every injected fault that has an effect. It leaves the faults
+// that an unrelated test has injected.
 func (e *Ensemble) Heal() {
 	e.hook.faults.Heal(e.t)
 	e.Memory.Heal()
@@ -334,8 +334,8 @@ func (e *Ensemble) SlowDisk(id int64, d time.Duration) {
 	e.disks.slow[id] = d
 }
 
-// FailDisk makes each write, sync and other change on a server's disk fail. The server keeps running, and steps
-// aside if the others go on. Nil ends that, and the server returns by itself.
+// FailDisk makes each write, sync and other change on a server's disk fail. The server keeps running, and leaves the
+// quorum if the other servers can continue without it. A nil error ends the fault, and the server rejoins by itself.
 func (e *Ensemble) FailDisk(id int64, err error) {
 	e.t.Helper()
 	e.mustHaveServers(id)
@@ -400,7 +400,7 @@ func (e *Ensemble) Expire(c *zk.Client) {
 	}
 }
 
-// WaitLeader waits until a server leads, other than those named, and returns it.
+// WaitLeader waits until a server other than the named ones is the leader, and returns its id.
 func (e *Ensemble) WaitLeader(but ...int64) int64 {
 	e.t.Helper()
 	ctx, cancel := e.context()

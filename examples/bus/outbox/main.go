@@ -2,7 +2,7 @@
 //
 //	outbox -db 'host=/run/postgresql dbname=shop' -data ./bus ann ann bob
 //
-// Each argument is a customer who places an order. The program ends when all orders are charged, also those of earlier
+// Each argument is a customer who places an order. The program exits when all orders are charged, also those of earlier
 // runs.
 //
 // No transaction spans a database and a broker. So an order and its message are committed together, the message as a

@@ -11,7 +11,7 @@ import (
 // RetryAfter is how long a mail waits after a failure.
 const RetryAfter = 10 * time.Minute
 
-// Mailer has a queue of mails. One that is rejected waits in a second queue, until it expires there and returns.
+// Mailer has a queue of mails. A rejected mail waits in a second queue, until it expires there and returns.
 type Mailer struct{ channel *amqp.Channel }
 
 // Open declares the two queues.

@@ -19,7 +19,7 @@ import (
 // failureGapMax is the longest time between two failures of one series. Loop calls Accept again within a second.
 const failureGapMax = 2 * time.Second
 
-const cure = "if its Network has ended it, restore that and start the server again; if descriptors are short, raise ulimit -n"
+const cure = "if its Network has closed the listener, restore the Network and start the server again; if descriptors are short, raise ulimit -n"
 
 // Listener is a net.Listener that logs and reports its own failure. It is safe for concurrent use.
 //

@@ -90,10 +90,10 @@ func (c *Clock) logSuspicion(was, is *verdict) {
 	case !is.history.Suspect():
 		c.log.Info("the clock is no longer suspected of being slow")
 	case is.tied:
-		c.log.Warn("the vote of the clocks is tied; new records and waits will not age by a correction",
+		c.log.Warn("the vote of the clocks is tied; a later correction of the clock will not age new records and delays",
 			"cure", "synchronize the clocks of all machines")
 	default:
-		c.log.Warn("the clock lies behind a date that it has shown before; new records and waits will not age by a correction",
+		c.log.Warn("the clock is behind a time that it has shown before; a later correction of the clock will not age new records and delays",
 			"date", time.UnixMilli(is.behindUntil).UTC(), "cure", "correct the machine's clock if it is wrong")
 	}
 }

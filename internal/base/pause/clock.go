@@ -119,7 +119,7 @@ func (c *Clock) run(ctx context.Context, log *slog.Logger) {
 
 		if length := c.Paused() - before; length >= loggedMin {
 			alertUntil = time.Now().Add(alertTime)
-			log.Info("the process has stood still; its own locks, sessions and timeouts leave that time out", "for", length.Round(time.Second))
+			log.Info("the process was paused; the pause does not count towards its own locks, sessions and timeouts", "for", length.Round(time.Second))
 		}
 	}
 }

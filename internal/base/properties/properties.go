@@ -156,13 +156,13 @@ const twoBackslashes = `write \\ for a backslash, or / in a path`
 func (p *Property) Suspect(known func(key string) bool) error {
 	for _, line := range p.continuations {
 		if key, _ := splitKeyValue(line); known(key) {
-			return fmt.Errorf("the line before %s ends in a backslash, which makes both one: take the backslash away, or double it", key)
+			return fmt.Errorf("the line before %s ends in a backslash, which joins the two lines: remove the backslash, or double it", key)
 		}
 	}
 
 	v := strings.TrimSpace(p.raw)
 	if quoted(v) {
-		return errors.New("the quotes are a part of the value: take them away")
+		return errors.New("the quotes are a part of the value: remove them")
 	}
 	for i := 0; i < len(v); i++ {
 		switch {
@@ -174,7 +174,7 @@ func (p *Property) Suspect(known func(key string) bool) error {
 				return fmt.Errorf(`the backslash before %q is dropped: `+twoBackslashes, c)
 			}
 		case strings.IndexByte(blanks, v[i]) >= 0 && beginsComment(v[i+1:]):
-			return fmt.Errorf("what stands behind the blank is a part of the value, not a comment: put it on a line of its own (or write \\%c if it is meant)", v[i+1])
+			return fmt.Errorf("the text after the space is a part of the value, not a comment: put it on a line of its own (or write \\%c if it is meant)", v[i+1])
 		}
 	}
 	return nil

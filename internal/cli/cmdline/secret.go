@@ -27,7 +27,7 @@ func SecretTLS(file string, fromProperties *tls.Config) (*tls.Config, error) {
 		return fromProperties, nil
 	}
 	if fromProperties != nil {
-		return nil, fmt.Errorf("%w: -secret-file does not go with TLS in the client's properties", ErrUsage)
+		return nil, fmt.Errorf("%w: -secret-file cannot be used with TLS in the client's properties", ErrUsage)
 	}
 	return mq.SecretTLS(file)
 }

@@ -50,6 +50,7 @@ func speakSTOMP(t *testing.T, address string, secure *tls.Config, user, password
 }
 
 func TestUpWithAMQPAndSTOMP(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	ca := testcert.New(dir)
 	ca.Issue("gateway", "127.0.0.1")
@@ -97,6 +98,7 @@ func TestUpWithAMQPAndSTOMP(t *testing.T) {
 
 // With -check no port is opened, whatever the address.
 func TestAMQPAndSTOMPFlags(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	testcert.New(dir).Issue("gateway", "127.0.0.1")
 	check := func(flags, want string) {

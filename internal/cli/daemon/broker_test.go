@@ -42,6 +42,7 @@ func (p *process) kafka(t *testing.T) *machine {
 
 // A broker without a configured id generates one, and keeps the id and all acknowledged records through kill -9.
 func TestBrokerKilled(t *testing.T) {
+	t.Parallel()
 	file := brokerFile(t, "zookeeper.session.timeout.ms=1000\nzookeeper.connection.timeout.ms=60000\nnum.partition=2\n")
 	for round, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGTERM} {
 		p := startProcess(t, "broker", "-config", file)
@@ -61,6 +62,7 @@ func TestBrokerKilled(t *testing.T) {
 }
 
 func TestBrokerOfAWrongFile(t *testing.T) {
+	t.Parallel()
 	file := writeProperties(t, "broker.id=1\nlog.retention.hours=a week\n")
 	for _, args := range [][]string{{"broker", "-config", file}, {"up", "-zk-port", "0", "-kafka-port", "0", "-kafka-config", file}} {
 		var out, errs strings.Builder
@@ -70,6 +72,7 @@ func TestBrokerOfAWrongFile(t *testing.T) {
 }
 
 func TestUpWithKafkaConfig(t *testing.T) {
+	t.Parallel()
 	p := startProcess(t, "up", "-servers", "1", "-brokers", "2", "-zk-port", "0", "-kafka-port", "0", "-kafka-config", brokerFile(t, "broker.id=7\nlog.roll.hours=2\nnum.partitions=5\n"))
 	client := p.kafka(t).connect(t)
 	for id := range int32(2) {

@@ -63,7 +63,7 @@ func buildConfig[C mq.Config | mq.NodeConfig](file *mq.FileConfig, log *slog.Log
 // warnOfTemporaryDir warns if a directory of log.dirs is below /tmp, as in Kafka's sample files.
 func warnOfTemporaryDir(dir string, log *slog.Logger) {
 	if strings.HasPrefix(dir, "/tmp/") {
-		log.Warn("the system may empty the data directory: set log.dirs to a lasting one", "dir", dir)
+		log.Warn("the system may empty the data directory: set log.dirs to a persistent directory", "dir", dir)
 	}
 }
 

@@ -76,6 +76,7 @@ func TestKRaftFileRuns(t *testing.T) {
 
 // Each command checks a configuration whose ports are taken, and creates no directory.
 func TestCheck(t *testing.T) {
+	t.Parallel()
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer taken.Close()
@@ -106,11 +107,11 @@ func TestCheck(t *testing.T) {
 		{"broker -config KRAFT -listen ::1 --override listeners=PLAINTEXT://localhost:PORT,CONTROLLER://:1", 0, "(-listen) has no effect"},
 		{"up --override log.dirs=DIR", 0, "--override: log.dirs: has no effect"},
 		{"node -id 1 -hosts localhost -data DIR --override node.id=4", 0, "--override: node.id: has no effect"},
-		{"node -config KRAFT -survivor", 2, "does not go with"},
+		{"node -config KRAFT -survivor", 2, "cannot be used with"},
 		{"node -config BROKER", 2, "node needs -id"},
 		{"node -id 2 -hosts localhost -data DIR", 1, "the id is 2"},
 		{"zk -config SHORT", 1, "minSessionTimeout"},
-		{"zk -config ZOO -survivor", 2, "does not go with"},
+		{"zk -config ZOO -survivor", 2, "cannot be used with"},
 		{"up -zk-config SHORT", 1, "session timeouts"},
 		{"up -console-writes", 2, "need -console-port"},
 		{"console -kafka 127.0.0.1:PORT -command-config DIR/none", 1, "-command-config"},

@@ -40,7 +40,7 @@ func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	case *brokers == "" && *servers == "":
 		return fmt.Errorf("%w: console needs -kafka or -zookeeper", cmdline.ErrUsage)
 	case *port > math.MaxUint16:
-		return fmt.Errorf("%w: -port %d is no port", cmdline.ErrUsage, *port)
+		return fmt.Errorf("%w: -port %d is not a port", cmdline.ErrUsage, *port)
 	}
 
 	if cfg.Kafka, err = cmdline.KafkaClient(*brokers, *commandConfig, secretFile); err != nil {

@@ -19,6 +19,7 @@ import (
 
 // console and elect reach a TLS broker with a properties file that has a byte-order mark and CRLF line ends.
 func TestConsoleOfARunningCluster(t *testing.T) {
+	t.Parallel()
 	ca := testcert.New(t.TempDir())
 	secure, err := mq.TLSStores{KeyStore: ca.Issue("broker", "127.0.0.1"), TrustStore: ca.File}.Load()
 	require.NoError(t, err)

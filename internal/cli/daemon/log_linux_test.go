@@ -15,6 +15,7 @@ import (
 // Only a standard error that $JOURNAL_STREAM names is the journal: a program that the
 // service starts inherits the variable, and may write elsewhere.
 func TestJournalIsNamed(t *testing.T) {
+	t.Parallel()
 	exe, err := os.Executable()
 	require.NoError(t, err)
 	stderr, err := os.Create(filepath.Join(t.TempDir(), "stderr"))

@@ -27,6 +27,7 @@ var (
 
 // The shell blocks of a page run as one script, on free ports, and print the lines of its text blocks in their order.
 func TestManualRuns(t *testing.T) {
+	t.Parallel()
 	for page, tools := range map[string][]string{
 		"mq/docs/start/command-line.md":  {"bash"},
 		"zk/docs/start/first-steps.md":   {"bash"},
@@ -35,6 +36,7 @@ func TestManualRuns(t *testing.T) {
 		"mq/docs/guides/amqp.md":         {"bash", "amqp-publish"},
 	} {
 		t.Run(page, func(t *testing.T) {
+			t.Parallel()
 			for _, tool := range tools {
 				if _, err := exec.LookPath(tool); err != nil {
 					t.Skip(tool, "is not installed")

@@ -67,6 +67,7 @@ func connectDevice(t *testing.T, address string, secure *tls.Config, id, user, p
 }
 
 func TestUpWithMQTT(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	ca := testcert.New(dir)
 	ca.Issue("gateway", "127.0.0.1")
@@ -120,6 +121,7 @@ func TestUpWithMQTT(t *testing.T) {
 
 // With -check no port is opened, whatever the address.
 func TestMQTTFlags(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	testcert.New(dir).Issue("gateway", "127.0.0.1")
 	onlyTLS, bad := writeFile(t, dir, "tls.conf", "tls-cert gateway.pem"), writeFile(t, dir, "bad.conf", "\nrout a b")

@@ -54,8 +54,8 @@ func newNodeFlags(set *flag.FlagSet) *nodeFlags {
 	set.StringVar(&nodeOnly.cert, "tls-cert", "", "PEM file with this node's certificate")
 	set.StringVar(&nodeOnly.key, "tls-key", "", "PEM file with its private key, if -tls-cert has none")
 	set.StringVar(&nodeOnly.ca, "tls-ca", "", "PEM file with the authorities of all nodes and clients")
-	set.BoolVar(&nodeOnly.isNew, "new", false, "at the very first start only: a majority of the nodes begins while others are missing")
-	set.BoolVar(&nodeOnly.survivor, "survivor", false, "once, with all nodes stopped: a majority has lost its disks for good, and the cluster goes on from what this node has")
+	set.BoolVar(&nodeOnly.isNew, "new", false, "at the very first start only: let a majority of the nodes start a new cluster while other nodes are missing")
+	set.BoolVar(&nodeOnly.survivor, "survivor", false, "recover the cluster from this node's data, after a majority has lost its disks for good; use it once, with all nodes stopped")
 	nodeOnly.gateways.addFlags(set)
 	return f
 }
@@ -69,7 +69,7 @@ func (f *nodeFlags) apply(cfg *mq.NodeConfig, log *slog.Logger) (err error) {
 	cfg.Logger = log
 	switch {
 	case *f.check && nodeOnly.survivor:
-		err = fmt.Errorf("%w: -check does not go with -survivor", cmdline.ErrUsage)
+		err = fmt.Errorf("%w: -check cannot be used with -survivor", cmdline.ErrUsage)
 	case nodeOnly.cert != "" && nodeOnly.ca != "":
 		cfg.TLS, err = mq.TLSStores{KeyStore: nodeOnly.cert, KeyFile: nodeOnly.key, TrustStore: nodeOnly.ca, ClientAuth: tls.RequireAndVerifyClientCert, Logger: log}.Load()
 	case nodeOnly.cert+nodeOnly.key+nodeOnly.ca != "":
@@ -87,7 +87,7 @@ func Node(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	id := set.Int("id", -1, "this node's place in -hosts, from 1; without -hosts, its node.id")
 	hosts := set.String("hosts", "", "all nodes, with commas: HOST (ports 9092, 2181, 2888), HOST:KAFKA (the others shifted as far) or HOST:KAFKA:ZOOKEEPER:QUORUM; - for a removed node")
 	data := set.String("data", "", "directory for this node's data")
-	set.StringVar(&f.sources.File, "kafka-config", "", "a server.properties. With -hosts its id, roles, directories, ensemble and first listener's address do not count; "+
+	set.StringVar(&f.sources.File, "kafka-config", "", "a server.properties. With -hosts its id, roles, directories, ensemble and first listener's address are ignored; "+
 		"without, it describes the whole node by process.roles=broker,controller")
 	set.StringVar(&f.sources.File, "config", "", "the same as -kafka-config")
 	if err := cmdline.Parse(set, args, stderr); err != nil {

@@ -43,6 +43,7 @@ func (p *process) answers(t *testing.T, route string, status int) string {
 }
 
 func TestMetricsFlag(t *testing.T) {
+	t.Parallel()
 	for _, args := range [][]string{{"up", "-servers", "1", "-brokers", "2", "-zk-port", "0", "-kafka-port", "0"}, {"broker", "-config", brokerFile(t, "")}} {
 		p := startProcess(t, append(args, "-metrics", "0")...)
 		require.Equal(t, "ok\nok\n", p.answers(t, "/ready", http.StatusOK)+p.answers(t, "/health", http.StatusOK))

@@ -55,7 +55,7 @@ func (m *serviceManager) notify(assignments ...string) {
 	}
 	_ = m.conn.SetWriteDeadline(time.Now().Add(notifyTimeout))
 	if _, err := m.conn.Write([]byte(strings.Join(assignments, "\n"))); err != nil {
-		m.log.Warn("the service manager does not hear", "err", err, "told", assignments[0])
+		m.log.Warn("the service manager could not be notified", "err", err, "told", assignments[0])
 	}
 }
 

@@ -26,7 +26,7 @@ func (f *nodeFlags) applySecret(cfg *mq.NodeConfig, all gateways) (err error) {
 	case cfg.ID < 1 || int(cfg.ID) > len(cfg.Hosts):
 		return fmt.Errorf("%w: -secret-file needs -hosts, and this node's place there as -id", cmdline.ErrUsage)
 	case cfg.TLS != nil || cfg.AllowInsecure:
-		return fmt.Errorf("%w: -secret-file does not go with -tls-* or -allow-insecure", cmdline.ErrUsage)
+		return fmt.Errorf("%w: -secret-file cannot be used with -tls-* or -allow-insecure", cmdline.ErrUsage)
 	}
 
 	if err := checkListenersAuthenticate(cfg.Broker.Listeners); err != nil {
@@ -34,7 +34,7 @@ func (f *nodeFlags) applySecret(cfg *mq.NodeConfig, all gateways) (err error) {
 	}
 	for _, g := range all {
 		if !g.gatewayEnv.allowInsecure && !g.authenticatesClients(cfg.Broker.Listeners) {
-			return fmt.Errorf("-%s: the secret does not close this port, so it needs %s, or -%[1]s-allow-insecure", g.name, g.securityNeeded)
+			return fmt.Errorf("-%s: the secret does not secure this port, so it needs %s, or -%[1]s-allow-insecure", g.name, g.securityNeeded)
 		}
 	}
 	// Metrics name topics, groups and hosts, so by default the monitoring port serves only the health probes.
@@ -54,7 +54,7 @@ func checkListenersAuthenticate(listeners []mq.Listener) error {
 	for _, l := range listeners[1:] {
 		needsCertificate := l.TLS != nil && l.TLS.ClientAuth == tls.RequireAndVerifyClientCert
 		if l.SASL == nil && !needsCertificate {
-			return fmt.Errorf("the listener at %s would admit anybody: give it SASL or ssl.client.auth=required", l.Address)
+			return fmt.Errorf("the listener at %s would admit any client: give it SASL or ssl.client.auth=required", l.Address)
 		}
 	}
 	return nil

@@ -18,6 +18,7 @@ import (
 )
 
 func TestSecretClosesANodeAndAdmitsCommands(t *testing.T) {
+	t.Parallel()
 	run := func(code int, line string) string {
 		t.Helper()
 		var output testlog.Buffer
@@ -31,11 +32,11 @@ func TestSecretClosesANodeAndAdmitsCommands(t *testing.T) {
 
 	node := fmt.Sprintf("node -id 1 -hosts 127.0.0.1:%d:%d:%d -data %s -secret-file %s ", ports[0], ports[1], ports[2], dir, file)
 	for flags, want := range map[string]string{
-		"-mqtt 0":     "does not close this port",
-		"-amqp 0":     "does not close this port",
-		"-stomp-ws 0": "does not close this port",
+		"-mqtt 0":     "does not secure this port",
+		"-amqp 0":     "does not secure this port",
+		"-stomp-ws 0": "does not secure this port",
 		"--override listeners=A://:1,B://127.0.0.1:2 --override listener.security.protocol.map=A:PLAINTEXT,B:PLAINTEXT " +
-			"--override inter.broker.listener.name=A": "would admit anybody",
+			"--override inter.broker.listener.name=A": "would admit any client",
 	} {
 		require.Contains(t, run(1, node+"-check "+flags), want)
 	}

@@ -293,6 +293,7 @@ func TestSecurityManual(t *testing.T) {
 }
 
 func TestOpenZnodesAreReported(t *testing.T) {
+	t.Parallel()
 	const authorizer = "authorizer.class.name=kafka.security.authorizer.AclAuthorizer\nallow.everyone.if.no.acl.found=true\n"
 	up := []string{"up", "-servers", "1", "-brokers", "1", "-zk-port", "0", "-kafka-port", "0", "-metrics", "0", "-kafka-config"}
 	p := startProcess(t, append(up, writeProperties(t, authorizer))...)

@@ -50,6 +50,7 @@ func stoppedAfter(t *testing.T, lines int, args ...string) string {
 
 // A server that is stopped while it starts exits cleanly, and reports no configuration error.
 func TestStoppedWhileItStarts(t *testing.T) {
+	t.Parallel()
 	t.Run("zk", func(t *testing.T) {
 		for lines := range 2 {
 			require.Empty(t, stoppedAfter(t, lines, "zk", "-new", "-config", writeEnsemble(t, 3)[0]))
@@ -72,6 +73,7 @@ func TestStoppedWhileItStarts(t *testing.T) {
 
 // A server outlives SIGHUP, and logs in the format and from the level that its flags name.
 func TestHangUpAndLogFlags(t *testing.T) {
+	t.Parallel()
 	p := startProcess(t, "zk", "-config", writeEnsemble(t, 1)[0], "-log-format", "json", "-log-level", "debug")
 	p.ready(t)
 	require.NoError(t, p.cmd.Process.Signal(syscall.SIGHUP))

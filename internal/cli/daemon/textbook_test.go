@@ -169,6 +169,7 @@ func lesson(t *testing.T, hosts [3]*machine, midway func()) {
 
 // The installation that books and courses teach, with their files and flags.
 func TestTextbook(t *testing.T) {
+	t.Parallel()
 	hosts := install(t)
 	lesson(t, hosts, func() {})
 	for _, h := range hosts {
@@ -177,6 +178,7 @@ func TestTextbook(t *testing.T) {
 }
 
 func TestTextbookWithAHostKilled(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("waits for a session to expire")
 	}

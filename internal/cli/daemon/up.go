@@ -48,8 +48,8 @@ func parseUp(args []string, stderr io.Writer) (upFlags, error) {
 	set.IntVar(&f.zkPort, "zk-port", 2181, "port of the first server, the others follow; 0: free ones")
 	set.IntVar(&f.kafkaPort, "kafka-port", 9092, "port of the first broker, the others follow; 0: free ones")
 	set.StringVar(&f.data, "data", "", "directory for the data; empty: memory. Data of a single server sets the defaults of -servers and -brokers")
-	set.StringVar(&f.zkConfig, "zk-config", "", "a zoo.cfg whose limits and times every server takes; addresses, directories and members do not count")
-	set.StringVar(&f.kafka.File, "kafka-config", "", "a server.properties whose settings every broker takes; id, roles, addresses, directories and ensemble do not count")
+	set.StringVar(&f.zkConfig, "zk-config", "", "a zoo.cfg whose limits and times every server takes; addresses, directories and members are ignored")
+	set.StringVar(&f.kafka.File, "kafka-config", "", "a server.properties whose settings every broker takes; id, roles, addresses, directories and ensemble are ignored")
 	f.kafka.addFlags(set)
 	f.monitor = newMonitor(set)
 	f.check = addCheckFlag(set)
@@ -177,7 +177,7 @@ func stopEnsembleAndCluster(ctx context.Context, ensemble *zk.Ensemble, cluster 
 
 // printHints tells a person where the data is and what to try.
 func (f *upFlags) printHints(w io.Writer, kafka, zookeeper string) {
-	data := "The data is in memory, and ends with this process; -data DIR keeps it."
+	data := "The data is in memory, and is lost when this process exits; -data DIR keeps it."
 	if f.data != "" {
 		data = "The data is in " + f.data + "."
 	}

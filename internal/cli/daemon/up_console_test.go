@@ -43,6 +43,7 @@ func postToConsole(t *testing.T, url, body string) int {
 }
 
 func TestUpConsoleIsReadOnly(t *testing.T) {
+	t.Parallel()
 	_, url := upWithConsole(t, "-servers", "1", "-brokers", "1")
 	require.Equal(t, http.StatusForbidden, postToConsole(t, url+"api/fault", "{}"))
 	require.Equal(t, http.StatusForbidden, postToConsole(t, url+"api/produce", "{}"))
@@ -55,6 +56,7 @@ func TestUpConsoleIsReadOnly(t *testing.T) {
 }
 
 func TestUpConsoleFaultsOverTCP(t *testing.T) {
+	t.Parallel()
 	seeds, url := upWithConsole(t, "-console-faults", "-console-writes")
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()

@@ -24,6 +24,7 @@ import (
 var readyLine = regexp.MustCompile(`^ready zookeeper=(127\.0\.0\.1:\d+(?:,127\.0\.0\.1:\d+)*) kafka=(127\.0\.0\.1:\d+(?:,127\.0\.0\.1:\d+)*)\n$`)
 
 func TestUpServesADirectoryOfOpen(t *testing.T) {
+	t.Parallel()
 	ctx, dir := t.Context(), t.TempDir()
 	client, err := mq.Open(ctx, "file:"+dir)
 	require.NoError(t, err)
@@ -60,6 +61,7 @@ func TestUpServesADirectoryOfOpen(t *testing.T) {
 // up prints its addresses on one line, serves clients there and stops cleanly. A restart on the same directory keeps
 // the data.
 func TestUp(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	for round := range 2 {
 		ctx, stop := context.WithTimeout(t.Context(), time.Minute)
@@ -107,6 +109,7 @@ func TestUp(t *testing.T) {
 }
 
 func TestPortInUse(t *testing.T) {
+	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer l.Close()

@@ -20,6 +20,7 @@ import (
 )
 
 func TestUpWithWebSockets(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	ca := testcert.New(dir)
 	ca.Issue("gateway", "127.0.0.1")
@@ -73,6 +74,7 @@ func TestUpWithWebSockets(t *testing.T) {
 
 // With -check no port is opened, whatever the address.
 func TestWebSocketFlags(t *testing.T) {
+	t.Parallel()
 	for flags, want := range map[string]string{
 		"-P-ws 8083": "0 ",
 		"-P-ws 8083 -P-ws-origin http://localhost:5173": "0 ",

@@ -30,7 +30,7 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	jaas := set.String("jaas", "", "the JAAS file with the clients' users, if neither the zoo.cfg nor KAFKA_OPTS names it (java.security.auth.login.config)")
 	check := addCheckFlag(set)
 	logging := addLogFlags(set, slog.LevelInfo)
-	isNew := set.Bool("new", false, "have a majority begin a new ensemble while other servers are missing: for the first start of each of its servers, and never again (the file initialize in dataDir says the same, and is removed). A new ensemble whose servers are all there needs no flag")
+	isNew := set.Bool("new", false, "let a majority start a new ensemble while other servers are missing. Use it only at each server's first start (the file initialize in dataDir has the same effect, and is then removed). A new ensemble whose servers are all up needs no flag")
 	var imports importFlags
 	imports.addFlags(set)
 	var exports exportFlags
@@ -49,7 +49,7 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 		return err
 	}
 	if *check && (exports.dir != "" || imports.given()) {
-		return fmt.Errorf("%w: -check does not go with -export, -import, -restore or -survivor", cmdline.ErrUsage)
+		return fmt.Errorf("%w: -check cannot be used with -export, -import, -restore or -survivor", cmdline.ErrUsage)
 	}
 
 	log := logging.newLog(stderr)
@@ -110,7 +110,7 @@ func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bo
 	defer keeper.close()
 	if hasInitializeFile {
 		if err := os.Remove(filepath.Join(file.DataDir, initializeFile)); err != nil {
-			log.Warn("mark of a new ensemble not removed", "err", err)
+			log.Warn("the marker file of a new ensemble could not be removed", "err", err)
 		}
 	}
 
@@ -141,14 +141,14 @@ func checkWorldWritable(file *zk.FileConfig, cfg zk.Config) error {
 	if err := opendir.Check(vfs.OS, file.DataDir, isOwn); err != nil {
 		return err
 	}
-	cfg.Logger.Warn("everybody may replace what is in dataDir", "dir", file.DataDir, "cure", "chmod o-w "+file.DataDir)
+	cfg.Logger.Warn("every user of this machine may replace the files in dataDir", "dir", file.DataDir, "cure", "chmod o-w "+file.DataDir)
 	return nil
 }
 
 // noStateHint returns advice for a server that has no data and knows no other server to get it from.
 func noStateHint(file *zk.FileConfig) string {
 	return "If the ensemble is new, start this server once with -new, or make the file " + filepath.Join(file.DataDir, initializeFile) +
-		"; if this server has lost its disk, and the ensemble has others by now, put their lines server.N into " + file.MembersFile() + ": they give it its state"
+		"; if this server has lost its disk, and the ensemble has gained other servers, put their lines server.N into " + file.MembersFile() + ": this server then copies its state from them"
 }
 
 // mayBootstrapAlone reports whether the server is the only member in its file, and cannot have grown by reconfig since.
@@ -169,9 +169,9 @@ func refuseUnimportedData(file *zk.FileConfig, cfg zk.Config, isNew bool) error 
 		if dir == "" || !hasApacheData(dir) {
 			continue
 		}
-		text := "%s has the data of an Apache ZooKeeper, and nothing was made of it yet: take it along by -import %s, or begin with an empty tree by -new"
+		text := "%s has the data of an Apache ZooKeeper, which has not been imported yet: import it with -import %s, or start with an empty tree with -new"
 		if len(file.Members) > 1 {
-			text += "; if the others serve already, and are to give this server its state, move version-2 away"
+			text += "; if the other servers are already serving, and this server should copy their state, move version-2 away"
 		}
 		return fmt.Errorf(text, filepath.Join(dir, "version-2"), file.DataDir)
 	}

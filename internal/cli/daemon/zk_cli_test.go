@@ -29,6 +29,7 @@ import (
 
 // SIGTERM and Ctrl-C end a cli that waits for input or for a server.
 func TestCLIIsEnded(t *testing.T) {
+	t.Parallel()
 	addr := startProcess(t, "zk", "-config", writeEnsemble(t, 1)[0]).ready(t)[0]
 	silent, err := net.Listen("tcp", "127.0.0.1:0") // accepts, and says nothing
 	require.NoError(t, err)
@@ -49,6 +50,7 @@ func TestCLIIsEnded(t *testing.T) {
 
 // cli and status work with a server that has only a TLS port.
 func TestCLIOverTLS(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	store := writeStore(t, dir)
 	config, properties := filepath.Join(dir, "zoo.cfg"), filepath.Join(dir, "client.properties")
@@ -97,6 +99,7 @@ func writeStore(t *testing.T, dir string) string {
 }
 
 func TestCLIExitCodes(t *testing.T) {
+	t.Parallel()
 	addr := startProcess(t, "zk", "-config", writeEnsemble(t, 1)[0]).ready(t)[0]
 	cli := func(args ...string) (code int, stderr string) {
 		var errs testlog.Buffer

@@ -16,15 +16,15 @@ import (
 type exportFlags struct{ dir, snapshot string }
 
 func (e *exportFlags) addFlags(set *flag.FlagSet) {
-	set.StringVar(&e.dir, "export", "", "make this directory the dataDir of an Apache ZooKeeper with what this stopped server holds, and end. Nothing is changed here. Of several servers take the one with the highest zxid, which is printed, and give each new one a copy")
-	set.StringVar(&e.snapshot, "export-snapshot", "", "what -export takes instead: this file, a snapshot of the admin server, while the server goes on")
+	set.StringVar(&e.dir, "export", "", "write this stopped server's data to the given directory, as a dataDir for Apache ZooKeeper, and exit. The server's own files are not changed. In an ensemble, export the server with the highest zxid, which is printed, and give each new server a copy")
+	set.StringVar(&e.snapshot, "export-snapshot", "", "with -export: read this snapshot file from the admin server instead, so that the server can keep running")
 }
 
 // check rejects flags that conflict. other is set if -new, -import, -restore or -survivor was given.
 func (e *exportFlags) check(other bool) error {
 	snapshotWithoutDir := e.dir == "" && e.snapshot != ""
 	if (e.dir != "" && other) || snapshotWithoutDir {
-		return fmt.Errorf("%w: -export goes with -config, -jaas and -export-snapshot only", cmdline.ErrUsage)
+		return fmt.Errorf("%w: -export can only be used with -config, -jaas and -export-snapshot", cmdline.ErrUsage)
 	}
 	return nil
 }

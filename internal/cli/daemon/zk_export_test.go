@@ -17,6 +17,7 @@ import (
 
 // TestExport exports a stopped server, and the snapshot of a running one, for Apache ZooKeeper.
 func TestExport(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	config := filepath.Join(dir, "zoo.cfg")
 	require.NoError(t, os.WriteFile(config, fmt.Appendf(nil, "dataDir=%s\nclientPort=0\nclientPortAddress=127.0.0.1\nadmin.enableServer=false\n", dir), 0o600))
@@ -61,6 +62,6 @@ func TestExport(t *testing.T) {
 
 	for _, wrong := range [][]string{{"-export", "x", "-new"}, {"-export", "x", "-import", "y"}, {"-export-snapshot", "x"}} {
 		_, said = zkCommand(2, wrong...)
-		require.Contains(t, said, "-export goes with")
+		require.Contains(t, said, "-export can only be used with")
 	}
 }

@@ -19,10 +19,10 @@ type importFlags struct {
 }
 
 func (imports *importFlags) addFlags(set *flag.FlagSet) {
-	set.StringVar(&imports.apache, "import", "", "make the data directory of this dataDir of a stopped Apache ZooKeeper, and end")
-	set.StringVar(&imports.apacheLogs, "import-logs", "", "the dataLogDir that goes with -import, if it is another; without it the other directory of the zoo.cfg if -import names one of its two")
-	set.StringVar(&imports.snapshot, "restore", "", "make the data directory of this file, a snapshot of the admin server, and end")
-	set.BoolVar(&imports.survivor, "survivor", false, "make what this stopped server holds the whole truth, and end: for when a majority of the servers has lost its disks for good, or for a copy of a data directory that is to be another ensemble's. The others then start without data")
+	set.StringVar(&imports.apache, "import", "", "create the data directory from this dataDir of a stopped Apache ZooKeeper, and exit")
+	set.StringVar(&imports.apacheLogs, "import-logs", "", "with -import: the dataLogDir, if it is separate. If -import names one of the zoo.cfg's two directories, the default is the other one")
+	set.StringVar(&imports.snapshot, "restore", "", "create the data directory from this snapshot file of the admin server, and exit")
+	set.BoolVar(&imports.survivor, "survivor", false, "make this stopped server's data the start of a new ensemble, and exit. Use it when a majority of the servers has lost its disks for good, or to turn a copied data directory into a separate ensemble. The other servers then start without data")
 }
 
 func (imports *importFlags) given() bool { return *imports != importFlags{} }
@@ -53,7 +53,7 @@ func (imports *importFlags) createDataDir(file *zk.FileConfig, cfg zk.Config, st
 		if cfg.DataLogDir != "" {
 			alsoLogDir = " (and " + cfg.DataLogDir + ")"
 		}
-		return fmt.Errorf("%s: directory is not empty: the server starts from what is there, without -import or -restore; to have other data in its place, stop the server, move that directory away%s, and do this again",
+		return fmt.Errorf("%s: directory is not empty: to use the existing data, start the server without -import or -restore; to replace the data, stop the server, move that directory away%s, and do this again",
 			cfg.DataDir, alsoLogDir)
 	}
 

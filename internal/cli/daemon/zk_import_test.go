@@ -21,6 +21,7 @@ const apacheData = "../../../zk/internal/apache/testdata/3.8"
 // TestImport moves the data of an Apache ZooKeeper into a server, and takes what
 // that server holds into another.
 func TestImport(t *testing.T) {
+	t.Parallel()
 	file := func(dir string) string {
 		name := filepath.Join(dir, "zoo.cfg")
 		text := fmt.Sprintf("tickTime=2000\ndataDir=%s\nclientPort=0\nclientPortAddress=127.0.0.1\n", dir)
@@ -33,7 +34,7 @@ func TestImport(t *testing.T) {
 	require.Equal(t, 0, command.Run(t.Context(), []string{"zk", "-config", config, "-import", apacheData}, &out, &log), log.String())
 	require.Equal(t, fmt.Sprintf("imported zxid=0x1e znodes=21 sessions=1 into %s\n", filepath.Join(first, "vivarium")), out.String())
 	require.Equal(t, 1, command.Run(t.Context(), []string{"zk", "-config", config, "-import", apacheData}, &out, &log))
-	require.Contains(t, log.String(), filepath.Join(first, "vivarium")+": directory is not empty: the server starts from what is there")
+	require.Contains(t, log.String(), filepath.Join(first, "vivarium")+": directory is not empty: to use the existing data, start the server")
 
 	// With a separate dataLogDir the import uses that of zoo.cfg or fails; it never leaves out the logs.
 	parted, logs := t.TempDir(), t.TempDir()
@@ -85,6 +86,7 @@ func TestImport(t *testing.T) {
 
 // A server that finds Apache ZooKeeper's data in its directory refuses to start with an empty tree.
 func TestDataOfApacheIsNotPassedOver(t *testing.T) {
+	t.Parallel()
 	dir, logs := t.TempDir(), t.TempDir()
 	require.NoError(t, os.CopyFS(dir, os.DirFS(apacheData)))
 	config := filepath.Join(dir, "zoo.cfg")
@@ -92,7 +94,7 @@ func TestDataOfApacheIsNotPassedOver(t *testing.T) {
 	require.NoError(t, os.WriteFile(config, fmt.Appendf(nil, text, dir, logs), 0o600))
 	said := refused(t, config)
 	require.Contains(t, said, filepath.Join(dir, "version-2")+" has the data of an Apache ZooKeeper")
-	require.Contains(t, said, "-import "+dir+", or begin with an empty tree by -new")
+	require.Contains(t, said, "-import "+dir+", or start with an empty tree with -new")
 	require.NoDirExists(t, filepath.Join(dir, "vivarium"))
 
 	require.NoError(t, os.WriteFile(config, fmt.Appendf(nil, text, logs, dir), 0o600))

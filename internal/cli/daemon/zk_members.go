@@ -59,7 +59,7 @@ func (k *memberKeeper) keep() {
 		}
 
 		if first { // the file was already out of date when the server started
-			k.log.Warn("the file names other servers than the configuration that this server has stored, which counts",
+			k.log.Warn("the file names other servers than the configuration that this server has stored, which takes precedence",
 				"file", k.file.MembersFile(), "names", oneLine(previous), "stored", oneLine(current))
 		}
 

@@ -80,6 +80,7 @@ func (g *growing) loseDisk(i int) {
 // The first server of a grown ensemble loses its disk. Its zoo.cfg still lists no other server, so it must not start:
 // it would form a second ensemble, whose writes the others never see.
 func TestFirstServerLosesItsDisk(t *testing.T) {
+	t.Parallel()
 	g := newGrowing(t, false)
 	require.Contains(t, refused(t, g.files[0]), "If the ensemble is new, start this server once with -new, or make the file "+filepath.Join(g.dirs[0], "initialize"))
 	g.grow()
@@ -95,16 +96,18 @@ func TestFirstServerLosesItsDisk(t *testing.T) {
 // A file with one line server.N, as container images write it, is enough for a server
 // that cannot have grown by reconfig.
 func TestServerAloneInItsFile(t *testing.T) {
+	t.Parallel()
 	file := writeEnsemble(t, 1)[0]
 	require.NoError(t, os.Chmod(filepath.Dir(file), 0o777)) //nolint:gosec // as volumes are
 	p := startProcess(t, "zk", "-config", file)
 	p.ready(t)
 	require.Zero(t, p.end(t, syscall.SIGTERM), p.log)
-	require.Contains(t, p.log.String(), "everybody may replace what is in dataDir")
+	require.Contains(t, p.log.String(), "every user of this machine may replace the files in dataDir")
 }
 
 // An empty dynamicConfigFile does not prove that the server was always alone.
 func TestEmptyDynamicConfigFile(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	file, dynamic := filepath.Join(dir, "zoo.cfg"), filepath.Join(dir, "dynamic")
 	require.NoError(t, os.WriteFile(dynamic, nil, 0o600))
@@ -114,6 +117,7 @@ func TestEmptyDynamicConfigFile(t *testing.T) {
 
 // With a dynamicConfigFile, a server that has lost its disk knows the others and syncs from them.
 func TestDynamicConfigFileIsKept(t *testing.T) {
+	t.Parallel()
 	g := newGrowing(t, true)
 	g.grow()
 	for i := range 3 {

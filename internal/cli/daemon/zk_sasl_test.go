@@ -27,6 +27,7 @@ func writeJAAS(t *testing.T, password string) string {
 
 // A server with a JAAS file admits the users in that file, and nobody else.
 func TestJAASFiles(t *testing.T) {
+	t.Parallel()
 	dir, jaas := t.TempDir(), writeJAAS(t, "bobsecret")
 	file := filepath.Join(dir, "zoo.cfg")
 	text := "dataDir=" + dir + "\nclientPort=0\nclientPortAddress=127.0.0.1\nadmin.enableServer=false\nsessionRequireClientSASLAuth=true\n" +

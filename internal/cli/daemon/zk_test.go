@@ -29,6 +29,7 @@ import (
 )
 
 // The tests of this package send signals, run shell scripts and write paths into properties files, so they need Unix.
+// They run in parallel, unless they change the environment or the working directory, or expect a port to stay closed.
 
 // asVivarium is the environment variable that makes this test binary run as the vivarium command.
 const asVivarium = "VIVARIUM_COMMAND"
@@ -123,6 +124,7 @@ func writeEnsemble(t *testing.T, n int) (files []string) {
 
 // Three processes form an ensemble. Acknowledged writes survive killing all three, and SIGTERM ends each cleanly.
 func TestServersOfConfigFiles(t *testing.T) {
+	t.Parallel()
 	files := writeEnsemble(t, 3)
 	var servers []*process
 	start := func() (addrs []string) {
@@ -236,6 +238,7 @@ func TestAdminPortTaken(t *testing.T) {
 }
 
 func TestWrongConfig(t *testing.T) {
+	t.Parallel()
 	file := filepath.Join(t.TempDir(), "zoo.cfg")
 	require.NoError(t, os.WriteFile(file, []byte("dataDir=/nowhere\ntickTime=fast\n"), 0o600))
 	var errs bytes.Buffer

@@ -165,9 +165,9 @@ func (f *File) parseLine(line string, known map[string]Keyword) (key string, err
 	if !ok { // the error does not quote the word, which may be NAME:PASSWORD
 		names := slices.Sorted(maps.Keys(known))
 		if near := properties.Nearest(key, names); near != "" {
-			return "", fmt.Errorf("unknown keyword; did you mean %s and a blank?", near)
+			return "", fmt.Errorf("unknown keyword; did you mean %s and a space?", near)
 		}
-		return "", fmt.Errorf("a line begins with #, or with a keyword and a blank: %s", strings.Join(names, ", "))
+		return "", fmt.Errorf("a line begins with #, or with a keyword and a space: %s", strings.Join(names, ", "))
 	}
 
 	want := len(strings.Fields(k.Arguments))
@@ -176,7 +176,7 @@ func (f *File) parseLine(line string, known map[string]Keyword) (key string, err
 	case err != nil:
 		return key, err
 	case len(args) != want || slices.Contains(args, ""):
-		return key, fmt.Errorf("write %s %s, with quotes around a word that has blanks", key, k.Arguments)
+		return key, fmt.Errorf("write %s %s, with quotes around a word that has spaces", key, k.Arguments)
 	}
 	errRepeated := f.Once(key) // also notes the first line of a keyword that may repeat, for LineOf
 	if errRepeated != nil && !k.Repeats {

@@ -57,7 +57,7 @@ func nextWord(line string) (w word, rest string, err error) {
 		w = word{text: text, quoted: true}
 		rest = after
 		if rest != "" && trimBlanks(rest) == rest {
-			return w, "", errors.New("a blank is missing behind a closing quote")
+			return w, "", errors.New("a space is missing after a closing quote")
 		}
 	case unicode.Is(unicode.Quotation_Mark, first):
 		return w, "", fmt.Errorf(`%c is a typographic quote: write "`, first)
@@ -91,7 +91,7 @@ func arguments(line string, atLeast int) (args []string, err error) {
 	for line != "" {
 		if len(args) >= atLeast && line[0] == '#' {
 			if trimBlanks(line[1:]) == "" {
-				return nil, errors.New("a # stands alone at the end: remove the blank before it, or the #")
+				return nil, errors.New("a # stands alone at the end: remove the space before it, or the #")
 			}
 			break
 		}

@@ -19,7 +19,7 @@ func TestQuotedTextReadsBack(t *testing.T) {
 func TestMisleadingLinesAreRefused(t *testing.T) {
 	for line, want := range map[string]string{
 		`"open`:    "not closed",
-		`"a"b`:     "a blank is missing",
+		`"a"b`:     "a space is missing",
 		"“a”":      "typographic quote",
 		"a\u200bb": "U+200B",
 		"cars/ #":  "stands alone",

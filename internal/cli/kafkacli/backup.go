@@ -24,9 +24,9 @@ var backupTool = &tool{
 		bootstrapFlag, secretFlag, configFileFlag,
 		{"file", "FILE", "the backup, which is replaced only by a complete one; - for standard output or input"},
 		{"verify", "[FILE]", "read a backup and check it, without a cluster"},
-		{"keep-ms", "LONG", "fail if brokers have to keep segments from retention for longer; 3600000"},
-		{"keep-bytes", "LONG", "fail if a broker has to keep more; 8589934592"},
-		{"timeout-ms", "INT", "give up if there is no cut for so long, as when a partition has no leader; 60000"},
+		{"keep-ms", "LONG", "fail if brokers have to hold back retention for more than this many milliseconds; 3600000"},
+		{"keep-bytes", "LONG", "fail if a broker has to hold back more than this many bytes from retention; 8589934592"},
+		{"timeout-ms", "INT", "give up if no consistent cut is found for this many milliseconds, as when a partition has no leader; 60000"},
 	},
 }
 

@@ -30,7 +30,7 @@ var configsTool = &tool{
 		{"delete-config", "A,B…", "what to remove"},
 		{"entity-type", "TYPE…", "topics, brokers, groups, users, clients, ips, broker-loggers or client-metrics; users and clients go together"},
 		{"entity-name", "NAME…", "which of them"},
-		{"entity-default", "", "all of them that have nothing of their own"},
+		{"entity-default", "", "the default for all entities without a configuration of their own"},
 		{"topic", "NAME", "this topic"},
 		{"broker", "ID", "this broker"},
 		{"group", "NAME", "this group"},

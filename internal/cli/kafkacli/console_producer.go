@@ -16,7 +16,7 @@ var consoleProducerTool = &tool{
 	flags: []flag{
 		bootstrapFlag, secretFlag,
 		{"topic", "NAME", "the topic"},
-		{"sync", "", "wait for each record, and end with status 1 at the first that fails"},
+		{"sync", "", "wait for each record, and exit with status 1 at the first that fails"},
 		{"reader-property|property", "KEY=VALUE…", "parse.key, key.separator, parse.headers, headers.delimiter, headers.separator, headers.key.separator, null.marker, ignore.error"},
 		{"reader-config", "FILE", "such properties in a file"},
 		{"line-reader", "CLASS", "only Kafka's LineMessageReader"},

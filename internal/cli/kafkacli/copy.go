@@ -20,14 +20,14 @@ var copyTool = &tool{
 		{"to-config", "FILE", "properties of the target's client; compression.type is lz4 unless they say otherwise"},
 		{"from-secret-file|secret-file", "FILE", "the source's secret"},
 		{"to-secret-file", "FILE", "the target's secret"},
-		{"state", "DIR", "where the copy notes its progress; a run with the same directory goes on from there"},
+		{"state", "DIR", "where the copy records its progress; a run with the same directory resumes from there"},
 		{"topics", "PATTERN", "a regular expression for whole names; without it all topics but the internal ones"},
 		{"groups", "PATTERN", "the same for groups; '' for none"},
 		{"replication-factor", "INT", "of the topics that are created; without it the source's"},
-		{"follow", "", "go on with new records, topics and positions until interrupted"},
+		{"follow", "", "keep copying new records, topics and positions until interrupted"},
 		{"verify", "", "copy nothing: compare what was copied"},
 		{"accept", "KINDS", "what --verify allows to be left behind, of delayed,queues,records,security,settings"},
-		{"timeout-ms", "INT", "give up when nothing has advanced for so long; 120000"},
+		{"timeout-ms", "INT", "give up when there is no progress for this many milliseconds; 120000"},
 	},
 }
 

@@ -30,11 +30,11 @@ import (
 var dumpLogTool = &tool{
 	name: "dump-log", script: "kafka-dump-log", about: "prints what is in a broker's files", run: dumpLog,
 	flags: []flag{
-		{"files", "A,B", "a partition's directory or .seg file of ours; .log, .index, .timeindex, .txnindex and .snapshot files of Apache Kafka"},
+		{"files", "A,B", "a partition's directory or .seg file of vivarium; .log, .index, .timeindex, .txnindex and .snapshot files of Apache Kafka"},
 		{"deep-iteration", "", "print a line for each record"},
 		{"print-data-log", "", "print keys and values too"},
 		{"skip-record-metadata", "", "print nothing else of records"},
-		{"max-bytes", "INT", "print only the batches within so many bytes of each segment"},
+		{"max-bytes", "INT", "print only the batches within this many bytes of each segment"},
 		{"offsets-decoder", "", "read records as those of __consumer_offsets"},
 		{"transaction-log-decoder", "", "read records as those of __transaction_state"},
 		{"key-decoder-class", "CLASS", "Kafka's StringDecoder, IntegerDecoder or LongDecoder"},

@@ -153,7 +153,7 @@ func newLineParser(s *settings) (*lineParser, error) {
 
 	var err error
 	if p.betweenHeaders, err = regexp.Compile(tokens["headers.separator"]); err != nil {
-		s.refuse("headers.separator", "is no regular expression")
+		s.refuse("headers.separator", "is not a regular expression")
 	}
 	return p, s.err
 }

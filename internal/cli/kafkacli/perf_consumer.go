@@ -48,7 +48,7 @@ var perfShareConsumerTool = &tool{
 // perfReadFlags are the flags that both tools have.
 var perfReadFlags = []flag{
 	{"num-records|messages", "LONG", "how many records to read"},
-	{"timeout", "LONG", "end when no record has come for so many milliseconds; the default is 10000"},
+	{"timeout", "LONG", "exit when no record has arrived for this many milliseconds; the default is 10000"},
 	{"reporting-interval", "LONG", "the milliseconds of an interval; the default is 5000"},
 	{"date-format", "PATTERN", "the default is " + defaultDateFormat},
 	{"hide-header", "", "leave out the titles"},

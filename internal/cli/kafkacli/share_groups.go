@@ -24,7 +24,7 @@ var shareGroupsTool = &tool{
 		{"list", "", "print the names of share groups"},
 		{"describe", "", "print start offsets and lag, members or state"},
 		{"delete", "", "delete groups without members"},
-		{"reset-offsets", "", "set the start offsets of groups without members, which forgets their locks, waits and counts"},
+		{"reset-offsets", "", "set the start offsets of groups without members, which discards their locks, retry delays and delivery counts"},
 		{"delete-offsets", "", "delete the progress of a group without members in some topics"},
 		{"state", "[STATES]", "describe the state; with --list print states, and only groups in these"},
 	}, groupFlags),

@@ -22,7 +22,7 @@ var transactionsTool = &tool{
 		{"describe", "print the transaction of --transactional-id"},
 		{"describe-producers", "print the producers that a partition knows"},
 		{"find-hanging", "print the transactions that are open in a partition but not at their coordinator"},
-		{"abort", "abort one of those in one partition"},
+		{"abort", "abort a hanging transaction in one partition"},
 		{"forceTerminateTransaction", "fence the producer of --transactional-id, which aborts its transaction"},
 	},
 	flags: []flag{

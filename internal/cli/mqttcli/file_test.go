@@ -91,7 +91,7 @@ func TestErrorsNameTheLine(t *testing.T) {
 		"allow ann both a-{user}":             "whole level",
 		"allow ann both $share/g/a":           "leave out $share",
 		`allow ann both "a`:                   "not closed",
-		`allow ann both "a"b`:                 "a blank is missing",
+		`allow ann both "a"b`:                 "a space is missing",
 		"allow ann both “a”":                  "typographic",
 		"route rooms/1/temperature other":     "line 2 comes first",
 		"route a/{user} t":                    "no placeholders",

@@ -62,7 +62,7 @@ func writePEM(secretFile, dir string, stdout io.Writer) error {
 		return errors.Join(fmt.Errorf("%w: name a new directory", err), os.Remove(caFile))
 	}
 	_, err = fmt.Fprintf(stdout, "%s: the authorities to trust\n%s: a client's key and certificate\n"+
-		"These files are as powerful as the secret: whoever has them may read, change and delete everything, until the secret is changed.\n",
+		"These files are as powerful as the secret: any client that has them may read, change and delete everything, until the secret is changed.\n",
 		caFile, clientFile)
 	return err
 }

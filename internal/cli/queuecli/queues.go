@@ -131,7 +131,7 @@ func (c *call) flags() *flag.FlagSet {
 	set.StringVar(&c.id, "id", "", "find, cancel: the `ID` that the sender gave the message")
 	set.StringVar(&cfg.Topic, "topic", "", "the queue's topic; without it the brokers are asked for this and the next two")
 	set.IntVar(&cfg.Priorities, "priorities", 0, "with -topic: the number of priorities")
-	set.StringVar(&cfg.DeadLetters, "dead-letters", "", "with -topic: the `topic` for messages that are given up")
+	set.StringVar(&cfg.DeadLetters, "dead-letters", "", "with -topic: the `topic` for dead letters")
 	set.Func("subject", "declare: a `pattern` such as orders.*.eu; may be repeated", func(pattern string) error {
 		cfg.Filter.Subjects = append(cfg.Filter.Subjects, pattern)
 		return nil
@@ -149,9 +149,9 @@ func (c *call) flags() *flag.FlagSet {
 
 	set.BoolVar(&cfg.Filter.AnyHeader, "any-header", false, "declare: one of the headers is enough")
 	set.BoolVar(&cfg.OrderByKey, "order-by-key", false, "declare: hold a message until the last one with its key is finished")
-	set.DurationVar(&cfg.DuplicateWindow, "duplicate-window", 0, "declare: pass over a message whose id was sent within this time")
-	set.BoolVar(&cfg.DuplicateWindowFixed, "duplicate-window-fixed", false, "declare: count that window from the copy that was taken")
-	set.IntVar(&cfg.DeliveriesMax, "deliveries-max", 0, "declare: give a message up after so many deliveries; -1: never")
+	set.DurationVar(&cfg.DuplicateWindow, "duplicate-window", 0, "declare: skip a message whose id was sent within this time")
+	set.BoolVar(&cfg.DuplicateWindowFixed, "duplicate-window-fixed", false, "declare: count the duplicate window from the copy that was accepted")
+	set.IntVar(&cfg.DeliveriesMax, "deliveries-max", 0, "declare: dead-letter or drop a message after this many deliveries; -1: never")
 	set.BoolVar(&cfg.DurableLocks, "durable-locks", false, "declare: replicate locks")
 	set.DurationVar(&cfg.LockDuration, "lock-duration", 0, "declare: how long an unresponsive receiver keeps its messages")
 	set.BoolVar(&cfg.DeleteFinished, "delete-finished", false, "declare: have the topic delete what all its queues have finished")
@@ -279,7 +279,7 @@ func (c *call) findQueue() error {
 	case len(infos) == 0 || len(infos[0].Topics) == 0:
 		return fmt.Errorf("%w; name the queue's topic with -topic", cmp.Or(err, errors.New("the queue has read nothing yet")))
 	case len(infos[0].Topics) > 1 && c.verb.name == "redrive":
-		return fmt.Errorf("the queue reads %s; name the one that the letters go to with -topic and -dead-letters", strings.Join(infos[0].Topics, " and "))
+		return fmt.Errorf("the queue reads %s; name the one that the dead letters go to with -topic and -dead-letters", strings.Join(infos[0].Topics, " and "))
 	}
 	c.queueConfig.Topic = infos[0].Topics[0]
 	c.queueConfig.Priorities = infos[0].Priorities

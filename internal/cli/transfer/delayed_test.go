@@ -128,7 +128,7 @@ func TestDeliveryInAnotherOrderWithFilter(t *testing.T) {
 		require.Len(t, p.receive(q, nil), 1)
 		testwait.Sleep(20 * time.Second)
 		require.Len(t, p.copy().Left, 1)
-		p.fails(Verify, `(queues, count 1): what queue "mail" knows of messages that it reads again`)
+		p.fails(Verify, `(queues, count 1): the delivery state of the messages that queue "mail" reads again`)
 		require.Equal(t, []string{"b/1"}, p.receive(p.queue(p.Target, cfg), nil))
 	})
 }

@@ -112,7 +112,7 @@ func (c *copier) commit(ctx context.Context, group string, want offsets) error {
 		targetOffset := current[tp].Offset
 		setByThisRun := targetOffset == c.committedByCopy[position{group, tp}]
 		if targetOffset > o.Offset && !setByThisRun {
-			c.warn("a group is further in the target than in the source, and is not moved back", "group", group, "topic", tp.Topic)
+			c.warn("a group's position in the target is ahead of the source's, and is not moved back", "group", group, "topic", tp.Topic)
 			delete(want, tp)
 		}
 	}

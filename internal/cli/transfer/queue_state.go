@@ -47,8 +47,8 @@ func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.Shar
 	if !s.Detailed {
 		start := c.resumeOffset(p, s.Start)
 		if start < p.targetEnd {
-			c.leftBehind.add(Queues, p.targetEnd-start, fmt.Sprintf("what queue %q knows of the messages from its first unfinished one on", q.name),
-				"the source tells only that offset, so finished messages may come again")
+			c.leftBehind.add(Queues, p.targetEnd-start, fmt.Sprintf("the delivery state of queue %q from its first unfinished message on", q.name),
+				"the source reports only that offset, so finished messages may be redelivered")
 		}
 		return mq.ShareState{Start: start}
 	}
@@ -85,7 +85,7 @@ func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.Shar
 // reportReadTwice counts the records that a queue has read, and reads again once it is rewound from next to unread[0].
 func (c *copier) reportReadTwice(q *queue, next int64, unread []int64) {
 	if n := next - unread[0] - int64(len(unread)); n > 0 {
-		c.leftBehind.add(Queues, n, fmt.Sprintf("what queue %q knows of messages that it reads again", q.name),
+		c.leftBehind.add(Queues, n, fmt.Sprintf("the delivery state of the messages that queue %q reads again", q.name),
 			"the target has delivered a delayed message in another order than the source")
 	}
 }

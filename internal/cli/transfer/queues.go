@@ -102,7 +102,7 @@ func (c *copier) copyQueue(ctx context.Context, q *queue) error {
 	usedInTarget := false
 	for tp, s := range want {
 		if actual, ok := current[tp]; ok && c.advancedInTarget(position{q.name, tp}, actual, s) {
-			c.leftBehind.add(Queues, 1, fmt.Sprintf("%s of queue %q", partStates, q.name), "it is further in the target, and is not moved back")
+			c.leftBehind.add(Queues, 1, fmt.Sprintf("%s of queue %q", partStates, q.name), "it is further ahead in the target, and is not moved back")
 			delete(want, tp)
 			usedInTarget = true
 		}
@@ -198,11 +198,11 @@ func (c *copier) stateChanges(ctx context.Context, q *queue) (want, current shar
 func (c *copier) reportDetailsLeft(q *queue, s mq.ShareState) {
 	const why = "the target takes only the offset of the first unfinished message"
 	if n := finishedCount(s) - s.Start; n > 0 {
-		c.leftBehind.add(Queues, n, fmt.Sprintf("finished messages of queue %q, which come again", q.name), why)
+		c.leftBehind.add(Queues, n, fmt.Sprintf("finished messages of queue %q, which are redelivered", q.name), why)
 	}
 	for _, r := range s.Unfinished {
 		if r.Deliveries > 0 || r.GivenUp != 0 {
-			c.leftBehind.add(Queues, 1, fmt.Sprintf("delivery counts and waits of queue %q", q.name), why)
+			c.leftBehind.add(Queues, 1, fmt.Sprintf("delivery counts and retry delays of queue %q", q.name), why)
 		}
 	}
 }

@@ -89,7 +89,7 @@ func TestQueueGoesOnInTheTarget(t *testing.T) {
 		require.Equal(t, []string{"dead/1"}, p.receive(q, nil))
 
 		p.Topics = func(name string) bool { return name == "t.priority1" }
-		require.Contains(t, fmt.Sprint(p.copy().Left), "it is further in the target, and is not moved back")
+		require.Contains(t, fmt.Sprint(p.copy().Left), "it is further ahead in the target, and is not moved back")
 		require.Empty(t, p.receive(q, nil))
 	})
 }
@@ -127,7 +127,7 @@ func TestWhatMayNotBeRead(t *testing.T) {
 		want := []Left{
 			{Delayed, "the source's delayed messages", "reading __delayed_messages takes Read on every topic", 0},
 			{Queues, `settings of queue "mail"`, "source: GROUP_AUTHORIZATION_FAILED", 0},
-			{Security, "ACLs", "the target does not show them, and copy takes none along; add them with vivarium acls", 2},
+			{Security, "ACLs", "the target does not show them, and copy does not transfer them; add them with vivarium acls", 2},
 		}
 		require.Equal(t, want, p.copy().Left)
 		p.fails(Verify, "left behind (delayed, count unknown)")

@@ -66,7 +66,7 @@ func countMissing[T comparable](c *copier, what, advice string, list func(*mq.Cl
 		has[item] = true
 	}
 	if missing := slices.DeleteFunc(source, func(item T) bool { return has[item] }); len(missing) > 0 {
-		c.leftBehind.add(Security, int64(len(missing)), what, "the target does not show them, and copy takes none along; "+advice)
+		c.leftBehind.add(Security, int64(len(missing)), what, "the target does not show them, and copy does not transfer them; "+advice)
 	}
 	return nil
 }

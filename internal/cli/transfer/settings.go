@@ -214,7 +214,7 @@ func (c *copier) restoreSettings(ctx context.Context) error {
 	for _, t := range c.topics {
 		for _, change := range t.restoreAfterCopy {
 			if err := c.alterSetting(ctx, t, change); err != nil {
-				errs = append(errs, fmt.Errorf("topic %s: %s is as the copy needs it, until the next run has ended: %w", t.Name, change.Name, inTarget(err)))
+				errs = append(errs, fmt.Errorf("topic %s: %s keeps its temporary value for the copy, until the next run has finished: %w", t.Name, change.Name, inTarget(err)))
 			}
 		}
 	}

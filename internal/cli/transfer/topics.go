@@ -24,7 +24,7 @@ const (
 )
 
 // startOverAdvice is the advice at the end of errors after which a topic's copy cannot continue.
-const startOverAdvice = "to copy the topic anew, delete it in the target"
+const startOverAdvice = "to copy the topic again, delete it in the target"
 
 // topic is a topic that this run has prepared.
 type topic struct {

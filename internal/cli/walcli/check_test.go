@@ -177,17 +177,17 @@ func TestCheckReadsSnapshots(t *testing.T) {
 
 func TestCheckRefusesWhatIsNoLog(t *testing.T) {
 	dir := t.TempDir()
-	checkFails(t, "is no log", dir)
+	checkFails(t, "not a log", dir)
 	name := filepath.Join(dir, fmt.Sprintf("%020d.log", 0))
 	require.NoError(t, os.WriteFile(name, []byte("Apache Kafka's"), 0o600))
-	checkFails(t, "is no log", dir)
-	checkFails(t, "is no log", name)
+	checkFails(t, "not a log", dir)
+	checkFails(t, "not a log", name)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "LOCK"), nil, 0o600)) // as LevelDB and RocksDB have
-	checkFails(t, "is no log", dir)
+	checkFails(t, "not a log", dir)
 	checkFails(t, syscall.ENOENT.Error(), filepath.Join(dir, "missing"))
-	checkFails(t, "is no log", "../../../mq/testdata/format1/killed", dir)
+	checkFails(t, "not a log", "../../../mq/testdata/format1/killed", dir)
 	checkPasses(t, "../../../mq/testdata/format1", "../../../zk/testdata/format1")
 	var out strings.Builder
 	require.Equal(t, 1, command.Run(t.Context(), []string{"wal", "dump", dir}, &out, &out))
-	require.Contains(t, out.String(), "is no log")
+	require.Contains(t, out.String(), "not a log")
 }

@@ -184,7 +184,7 @@ func (u *user) follow(text string) {
 		status := command.Run(u.t.Context(), strings.Fields(named[1]), &out, &out)
 		text = out.String()
 		fmt.Fprintf(&u.reports, "$ %s\n%s", named[0], text)
-		if status == 0 || strings.Contains(text, "Start the server: it mends this by itself") {
+		if status == 0 || strings.Contains(text, "Start the server: it repairs this by itself") {
 			return
 		}
 	}

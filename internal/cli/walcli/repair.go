@@ -23,7 +23,7 @@ const checkOnly = false
 // Packages mq and zk do the repairs.
 func Repair(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	flags := cmdline.NewFlags("repair")
-	apply := flags.Bool("apply", false, "keep all that is whole, give up the rest, and set the damaged files aside; without it nothing changes")
+	apply := flags.Bool("apply", false, "keep all intact data, drop the rest, and set the damaged files aside; without it nothing changes")
 	recoverTopics := flags.Bool("recover-topics", false, "with -apply, for a cluster of one broker: bring back the topics that ZooKeeper has forgotten")
 	asJSON := flags.Bool("json", false, "print a JSON array, with an object for each data directory")
 	paths, err := parsePaths(flags, "repair [-apply [-recover-topics]] [--json] DIR…", args, stderr)
@@ -73,9 +73,9 @@ func (r *dataRepair) repairAll(paths []string) error {
 func (r *dataRepair) verdict(paths []string) error {
 	switch {
 	case r.repairable > 0 && !r.apply:
-		return fmt.Errorf("there is damage, and nothing was changed; to keep what is whole and give up the rest: vivarium repair -apply %s", strings.Join(paths, " "))
+		return fmt.Errorf("there is damage, and nothing was changed; to keep the intact data and drop the rest: vivarium repair -apply %s", strings.Join(paths, " "))
 	case r.unrepairable > 0:
-		return errors.New("there is damage that this command cannot repair; the report says what leads on")
+		return errors.New("there is damage that this command cannot repair; the report says what to do next")
 	}
 	// The user may have named only some members of a cluster or node. Check the whole before reporting success.
 	for _, root := range r.enclosingDirs() {

@@ -50,7 +50,7 @@ func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 // dumpLog prints the key, the size and the start of the payload of each record in a log.
 func dumpLog(ctx context.Context, dir string, stdout io.Writer) error {
 	if _, err := os.Stat(dir); err == nil && !isWALDir(dir) {
-		return fmt.Errorf("%s is no log; wal check lists the logs below it", dir)
+		return fmt.Errorf("%s is not a log; wal check lists the logs below it", dir)
 	}
 
 	l, err := wal.Open(dir, wal.Config{ReadOnly: true})
@@ -141,7 +141,7 @@ func (c *dataCheck) checkPath(path string) {
 	}
 }
 
-var errNoLog = errors.New("it is no log, and holds none")
+var errNoLog = errors.New("it is not a log, and contains none")
 
 // anyCheckedIn reports whether anything at or below path was checked.
 func (c *dataCheck) anyCheckedIn(path string) bool {

@@ -34,12 +34,12 @@ func runCLI(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 	server := cmdline.ServerFlag(set, "localhost:2181", "host:port[,host:port…][/chroot]", "zookeeper")
 	timeout := millis(30 * time.Second)
 	set.Var(&timeout, "timeout", "session timeout, and how long a command may take, or one request of those that go through a tree, in milliseconds or as 30s")
-	readOnly := set.Bool("r", false, "take a server that has lost its quorum, too")
-	wait := set.Bool("waitforconnection", false, "wait for a server that lets the client in before the first command, as long as -timeout")
+	readOnly := set.Bool("r", false, "also accept a server that has lost its quorum")
+	wait := set.Bool("waitforconnection", false, "before the first command, wait up to -timeout for a server to accept the client")
 	properties := set.String("client-configuration", "", cmdline.ClientConfigurationUsage)
 	var secretFile string
 	cmdline.SecretFlag(set, &secretFile)
-	jaas := set.String("jaas", "", "a JAAS file whose section Client says who to be (SASL)")
+	jaas := set.String("jaas", "", "a JAAS file whose section Client has the SASL login")
 	asJSON := set.Bool("json", false, "print nothing but the list of one ls or getEphemerals, as a JSON array")
 	i := firstCommand(args)
 	if err := cmdline.Parse(set, args[:i], stderr); err != nil {

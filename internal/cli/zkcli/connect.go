@@ -30,7 +30,7 @@ const (
 )
 
 // errInterrupted is the error of a command that Ctrl-C has ended.
-var errInterrupted = errors.New("interrupted; a change that was on its way may be made all the same")
+var errInterrupted = errors.New("interrupted; a change that was in flight may still be applied")
 
 // connection is a session that may still be connecting.
 type connection struct {

@@ -54,10 +54,10 @@ func TestKafkaCopyOfQueues(t *testing.T) {
 	}
 	copies(first, apache, "delayed,queues",
 		"(delayed, count 1): delayed messages for topic jobs: the target has no delayed messages",
-		`(queues, count 1): delivery counts and waits of queue "mail"`,
-		`(queues, count 1): finished messages of queue "mail", which come again`,
+		`(queues, count 1): delivery counts and retry delays of queue "mail"`,
+		`(queues, count 1): finished messages of queue "mail", which are redelivered`,
 		`(queues, count 1): setting queue.order.by.key of queue "mail"`)
-	copies(apache, last, "queues", `(queues, count 2): what queue "mail" knows of the messages from its first unfinished one on`)
+	copies(apache, last, "queues", `(queues, count 2): the delivery state of queue "mail" from its first unfinished message on`)
 	states, err := last.ShareStates(ctx, "mail")
 	require.NoError(t, err)
 	require.EqualValues(t, 1, states[mq.TopicPartition{Topic: "jobs"}].Start)

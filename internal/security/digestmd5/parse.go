@@ -36,7 +36,7 @@ func parse(token []byte, bytesMax int, names ...string) (map[string]string, erro
 			continue
 		}
 		if _, twice := values[name]; twice {
-			return nil, refused("%s is there twice", name)
+			return nil, refused("%s appears twice", name)
 		}
 		values[name] = value
 	}

@@ -52,7 +52,7 @@ func Parse(text string) (File, error) {
 		s.expect('}')
 		s.expect(';')
 		if twice && s.err == nil {
-			s.err = fmt.Errorf("section %.60q is there twice", name)
+			s.err = fmt.Errorf("section %.60q appears twice", name)
 		}
 		if s.err != nil {
 			return nil, &Error{s.line, s.err}
@@ -124,7 +124,7 @@ func (s *scanner) fail(err error) {
 // expectWord consumes a word. what describes the expected word for the error message.
 func (s *scanner) expectWord(what string) string {
 	if s.kind != wordToken {
-		s.fail(fmt.Errorf("here should be %s", what))
+		s.fail(fmt.Errorf("expected %s", what))
 		return ""
 	}
 	w := s.text
@@ -134,7 +134,7 @@ func (s *scanner) expectWord(what string) string {
 
 func (s *scanner) expect(c byte) {
 	if s.kind != c {
-		s.fail(fmt.Errorf("here should be %c", c))
+		s.fail(fmt.Errorf("expected %c", c))
 		return
 	}
 	s.next()
@@ -160,7 +160,7 @@ func (s *scanner) next() {
 			end = len(s.rest)
 		}
 		if end == 0 {
-			s.fail(errors.New("a character that must stand in double quotes"))
+			s.fail(errors.New("a character that must be in double quotes"))
 			return
 		}
 		s.kind = wordToken
@@ -208,7 +208,7 @@ func (s *scanner) quoted() {
 		}
 		b.WriteByte(c)
 	}
-	s.fail(errors.New("a quote without end"))
+	s.fail(errors.New("an unterminated quote"))
 }
 
 // unescape decodes the escape at the start of text, which follows a backslash, and returns its length. An octal escape

@@ -25,23 +25,23 @@ func TestParse(t *testing.T) {
 // An error names its line and quotes nothing that may be a password.
 func TestErrors(t *testing.T) {
 	for text, want := range map[string]string{
-		"Server":                                 ":1: here should be {",
-		"Server {":                               "here should be the class of a module",
+		"Server":                                 ":1: expected {",
+		"Server {":                               "expected the class of a module",
 		"Server {\n a.B perhaps;\n};":            `:2: "perhaps" is not required,`,
-		"Server {\n a.B required\n};":            ":3: here should be the name of an option or ;",
-		"Server {\n a.B required x;\n};":         ":2: here should be =",
-		"Server {\n a.B required x=;\n};":        "here should be the value of an option",
-		"Server {\n a.B required;\n}":            "here should be ;",
-		"Server {};\nServer {};":                 `:2: section "Server" is there twice`,
-		"Server {\n a.B required x=\"hunter2\n;": ":2: a quote without end",
-		"Server {\n a.B required x=hunter2#;\n":  "must stand in double quotes",
-		"Server {\n a.B required x='hunter2';":   "must stand in double quotes",
-		"# no comment":                           "must stand in double quotes",
-		"Server { a.B required x=\"\\":           "a quote without end",
+		"Server {\n a.B required\n};":            ":3: expected the name of an option or ;",
+		"Server {\n a.B required x;\n};":         ":2: expected =",
+		"Server {\n a.B required x=;\n};":        "expected the value of an option",
+		"Server {\n a.B required;\n}":            "expected ;",
+		"Server {};\nServer {};":                 `:2: section "Server" appears twice`,
+		"Server {\n a.B required x=\"hunter2\n;": ":2: an unterminated quote",
+		"Server {\n a.B required x=hunter2#;\n":  "must be in double quotes",
+		"Server {\n a.B required x='hunter2';":   "must be in double quotes",
+		"# no comment":                           "must be in double quotes",
+		"Server { a.B required x=\"\\":           "an unterminated quote",
 		"/* no end":                              "",
 		"/*/ Server":                             "",
 		"// a\n/ b":                              ":2: a character",
-		"=":                                      "here should be the name of a section",
+		"=":                                      "expected the name of a section",
 	} {
 		_, err := Parse(text)
 		if want == "" {

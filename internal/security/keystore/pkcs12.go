@@ -342,14 +342,14 @@ func sequence(der []byte) (parts []asn1.RawValue, err error) {
 func unmarshal(der []byte, v any) error {
 	const prefix = "damaged, or not DER: "
 	if bytes.HasPrefix(der, []byte{0x30, 0x80}) { // a SEQUENCE of indefinite length
-		return errors.New(prefix + "BER with indefinite lengths is not supported: write it anew with keytool -importkeystore -deststoretype PKCS12")
+		return errors.New(prefix + "BER with indefinite lengths is not supported: rewrite it with keytool -importkeystore -deststoretype PKCS12")
 	}
 	rest, err := asn1.Unmarshal(der, v)
 	if err != nil {
 		return fmt.Errorf(prefix+"%w", err)
 	}
 	if len(rest) > 0 {
-		return errors.New(prefix + "there are bytes behind its end")
+		return errors.New(prefix + "there are bytes after its end")
 	}
 	return nil
 }

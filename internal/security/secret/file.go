@@ -37,7 +37,7 @@ func read(name string) ([][]byte, error) {
 		return nil, errors.New("the name of the secret's file is empty")
 	}
 	if AppearsIn(name) {
-		return nil, errors.New("a secret stands in place of a file's name: save it in a file, and name that")
+		return nil, errors.New("a secret was given instead of a file name: save the secret in a file, and name that file")
 	}
 
 	file, err := os.Open(name)
@@ -65,7 +65,7 @@ func parse(text string) (secrets [][]byte, _ error) {
 			digits, hasPrefix := strings.CutPrefix(word, prefix)
 			secret, err := hex.DecodeString(digits)
 			if !hasPrefix || err != nil || len(secret) != secretBytes {
-				return nil, fmt.Errorf("line %d is no secret, and a password will not do", i+1)
+				return nil, fmt.Errorf("line %d is not a secret, and a password cannot be used as one", i+1)
 			}
 			secrets = append(secrets, secret)
 		}

@@ -27,7 +27,7 @@ func TestTornLogHeader(t *testing.T) {
 		dir["log.21"] = &fstest.MapFile{Data: logFile(txn(0x21, jute.OpCreate, create("/late")))}
 		_, err = Load(dir, dir)
 		if len(data) != len(header) { // which has told what it has to tell
-			require.ErrorContains(t, err, "log.1f: corrupt file: a header that was not written whole", name)
+			require.ErrorContains(t, err, "log.1f: corrupt file: an incomplete header", name)
 		}
 	}
 	dir := version2(t)
@@ -48,9 +48,9 @@ func TestLogsWithoutTheirBeginning(t *testing.T) {
 		want string
 	}{
 		{txn(first, jute.OpCreate, child("/a", 1)), ""},
-		{txn(first, jute.OpCreate, child("/a", 2)), `what made "/a" is in none of the logs, and there is no snapshot`},
-		{txn(first, jute.OpCreate, child("/a/b", 1)), `what made "/a/b" is in none of the logs`},
-		{txn(first, jute.OpDelete, jute.AppendBuffer(nil, []byte("/a"))), `what made "/a" is in none of the logs`},
+		{txn(first, jute.OpCreate, child("/a", 2)), `the transaction that created "/a" is in none of the logs, and there is no snapshot`},
+		{txn(first, jute.OpCreate, child("/a/b", 1)), `the transaction that created "/a/b" is in none of the logs`},
+		{txn(first, jute.OpDelete, jute.AppendBuffer(nil, []byte("/a"))), `the transaction that created "/a" is in none of the logs`},
 	} {
 		dir := fstest.MapFS{"log.100000001": &fstest.MapFile{Data: logFile(c.txn)}}
 		im, err := Load(dir, dir)
@@ -63,7 +63,7 @@ func TestLogsWithoutTheirBeginning(t *testing.T) {
 	}
 	dir := fstest.MapFS{"log.200000001": &fstest.MapFile{Data: logFile(txn(2<<32|1, jute.OpCreate, child("/a", 1)))}}
 	_, err := Load(dir, dir)
-	require.ErrorContains(t, err, "they do not begin with the first transaction")
+	require.ErrorContains(t, err, "the logs do not begin with the first transaction")
 }
 
 // The operator may have swapped the server's two directories.

@@ -84,7 +84,7 @@ func Load(snapshots, logs fs.FS) (*Image, error) {
 	}
 	logsFromStart := len(logFiles) > 0 && (logFiles[0].zxid == 1 || logFiles[0].zxid == firstOfEnsemble)
 	if !logsFromStart {
-		return nil, errors.Join(snapshotErrs, errors.New("no snapshot from which the logs go on, and they do not begin with the first transaction"))
+		return nil, errors.Join(snapshotErrs, errors.New("no snapshot that the logs continue, and the logs do not begin with the first transaction"))
 	}
 	im := initialImage()
 	im.unreadableSnapshots = unreadable

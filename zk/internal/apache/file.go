@@ -207,7 +207,7 @@ func (r *reader) node(im *Image, path string, lists map[int64][]jute.ACL) {
 	if path == "" {
 		path = "/"
 	} else if path[0] != '/' || im.Nodes[parent(path)] == nil {
-		r.fail("znode %.200q is not below one that is there", path)
+		r.fail("znode %.200q has no parent", path)
 		return
 	}
 	im.add(path, n)

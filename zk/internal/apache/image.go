@@ -137,7 +137,7 @@ func (im *Image) finishReplay() error {
 	}
 	for path, n := range im.Nodes {
 		if n.ACL == nil {
-			return fmt.Errorf("%w: znode %.200q has an access control list that is nowhere", ErrCorrupt, path)
+			return fmt.Errorf("%w: znode %.200q refers to an access control list that does not exist", ErrCorrupt, path)
 		}
 	}
 	return nil
@@ -181,7 +181,7 @@ func (im *Image) applyChecked(h *header, r *jute.Reader) error {
 		return err
 	}
 	if im.missingZnode != "" {
-		return fmt.Errorf("what made %.200q is in none of the logs, and there is no snapshot", im.missingZnode)
+		return fmt.Errorf("the transaction that created %.200q is in none of the logs, and there is no snapshot", im.missingZnode)
 	}
 	return nil
 }

@@ -37,7 +37,7 @@ func applyRecords(in io.ReaderAt, size int64, im *Image) error {
 		return err
 	}
 	if torn {
-		return fmt.Errorf("%w: a header that was not written whole: %w", ErrCorrupt, errTornTail)
+		return fmt.Errorf("%w: an incomplete header: %w", ErrCorrupt, errTornTail)
 	}
 
 	r := newReader(io.NewSectionReader(in, 0, size))

@@ -200,7 +200,7 @@ func warnOfOptions(cfg *servercfg.Config, t *tree.Tree) {
 		}
 	}
 	if withTTL != "" && !cfg.ExtendedTypes {
-		cfg.Logger.Warn("there are znodes with a time to live, and clients cannot create such: set ExtendedTypes (extendedTypesEnabled=true)", "znode", withTTL)
+		cfg.Logger.Warn("there are znodes with a time to live, but clients cannot create new ones: set ExtendedTypes (extendedTypesEnabled=true)", "znode", withTTL)
 	}
 	if size > cfg.FrameBytesMax {
 		cfg.Logger.Warn(fmt.Sprintf("there is a znode with more data than clients may send: set FrameBytesMax (jute.maxbuffer=%d)", 1<<bits.Len(uint(size))), "znode", largest, "max", cfg.FrameBytesMax)

@@ -90,12 +90,12 @@ func RepairDataDir(fsys vfs.FS, dataDir, dataLogDir string, apply bool) (out Dat
 		return out, nil
 	case hasPeers && scan.Starts: // the server can open the directory in spite of the damage
 		out.Lost = nil
-		out.Advice = "Start the server: it mends this by itself. Nothing was changed."
+		out.Advice = "Start the server: it repairs this by itself. Nothing was changed."
 		return out, nil
 	case hasPeers:
-		out.Advice = "Start the server: it copies the znodes from the others, and nothing is lost. If no majority is whole, see " + servercfg.NoLeaderPage
+		out.Advice = "Start the server: it copies the znodes from the others, and nothing is lost. If no majority is intact, see " + servercfg.NoLeaderPage
 	default:
-		out.Advice = "After the repair a lone server starts with what is kept. One that has others copies the znodes from them."
+		out.Advice = "After the repair a standalone server starts with the data that was kept. A member of an ensemble copies the znodes from the other servers."
 	}
 
 	if !apply || intact {
@@ -187,7 +187,7 @@ func (r *replayer) Entry(e zab.Entry, guessed bool) {
 	}
 	// The log also holds transactions that were refused. Only after a loss may a refusal be a new one.
 	if r.afterLoss && r.res.Err != jute.CodeOK {
-		r.addLine("whole, but refused now (%v), as it may have been at the time: %s", r.res.Err, logentry.AppendText(nil, e))
+		r.addLine("intact, but refused now (%v), as it may have been at the time: %s", r.res.Err, logentry.AppendText(nil, e))
 	}
 }
 

@@ -114,7 +114,7 @@ func IsOnlyCopy(cfg *servercfg.Config) bool {
 
 // MajorityRemedy tells an operator how to begin when the files of a majority are damaged. servercfg.NoLeaderPage has
 // the rest.
-const MajorityRemedy = "If no majority is whole, a person decides what may be lost: with the servers stopped, vivarium repair DIR shows how far each " +
+const MajorityRemedy = "If no majority is intact, the operator must decide what may be lost: with the servers stopped, vivarium repair DIR shows how far each " +
 	"damaged directory reaches"
 
 // ExplainDamage adds the remedy to the error of damage that the server cannot repair. It returns other errors as they
@@ -128,5 +128,5 @@ func ExplainDamage(cfg *servercfg.Config, err error) error {
 		dirs += " " + cfg.DataLogDir
 	}
 	return fmt.Errorf("zk: the files of server %d are damaged, and it knows no other server that has a copy: %w. "+
-		"vivarium repair %s lists the damage, and with -apply keeps what is whole", cfg.ID, err, dirs)
+		"vivarium repair %s lists the damage, and with -apply keeps the intact data", cfg.ID, err, dirs)
 }

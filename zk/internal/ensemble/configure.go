@@ -133,7 +133,7 @@ func (e *Ensemble) prepareDirs(cfg *Config) (isNew bool, err error) {
 	if intactMajority || hadOneVoter || cfg.Server.ReconfigEnabled { // with Reconfig, the empty ones may be joining
 		return false, nil
 	}
-	return false, fmt.Errorf("zk: the directories of the servers %v are empty, and those of the others are no majority of %d: an ensemble grows by Client.Reconfig", maybeLost, cfg.Servers)
+	return false, fmt.Errorf("zk: the directories of the servers %v are empty, and the other servers are not a majority of %d: to add servers, use Client.Reconfig", maybeLost, cfg.Servers)
 }
 
 // publishedSpecs returns the servers as /zookeeper/config lists them. If other processes can reach a server's client
@@ -214,7 +214,7 @@ func checkNoOtherServers(cfg *Config) error {
 		}
 		dir := filepath.Join(cfg.DataDir, name)
 		if fresh, err := txnlog.Fresh(fsys, dir); err != nil || !fresh {
-			return errors.Join(err, fmt.Errorf("zk: an ensemble of %d servers, and there is %s: without it what was acknowledged may be lost; an ensemble shrinks by Client.Reconfig", cfg.Servers, dir))
+			return errors.Join(err, fmt.Errorf("zk: an ensemble of %d servers, but %s exists: without it, acknowledged writes may be lost; to remove servers, use Client.Reconfig", cfg.Servers, dir))
 		}
 	}
 	return nil

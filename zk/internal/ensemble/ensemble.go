@@ -137,7 +137,7 @@ func (e *Ensemble) awaitStart(ctx context.Context) error {
 	// A damaged server needs a leader to copy from, so without an intact majority the wait would never end. With
 	// reconfiguration the voters may differ from ids, and this count proves nothing.
 	if 2*len(damaged) >= len(ids) && !e.members[ids[0]].cfg.ReconfigEnabled {
-		return fmt.Errorf("zk: the files in %s are damaged, and the other servers are no majority of %d. %s; see %s",
+		return fmt.Errorf("zk: the files in %s are damaged, and the other servers are not a majority of %d. %s; see %s",
 			strings.Join(damaged, " and "), len(ids), datadir.MajorityRemedy, servercfg.NoLeaderPage)
 	}
 	for _, id := range ids {
@@ -233,7 +233,7 @@ func (e *Ensemble) awaitStop(ctx context.Context, id int64, previous *server.Ser
 		return nil
 	}
 	if previous.Err() == nil {
-		return fmt.Errorf("zk: server %d runs already", id)
+		return fmt.Errorf("zk: server %d is already running", id)
 	}
 
 	e.resumeDisks(id)

@@ -135,7 +135,7 @@ func (s *Set) Open(ctx context.Context) error {
 func (s *Set) warnOfOpenJoining() {
 	hasSecret := len(s.cfg.PeerJoinSecret) > 0 || len(s.cfg.PeerSecret) > 0 || secret.IsUsedBy(s.cfg.PeerTLS)
 	if s.cfg.ReconfigEnabled && s.cfg.PeerTLS != nil && !hasSecret {
-		loglimit.IfSet(s.log).Warn("whoever has a certificate of the servers' authority can join the ensemble and read every znode, also a client",
+		loglimit.IfSet(s.log).Warn("any process with a certificate from the servers' authority, even a client, can join the ensemble and read every znode",
 			"cure", "set peerJoinSecretPath (Config.PeerJoinSecret), or on nodes zookeeper.set.acl")
 	}
 }

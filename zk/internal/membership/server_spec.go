@@ -108,7 +108,7 @@ func splitColons(s string) ([]string, error) {
 		return nil, fmt.Errorf("address %q is not an IPv6 address", host)
 	}
 	if rest != "" && rest[0] != ':' {
-		return nil, fmt.Errorf("address %q has something behind its bracket", s)
+		return nil, fmt.Errorf("address %q has extra text after its bracket", s)
 	}
 	return append([]string{host}, strings.Split(strings.TrimPrefix(rest, ":"), ":")...), nil
 }

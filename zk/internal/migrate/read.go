@@ -47,7 +47,7 @@ func Read(dataDir, dataLogDir string) (*apache.Image, error) {
 			return nil, err
 		}
 		if name != "" {
-			return nil, fmt.Errorf("%s in %s has newer writes than what was read with the other directory (zxid 0x%x): name the one directory that counts", name, dir, image.Zxid)
+			return nil, fmt.Errorf("%s in %s has newer writes than those read with the other directory (zxid 0x%x): name only the directory that is up to date", name, dir, image.Zxid)
 		}
 	}
 	return image, nil

@@ -18,7 +18,7 @@ import (
 var ErrForeign = errors.New("zk: the data of another ensemble")
 
 // ForeignRemedy tells an operator what to do about ErrForeign.
-const ForeignRemedy = "decide whose data stay; stop each server that has the others, move its directory away and start it again: it takes what is there"
+const ForeignRemedy = "decide which ensemble's data to keep; stop each server that has the other data, move its directory away and start it again: it then copies the data that was kept"
 
 // Foreigner describes a peer that is refused with ErrForeign.
 type Foreigner struct {
@@ -44,7 +44,7 @@ func (t *Transport) checkInfo(from zab.ServerID, theirs *Info) error {
 		return t.refuseForeign(from, theirs, "", Foreigner{})
 	}
 	if t.hasForked(from, mine, theirs) {
-		return t.refuseForeign(from, theirs, " (the two began as one and have forked, as after a roll-back, a restore or a copy)", Foreigner{})
+		return t.refuseForeign(from, theirs, " (the two are copies of one ensemble that have forked, as after a rollback, a restore or a copy)", Foreigner{})
 	}
 
 	if otherID {
@@ -92,13 +92,13 @@ func (t *Transport) refuseForeign(from zab.ServerID, theirs *Info, detail string
 		address = link.Describe()
 	}
 	ownDirectory := t.host.Config.DataDir
-	err := fmt.Errorf("%w: server %d at %s has it in %s, this server's is in %s%s", ErrForeign, from, address, theirs.Directory, ownDirectory, detail)
+	err := fmt.Errorf("%w: server %d at %s has its data in %s, and this server's is in %s%s", ErrForeign, from, address, theirs.Directory, ownDirectory, detail)
 	foreign.Reason = err.Error()
 	foreign.HoldsAll = theirs.HoldsAll(int64(from))
 	t.foreigners.Store(from, &foreign)
 
 	if t.refusals.DueFor(fmt.Sprintf("server %d", from)) {
-		t.host.Log.Error("two servers hold the data of two ensembles, and neither takes the other's"+detail, "peer", from, "address", address,
+		t.host.Log.Error("two servers hold the data of two ensembles, and refuse each other"+detail, "peer", from, "address", address,
 			"its directory", theirs.Directory, "this directory", ownDirectory, "cure", ForeignRemedy+"; see "+servercfg.NoLeaderPage)
 	}
 	return err

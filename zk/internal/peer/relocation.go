@@ -38,7 +38,7 @@ func (t *Transport) lookUpDialer(h *hello) (spec membership.ServerSpec, known bo
 		return inBook, true, nil
 	}
 	if dialerConfined && dialerMoved { // it may be a copy of the member
-		return spec, true, fmt.Errorf("%w: server %d has come to %s, and belongs at %s", errPeerRefused, h.from, h.address, spec.Peer)
+		return spec, true, fmt.Errorf("%w: server %d has moved to %s, but its configured address is %s", errPeerRefused, h.from, h.address, spec.Peer)
 	}
 	if !selfConfined {
 		return spec, isMember, nil

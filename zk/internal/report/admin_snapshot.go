@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-var errNotAuthorized = errors.New("not authorized: an Authorization header of the form \"digest user:password\" is needed, of the super user or of one whom the ACL of / gives all permissions by name")
+var errNotAuthorized = errors.New("not authorized: an Authorization header of the form \"digest user:password\" is needed, of the super user or of a user to whom the ACL of / gives all permissions by name")
 
 // adminSnapshot streams a snapshot for Restore, one at a time. Its zxid follows in the trailer last_zxid.
 func (rep *Reporter) adminSnapshot(w http.ResponseWriter, r *http.Request) {

@@ -133,7 +133,7 @@ func (f *frontend) admitAfterHello(nc net.Conn, slot *descriptors.Slot, overLimi
 	}
 	if overLimit != nil {
 		f.stats.ConnectionsRejected.Add(1)
-		f.log.Warn("client not let in", "remote", nc.RemoteAddr().String(), "err", overLimit,
+		f.log.Warn("client not admitted", "remote", nc.RemoteAddr().String(), "err", overLimit,
 			"cure", "close clients that are not needed, or raise the limit that the error names")
 		return overLimit
 	}
@@ -190,7 +190,7 @@ func (q *requestReader) hello(tlsConfig *tls.Config, overLimit error) (*jute.Con
 // readConnectRequest reads and decodes the first frame, whose length is already in the buffer.
 func (q *requestReader) readConnectRequest() (*jute.ConnectRequest, error) {
 	if n := int(int32(binary.BigEndian.Uint32(q.buf))); n <= 0 || n > helloFrameBytesMax {
-		return nil, fmt.Errorf("%w: %d, and a first one has %d at most", errClientFrame, n, helloFrameBytesMax)
+		return nil, fmt.Errorf("%w: %d, and the limit for the first frame is %d", errClientFrame, n, helloFrameBytesMax)
 	}
 	frame, err := q.awaitFrame()
 	if err != nil {

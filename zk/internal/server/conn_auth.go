@@ -331,7 +331,7 @@ func (q *requestReader) refuseSASL(h *jute.RequestHeader, why error) error {
 	return why
 }
 
-var errAuthRequired = errors.New("zk: client has shown no credential of a scheme that RequireAuth names")
+var errAuthRequired = errors.New("zk: client has presented no credential of a scheme that RequireAuth names")
 
 // requireLogin returns nil if the client satisfies RequireAuth, or if the request is a login. Otherwise it ends the
 // connection, as Apache ZooKeeper does.

@@ -160,7 +160,7 @@ func (f *frontend) commitSession(ctx context.Context, c *conn, kind tree.Kind, t
 	case ok && o.code == jute.CodeSessionExpired:
 		return fmt.Errorf("%w: %v has expired", errRefused, sessionID(c.session))
 	case !ok || o.code != jute.CodeOK:
-		return fmt.Errorf("zk: session neither made nor attached: %w", o.code)
+		return fmt.Errorf("zk: session could not be created or resumed: %w", o.code)
 	}
 	return nil
 }
@@ -174,7 +174,7 @@ func (f *frontend) closePrevious(ctx context.Context, c *conn) error {
 	}
 	none := tree.AppendTxn(nil, &tree.Txn{Kind: tree.KindNone})
 	if o, ok := f.submitAndWait(ctx, &submission{kind: peer.WorkWrite, txn: none, conn: c}); !ok || o.code != jute.CodeOK {
-		return fmt.Errorf("zk: local session not taken up again: %w", o.code)
+		return fmt.Errorf("zk: local session could not be resumed: %w", o.code)
 	}
 	if f.isGlobal(c.session) { // an upgrade to a global session was in flight
 		f.localSessions.remove(c.session)

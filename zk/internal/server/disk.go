@@ -47,7 +47,7 @@ func (s *loop) checkDisk() {
 		s.warnOfStall()
 	case !stalled && changed && s.front.steppedAside.isSet():
 		s.front.steppedAside.set(false)
-		s.log.Info("the server's disk has completed a write: the server returns")
+		s.log.Info("the server's disk has completed a write: the server rejoins the ensemble")
 	}
 }
 

@@ -50,8 +50,8 @@ func (d *diskWriter) saveTail(tail txnlog.Tail) error {
 	attrs := []any{"after", saved.After.String(), "last", saved.Last.String(), "entries", saved.Entries, "files", saved.Files}
 	if saved.Acknowledged {
 		d.stats.HistoriesSetAside.Add(1)
-		d.log.Error("the ensemble has gone on without writes that this server holds and that may have been acknowledged: they are set aside. "+
-			"Another server may have started from an older copy of its directory, or with a shortened log, while this one was away", attrs...)
+		d.log.Error("the ensemble has continued without writes that this server holds and that may have been acknowledged: they are set aside. "+
+			"Another server may have started from an older copy of its directory, or with a shortened log, while this server was down", attrs...)
 	} else {
 		d.log.Info("proposals that were never committed are set aside", attrs...)
 	}

@@ -53,7 +53,7 @@ func (s *loop) recoverIdentity(rec *zab.Recovered) (err error) {
 		s.votersKnown = true // the list is empty: there has been no leader since the import
 	}
 	if s.votersKnown && len(s.voters) == 0 && s.cfg.OthersVote() {
-		s.log.Info("this server holds what was imported, restored or recovered, and no ensemble has voted on it yet: servers that start without data take it over")
+		s.log.Info("this server holds imported, restored or recovered data that no ensemble has voted on yet: servers that start without data will copy it")
 	}
 	return err
 }

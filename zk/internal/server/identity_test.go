@@ -348,6 +348,6 @@ func TestLeaderThatNeverBegan(t *testing.T) {
 		h.start(1, false, specs(1, 2, 3)...)
 		h.ready(1, 2, 3)
 		require.Equal(t, 10, h.kept(1))
-		require.Contains(t, h.logs[1].String(), "gives way")
+		require.Contains(t, h.logs[1].String(), "this server discards its data")
 	})
 }

@@ -48,5 +48,5 @@ func TestImportOfDirectories(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(filepath.Join(older, "log.1"), log, 0o600))
 	_, err = datadir.Import(seedConfig(1, vfs.NewMem()), apacheFixture, older)
-	require.ErrorContains(t, err, "log.12 in "+apacheFixture+" has newer writes than what was read with the other directory (zxid 0x11)")
+	require.ErrorContains(t, err, "log.12 in "+apacheFixture+" has newer writes than those read with the other directory (zxid 0x11)")
 }

@@ -195,7 +195,7 @@ func (s *loop) whyNoLeader() string {
 		why = append(why, lack)
 	}
 	if len(why) == 0 {
-		return "the servers have not agreed upon one"
+		return "the servers have not agreed on a leader"
 	}
 	return strings.Join(why, "; ")
 }
@@ -218,15 +218,15 @@ func (s *loop) describeLackOfData(peers *peerFindings) string {
 		if s.cfg.InNode {
 			command = "vivarium node … -survivor"
 		}
-		return fmt.Sprintf("server %s has lost its data, and the rest are no majority. If those disks are gone for good, %s (zk.Recover) "+
-			"goes on without the writes that only they had", withoutData, command)
+		return fmt.Sprintf("server %s has lost its data, and the rest are not a majority. If those disks are gone for good, %s (zk.Recover) "+
+			"continues without the writes that only those disks had", withoutData, command)
 	case !lacksData && withoutData != "":
-		return fmt.Sprintf("server %s has no data, or not all yet, and gets a copy when the others are there", withoutData)
+		return fmt.Sprintf("server %s has no data or incomplete data, and gets a copy when the other servers are up", withoutData)
 	case lacksData && !s.zab.Status().Voter && peers.withSharedData > 0:
-		return "this server has no data, or not all yet, and may have had a vote: it gets its state from the others before it votes again; " +
-			"they are no majority without it"
+		return "this server has no data or incomplete data, and may have voted before: it copies its state from the other servers before it votes again; " +
+			"they are not a majority without it"
 	case own.Has(peer.InfoEmpty) && !s.zab.Status().Voter:
-		return "this server has no data: either the others give it theirs, or the ensemble begins as soon as all of its servers are there and none has any"
+		return "this server has no data: it copies the other servers' data, or, if all servers are up and none has data, a new ensemble begins"
 	}
 	return ""
 }

@@ -133,8 +133,8 @@ func (s *loop) warnOfIgnoredConfig(rec *zab.Recovered) {
 	}
 	file := membership.Membership{Servers: slices.SortedFunc(slices.Values(s.cfg.Servers), func(a, b membership.ServerSpec) int { return cmp.Compare(a.ID, b.ID) })}
 	if !slices.Equal(stored.Members, file.Zab().Members) {
-		s.log.Warn("INCONSISTENT: the history names other servers than this server was started with, which count without ReconfigEnabled (reconfigEnabled): "+
-			"servers that go by the history would be another ensemble", "started with", file.String(), "history", stored.Spec)
+		s.log.Warn("INCONSISTENT: the stored configuration lists other servers than this server was started with, and is ignored without ReconfigEnabled (reconfigEnabled): "+
+			"servers that use the stored configuration would form another ensemble", "started with", file.String(), "history", stored.Spec)
 	}
 }
 

@@ -200,7 +200,7 @@ func (s *loop) correctMembership() {
 	const decidesQuorum = true
 	err := s.proposeMembership(&m, logentry.Envelope{Origin: zab.ServerID(s.cfg.ID)}, decidesQuorum)
 	if err != nil && !mustWait(err) {
-		s.log.Debug("configuration not mended yet", "err", err)
+		s.log.Debug("configuration not corrected yet", "err", err)
 	}
 }
 

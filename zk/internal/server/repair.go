@@ -60,7 +60,7 @@ func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
 	}
 	wasRepairing := s.repairing.Swap(rec.Repairing)
 	if rec.Repairing && !wasRepairing {
-		s.log.Info("the server goes on with its repair: it does not vote until it has a verified copy of the leader's znodes")
+		s.log.Info("the server resumes its repair: it does not vote until it has a verified copy of the leader's znodes")
 	}
 	return nil
 }
@@ -70,11 +70,11 @@ func (s *loop) adoptSalvaged(store *txnlog.Store, rec *zab.Recovered, last zab.Z
 	voters, _, _ := txnlog.Voters(s.cfg.FS, s.cfg.DataDir) // if unknown, trust the configuration: it has no peers
 	switch {
 	case len(voters) > 1: // the configuration names no other voter, but the stored membership does
-		return s.damagef("the servers %v hold its history too: list them in its configuration", voters)
+		return s.damagef("the servers %v are members of this server's ensemble: list them in its configuration", voters)
 	case !rec.Repairing: // a salvage would have set Repairing, so the log has simply lost its end
-		return s.damagef("the history ends at %v, and was durable up to %v", last, rec.EpochStart)
+		return s.damagef("the log ends at %v, but was durable up to %v", last, rec.EpochStart)
 	case !store.Salvaged():
-		return s.damagef("damaged files were set aside, and nothing has taken their place")
+		return s.damagef("damaged files were set aside, and have not been replaced yet")
 	}
 	if err := store.SetEpochs(zab.Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch, VoterMark: true}); err != nil {
 		return err

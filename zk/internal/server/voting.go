@@ -90,7 +90,7 @@ func (s *loop) setVoters(ids []zab.ServerID) {
 		return
 	}
 	if err := s.writeBlocking(func() error { return s.disk.store.Load().SetVoters(ids) }); err != nil {
-		s.fail(fmt.Errorf("zk: whose votes count: %w", err))
+		s.fail(fmt.Errorf("zk: recording the voters: %w", err))
 		return
 	}
 	s.voters = ids
@@ -134,7 +134,7 @@ func (s *loop) reviewVote() {
 // uncommitted. No client's write is lost, since servers accept no client before the id is committed.
 func (s *loop) discardHistory(st *zab.Status) {
 	s.mustDiscardHistory = false
-	s.log.Warn("this server's history, which no client has written to, gives way to that of another server", "zxid", st.LastZxid.String())
+	s.log.Warn("this server discards its data, which no client has written to, and copies another server's data", "zxid", st.LastZxid.String())
 	epochs := zab.Epochs{Accepted: st.AcceptedEpoch, Current: st.CurrentEpoch} // no vote: what it acknowledged is gone
 	err := s.writeBlocking(func() error {
 		if err := s.disk.store.Load().SetEpochs(epochs); err != nil {
@@ -143,7 +143,7 @@ func (s *loop) discardHistory(st *zab.Status) {
 		return s.disk.store.Load().Truncate(0)
 	})
 	if err != nil {
-		s.fail(fmt.Errorf("zk: giving way: %w", err))
+		s.fail(fmt.Errorf("zk: discarding this server's data: %w", err))
 		return
 	}
 	s.identity = identity.State{}
@@ -161,7 +161,7 @@ func (s *loop) reviewBootstrapVote(st *zab.Status) {
 	for id, info := range s.peerInfos {
 		if !info.Has(peer.InfoEmpty) {
 			s.bootstrapVote = false
-			s.log.Info("this server was told that the ensemble is new (-new, Config.Bootstrap), and another one has data: it goes by those", "peer", id)
+			s.log.Info("this server was told that the ensemble is new (-new, Config.Bootstrap), but another server has data: this server will copy that data", "peer", id)
 			s.startProtocol(zab.Recovered{}) // as a server without data or a vote
 			return
 		}
@@ -179,11 +179,11 @@ func (s *loop) voteIfExempt() {
 	why, minVote := peer.MayVoteWithoutData(&s.cfg, s.peers.Info(), s.peerInfos)
 	switch why {
 	case peer.ExemptAsFirst:
-		s.log.Info("every server is there and has no data: the ensemble begins")
+		s.log.Info("all servers are up and none has data: a new ensemble begins")
 		rec.Bootstrap = true
 		rec.AcceptedEpoch = max(rec.AcceptedEpoch, minVote.Epoch)
 	case peer.ExemptAsNewcomer:
-		s.log.Info("this server never had a vote in what the others hold: it takes that over")
+		s.log.Info("this server never voted on the other servers' data, and copies that data")
 		rec.Newcomer = true
 		rec.NewcomerMinVote = minVote
 	case peer.NotExempt:

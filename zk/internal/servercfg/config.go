@@ -187,7 +187,7 @@ func (c *Config) validate() (errs []error) {
 			fail("server id %d is not between 1 and %d", s.ID, membership.ServerIDMax)
 		}
 		if seen[s.ID] {
-			fail("server id %d is there twice", s.ID)
+			fail("server id %d is listed twice", s.ID)
 		}
 		seen[s.ID] = true
 	}

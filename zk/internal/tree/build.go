@@ -47,7 +47,7 @@ func (b *Builder) Session(id int64, timeout int32) error {
 	t := b.l.t
 	e := t.newEntry(string(sessionPath(&key, id)))
 	if id == 0 || timeout < 0 || t.table.find(e.path) != nil {
-		return fmt.Errorf("session 0x%x: impossible, or there already", uint64(id))
+		return fmt.Errorf("session 0x%x: invalid or duplicate", uint64(id))
 	}
 	t.insert(e, &version{znode: znode{kind: kindSession, owner: int64(timeout), czxid: t.zxid}})
 	return nil

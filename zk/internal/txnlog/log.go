@@ -76,7 +76,7 @@ func (s *Store) missingLog() error {
 	hadLogDir := !errors.Is(err, fs.ErrNotExist)
 	if s.hasLogDir() || hadLogDir {
 		return fmt.Errorf("%s: the log is missing: name and mount the directory that has it (dataLogDir). If it is lost, move %s away, "+
-			"and the server copies the znodes from the others; for a lone server run vivarium repair", dir, s.cfg.Dir)
+			"and the server copies the znodes from the others; for a standalone server run vivarium repair", dir, s.cfg.Dir)
 	}
 	return damagef(dir, "the log is missing")
 }

@@ -63,7 +63,7 @@ func (s *Store) claimDataDir() error {
 	}
 	hasHistory := len(bases) > 0
 	if hasHistory && !repairing {
-		return damagef(s.path(myidFile), "the file is missing, so it is not known whose history this is")
+		return damagef(s.path(myidFile), "the file is missing, so it is not known which server this data belongs to")
 	}
 	return s.writeMyID(s.cfg.Dir)
 }

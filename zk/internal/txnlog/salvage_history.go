@@ -47,7 +47,7 @@ func (r *Salvaged) readHistory(durable zab.Zxid, to Replay) (zab.Zxid, error) {
 		w.gap(endOfHistory)
 	}
 	if w.gaps > 0 && len(r.Damage) == 0 {
-		r.Damage = append(r.Damage, damagef(r.s.cfg.Dir, "the snapshots and the log leave a hole in the history"))
+		r.Damage = append(r.Damage, damagef(r.s.cfg.Dir, "the snapshots and the log leave a gap in the transactions"))
 	}
 	return w.last, nil
 }

@@ -228,7 +228,7 @@ func (s *Store) checkNoGap(z zab.Zxid, bases []zab.Zxid, failed []error) error {
 	if logOverlaps || fromBase || noSignOfLoss {
 		return nil
 	}
-	err := fmt.Errorf("%s: no readable snapshot that the log continues, which begins behind %v", s.cfg.Dir, base)
+	err := fmt.Errorf("%s: no readable snapshot that the log continues, which begins after %v", s.cfg.Dir, base)
 	for _, f := range failed {
 		if !IsDamage(f) {
 			return errors.Join(err, f) // that snapshot may be intact

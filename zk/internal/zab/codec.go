@@ -128,7 +128,7 @@ func DecodeMessage(b []byte) (Message, error) {
 	}
 	if fields&hasVote != 0 {
 		m.Vote = Vote{Epoch: uint32(r.uvarint(epochMax)), Zxid: r.zxid(), Leader: ServerID(r.uvarint(maxID))}
-		r.check(m.Vote != Vote{}, "a field is there but zero")
+		r.check(m.Vote != Vote{}, "a field is present but zero")
 	}
 	if fields&hasZxid != 0 {
 		m.Zxid = Zxid(r.nonzero(uint64(r.zxid())))
@@ -192,7 +192,7 @@ func (r *reader) uvarint(limit uint64) uint64 {
 }
 
 func (r *reader) nonzero(v uint64) uint64 {
-	r.check(v != 0, "a field is there but zero")
+	r.check(v != 0, "a field is present but zero")
 	return v
 }
 

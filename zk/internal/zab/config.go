@@ -130,7 +130,7 @@ var (
 	ErrFull = errors.New("zab: too many proposals in flight")
 	// ErrRollover is returned by Propose when the epoch's counters are used up. The leader drains and stands for a new
 	// epoch by itself; retry when a role is established again.
-	ErrRollover = errors.New("zab: zxid counter used up, a new epoch is on its way")
+	ErrRollover = errors.New("zab: zxid counter exhausted, a new epoch is starting")
 	// ErrDiverged is wrapped by DivergedError.
 	ErrDiverged = errors.New("zab: leader's history lacks entries committed here")
 	// ErrRecovered is wrapped by New when Recovered is not a state that a peer could have left behind.

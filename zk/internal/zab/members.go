@@ -26,7 +26,7 @@ import (
 var (
 	// ErrReconfig is returned by Propose and ProposeMembership while a configuration is proposed and not yet known to
 	// be committed. Retry after the next commit.
-	ErrReconfig = errors.New("zab: a configuration is on its way")
+	ErrReconfig = errors.New("zab: a reconfiguration is in progress")
 	// ErrNoQuorum is returned by CheckMembership and ProposeMembership if no quorum of the new configuration is
 	// synchronized with this leader.
 	ErrNoQuorum = errors.New("zab: no quorum of the new configuration is synchronized")
@@ -230,7 +230,7 @@ func (p *Peer) CheckMembership(m *Membership) error {
 func (p *Peer) ProposeMembership(data []byte) (Zxid, error) {
 	m := p.cfg.Membership(p.NextZxid(), data)
 	if m == nil {
-		return 0, fmt.Errorf("%w: the data is none", ErrConfig)
+		return 0, fmt.Errorf("%w: the proposal's data is not a membership", ErrConfig)
 	}
 	if err := p.CheckMembership(m); err != nil {
 		return 0, err

@@ -179,7 +179,7 @@ func (f *FileConfig) read(file string, r io.Reader, kind fileKind) error {
 	}
 
 	warnOfRepeat := func(old, p *properties.Property) {
-		f.warn("%s:%d: %s is in line %d, too, with another value: the last one counts, as there", file, p.Line, p.Key, old.Line)
+		f.warn("%s:%d: %s is in line %d, too, with another value: the last one is used, as in Apache ZooKeeper", file, p.Line, p.Key, old.Line)
 	}
 	for _, p := range properties.Last(props, warnOfRepeat) {
 		f.lines[p.Key] = p.Line
@@ -245,7 +245,7 @@ func (f *FileConfig) applySetting(key, value string) error {
 	if isProperty(name) {
 		f.Properties[propertyName(name)] = value
 	} else if hasPrefix := name != key; hasPrefix {
-		f.warn("%s means nothing, as there: the key is %s", key, name)
+		f.warn("%s has no effect, as in Apache ZooKeeper: the key is %s", key, name)
 		return nil
 	}
 	return set(f, value)
@@ -272,9 +272,9 @@ func (f *FileConfig) warnOfJava(name, value string) {
 	class := value[strings.LastIndexByte(value, '.')+1:]
 	switch {
 	case strings.HasPrefix(name, "authProvider.") && !slices.Contains([]string{"DigestAuthenticationProvider", "IPAuthenticationProvider", "X509AuthenticationProvider", "SASLAuthenticationProvider"}, class):
-		f.warn("%s: there is no %s here; Config.AuthSchemes takes one's own schemes", name, class)
+		f.warn("%s: vivarium has no %s; Config.AuthSchemes takes custom schemes", name, class)
 	case name == "audit.enable" && strings.EqualFold(value, "true"):
-		f.warn("audit.enable: there is no audit log here")
+		f.warn("audit.enable: vivarium has no audit log")
 	}
 }
 

@@ -63,7 +63,7 @@ func TestJAAS(t *testing.T) {
 // An error in a JAAS file names its line, and omits anything that may be a password.
 func TestJAASErrors(t *testing.T) {
 	_, err := loadJAAS(writeFile(t, "jaas.conf", "Server {\n a.B required x=\"hunter2\n;"))
-	require.ErrorContains(t, err, "jaas.conf:2: a quote without end")
+	require.ErrorContains(t, err, "jaas.conf:2: an unterminated quote")
 	require.NotContains(t, err.Error(), "hunter2")
 	_, err = loadJAAS(writeFile(t, "jaas.conf", strings.Repeat(" ", configBytesMax+1)))
 	require.ErrorContains(t, err, "more than")
@@ -107,7 +107,7 @@ func TestSASLConfig(t *testing.T) {
 	for text, want := range map[string]string{
 		"java.security.auth.login.config=" + writeFile(t, "j", "QuorumServer { a.B required; }; QuorumLearner {};"): "section QuorumServer (a.B) is not used|has no section Server",
 		"java.security.auth.login.config=" + writeFile(t, "j", "Server { "+digestLoginModule+" required; };"):       "section Server has no user_NAME",
-		"authProvider.sasl=com.example.Mine": "authProvider.sasl: there is no Mine here",
+		"authProvider.sasl=com.example.Mine": "authProvider.sasl: vivarium has no Mine",
 	} {
 		f, c, err := configWith(t, text)
 		require.NoError(t, err)
@@ -132,7 +132,7 @@ func TestSASLConfigFileErrors(t *testing.T) {
 		"letAnySaslUserDoX=any":                                                "zoo.cfg:4: letAnySaslUserDoX: is not supported",
 		"quorum.auth.enableSasl=true":                                          "zoo.cfg:4: quorum.auth.enableSasl: true is not supported: the sections QuorumServer",
 		"allowSaslFailedClients=1":                                             "zoo.cfg:4: allowSaslFailedClients: ",
-		"java.security.auth.login.config=" + writeFile(t, "j", "Server { a.B"): "j:1: here should be required",
+		"java.security.auth.login.config=" + writeFile(t, "j", "Server { a.B"): "j:1: expected required",
 		"java.security.auth.login.config=" + writeFile(t, "j", "Server { "+digestLoginModule+" required user_=x; };"):          "section Server: user_: a SASL user without a name",
 		"java.security.auth.login.config=" + writeFile(t, "j", "Server { "+digestLoginModule+" required user_a=\"${pw}\"; };"): "user_a: properties of Java",
 	} {

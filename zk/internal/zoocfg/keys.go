@@ -100,8 +100,8 @@ var configKeys = lazy.Value[map[string]configKey]{New: func() map[string]configK
 		joinSecretKey: textKey(func(f *FileConfig) *string { return &f.joinSecretPath }), // ours
 
 		"sslQuorum":              boolKey(func(f *FileConfig) *bool { return &f.sslQuorum }),
-		"portUnification":        forbidden("true", "one port is either with TLS or without"),
-		"client.portUnification": forbidden("true", "one port is either with TLS or without"),
+		"portUnification":        forbidden("true", "a port serves either TLS or plain text, not both"),
+		"client.portUnification": forbidden("true", "a port serves either TLS or plain text, not both"),
 
 		"sslQuorumReloadCertFiles": boolKey(func(f *FileConfig) *bool { return &f.reloadPeerTLS }),
 		"client.certReload":        boolKey(func(f *FileConfig) *bool { return &f.reloadClientTLS }),
@@ -124,7 +124,7 @@ var configKeys = lazy.Value[map[string]configKey]{New: func() map[string]configK
 	}
 }}
 
-const noPeerSASL = "the sections QuorumServer and QuorumLearner of a JAAS file mean nothing here; peers authenticate by TLS (sslQuorum)"
+const noPeerSASL = "the sections QuorumServer and QuorumLearner of a JAAS file have no effect; peers authenticate by TLS (sslQuorum)"
 
 // isProperty says whether Apache ZooKeeper takes a key as a system property
 // rather than as one of zoo.cfg itself.
@@ -259,7 +259,7 @@ func forbidden(value, why string) configKey {
 
 func forceSyncKey(f *FileConfig, v string) error {
 	if v == "no" {
-		f.warn("forceSync=no means nothing here: what is acknowledged is always synced")
+		f.warn("forceSync=no has no effect: acknowledged writes are always synced")
 	}
 	return nil
 }
@@ -321,7 +321,7 @@ func metricsKey(f *FileConfig, v string) error {
 	case "DefaultMetricsProvider", "NullMetricsProvider", "":
 		return nil
 	default:
-		f.warn("metricsProvider.className: there is no %.100s here; no metrics are served", v)
+		f.warn("metricsProvider.className: vivarium has no %.100s; no metrics are served", v)
 	}
 	return nil
 }

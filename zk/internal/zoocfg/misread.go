@@ -44,10 +44,10 @@ func (f *FileConfig) checkMisread(p *properties.Property) error {
 	case err == nil || !isConfigKey(p.Key):
 		return nil
 	case strings.HasSuffix(strings.ToLower(p.Key), "password"):
-		f.warn("%s: %v, unless the password is so", p.Key, err)
+		f.warn("%s: %v, unless the password really is like that", p.Key, err)
 		return nil
 	case locationKeys[p.Key]:
-		return fmt.Errorf("%w. Apache ZooKeeper takes it as %.200q: move what it keeps there", err, strings.TrimSpace(p.Value))
+		return fmt.Errorf("%w. Apache ZooKeeper takes it as %.200q: move the data that it keeps there", err, strings.TrimSpace(p.Value))
 	}
 	return err
 }
@@ -107,15 +107,15 @@ func isMember(number, value string) bool {
 // the server would have other members or other data than its operator believes.
 func (f *FileConfig) reportUnknownKey(key, value string) error {
 	if isMember("1", value) {
-		return errors.New("is no key, and its value is that of a member of the ensemble: the key is server.N, N being its myid")
+		return errors.New("is not a known key, but its value describes a member of the ensemble: the key is server.N, N being its myid")
 	}
 	switch near := nearestKey(key); {
 	case locationKeys[near]:
-		return fmt.Errorf("is no key, and Apache ZooKeeper passes it over: the key is %s. Take the line away if it has never counted", near)
+		return fmt.Errorf("is not a known key, and Apache ZooKeeper ignores it: the key is %s. Remove the line to leave the setting without effect", near)
 	case near != "":
-		f.warn("%s means nothing, as there: the key is %s", key, near)
+		f.warn("%s has no effect, as in Apache ZooKeeper: the key is %s", key, near)
 	default:
-		f.warn("%s is not known, and means nothing here", key)
+		f.warn("%s is not known, and has no effect", key)
 	}
 	return nil
 }

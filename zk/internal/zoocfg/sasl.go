@@ -34,7 +34,7 @@ func schemesKey(f *FileConfig, v string) error {
 // requireClientSchemeKey warns about requireClientAuthScheme. Third-party guides mention that key, but no ZooKeeper
 // release since 3.5 reads it.
 func requireClientSchemeKey(f *FileConfig, v string) error {
-	f.warn("requireClientAuthScheme=%.40q does nothing, as in Apache ZooKeeper 3.9; sessionRequireClientSASLAuth=true turns away who does not authenticate by SASL", v)
+	f.warn("requireClientAuthScheme=%.40q does nothing, as in Apache ZooKeeper 3.9; sessionRequireClientSASLAuth=true rejects clients that do not authenticate by SASL", v)
 	return nil
 }
 

@@ -90,7 +90,7 @@ func (f *FileConfig) setJoinSecret(c *servercfg.Config) error {
 func (f *FileConfig) setIdentity(c *servercfg.Config) error {
 	if len(f.Members) == 0 {
 		if !c.Standalone { // other servers could join, and would need this one's peer address
-			return f.keyError("standaloneEnabled", "is false, which needs a line server.N for this server, as there")
+			return f.keyError("standaloneEnabled", "is false, which needs a line server.N for this server, as in Apache ZooKeeper")
 		}
 		c.ID = max(f.MyID, 1)
 		c.Servers = []membership.ServerSpec{{ID: c.ID, Peer: "127.0.0.1:0"}}
@@ -119,14 +119,14 @@ func (f *FileConfig) setIdentity(c *servercfg.Config) error {
 
 	self := f.Members[i]
 	if f.Observer != self.Observer && f.lines["peerType"] != 0 {
-		f.warn("peerType differs from the role in server.%d, which counts", self.ID)
+		f.warn("peerType differs from the role in server.%d, which takes precedence", self.ID)
 	}
 
 	if f.ListenOnAll {
 		_, port, err := net.SplitHostPort(self.Peer)
 		errs = append(errs, err)
 		c.PeerListen = net.JoinHostPort("", port)
-		f.warn("quorumListenOnAllIPs: peers are heard on all interfaces")
+		f.warn("quorumListenOnAllIPs: the server listens for peers on all interfaces")
 	}
 	return errors.Join(errs...)
 }
@@ -137,7 +137,7 @@ func (f *FileConfig) noSuchMember() error {
 	if f.myIDIsZero && id == serverIDOfZero {
 		id = 0
 	}
-	return &Error{File: f.MembersFile(), Err: fmt.Errorf("there is no server.%d, which the file %s says this is", id, filepath.Join(f.DataDir, "myid"))}
+	return &Error{File: f.MembersFile(), Err: fmt.Errorf("there is no server.%d, which is this server's id according to the file %s", id, filepath.Join(f.DataDir, "myid"))}
 }
 
 // Explain adds to an error of StartServer the file, line and key that have caused it. It returns other errors
@@ -208,7 +208,7 @@ func (f *FileConfig) setClientEndpoints(c *servercfg.Config) error {
 	if plain != "" {
 		c.Clients = append(c.Clients, servercfg.Endpoint{Address: plain})
 		if host, port, _ := net.SplitHostPort(plain); membership.IsUnspecified(host) {
-			f.warn("clients are heard on all interfaces, port %s, without TLS: no address is set", port)
+			f.warn("the server listens for clients on all interfaces, port %s, without TLS: no address is set", port)
 		}
 	}
 
@@ -223,7 +223,7 @@ func (f *FileConfig) setClientEndpoints(c *servercfg.Config) error {
 	}
 
 	if len(c.Clients) == 0 {
-		f.warn("neither clientPort nor secureClientPort is set: no client will get in")
+		f.warn("neither clientPort nor secureClientPort is set: no client can connect")
 	}
 	return errors.Join(errs...)
 }
@@ -247,7 +247,7 @@ func (f *FileConfig) plainAddress(static string, self membership.ServerSpec) (st
 	hasStaticHost := !membership.IsUnspecified(staticHost)
 	if f.DynamicConfigFile != "" { // a reconfiguration replaces only the dynamic file, so the two may disagree
 		if staticPort != memberPort {
-			f.warn("clientPort %s is out of date: server.%d says %s, which counts", staticPort, self.ID, memberPort)
+			f.warn("clientPort %s is out of date: server.%d says %s, which takes precedence", staticPort, self.ID, memberPort)
 		}
 		if hasStaticHost {
 			return membership.FollowPort(static, static, self.Client), nil // static's host with the port of server.N

@@ -24,7 +24,7 @@ func (f *FileConfig) applyTLSKey(key, value string) error {
 	(*side)[key] = value
 	switch key {
 	case "crl", "ocsp":
-		return forbidden("true", "revocation of certificates is not looked up")(f, value)
+		return forbidden("true", "certificate revocation is not checked")(f, value)
 	case "clientHostnameVerification":
 		if !forPeers {
 			return forbidden("true", "clients are known by their certificates, not by their addresses")(f, value)
@@ -33,7 +33,7 @@ func (f *FileConfig) applyTLSKey(key, value string) error {
 		if on, err := parseBool(value); err != nil || on {
 			return err
 		}
-		f.warn("ssl.%s=false: the other servers' names are verified all the same", key)
+		f.warn("ssl.%s=false: the other servers' names are verified anyway", key)
 	case "context.supplier.class":
 		return errors.New("is a Java class")
 	case "fips-mode":

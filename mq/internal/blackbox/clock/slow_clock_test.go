@@ -60,7 +60,7 @@ func TestRecordsOfASlowClockAgeFromTheCorrection(t *testing.T) {
 		t.Fill("before", nil, 1)
 		fallBehind()
 		writeOld(t, "meanwhile", 1)
-		require.Positive(t, t.Logs.Count("the clock lies behind"))
+		require.Positive(t, t.Logs.Count("the clock is behind a time"))
 		correct()
 		writeOld(t, "after", 1)
 
