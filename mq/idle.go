@@ -24,6 +24,8 @@ const (
 	receiverStartWait = time.Second
 	// WaitIdle pauses between counts for a tenth of the time that it has waited, within these bounds.
 	idlePollMin, idlePollMax = time.Millisecond, time.Second
+	// lateCountTimeout bounds the count of a Shutdown whose context has ended. A count in memory takes far less.
+	lateCountTimeout = 100 * time.Millisecond
 )
 
 // WaitIdle returns when the client's queues and group consumers have handled all that is ready for them, including what
@@ -163,7 +165,12 @@ func (c *Client) warnOfDiscardedWork(ctx context.Context, sources map[clientChil
 		}
 	}
 
-	ctx, cancel := c.running().WithTimeout(ctx, closeTimeout)
+	limit := closeTimeout
+	if ctx.Err() != nil { // then most is left undone
+		ctx = context.WithoutCancel(ctx)
+		limit = lateCountTimeout
+	}
+	ctx, cancel := c.running().WithTimeout(ctx, limit)
 	defer cancel()
 	b, _ := c.countBacklog(ctx, queues, consumers, sources) // after a failure, the warning covers what was counted
 	count, left := b.unfinished()

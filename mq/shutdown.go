@@ -26,7 +26,8 @@ const closingTimeMax = 2 * time.Second
 //     stops its ZooKeeper server.
 //
 // Shutdown does not work off a backlog: call [Client.WaitIdle] first for that. Under mem: the backlog is lost with the
-// broker, so Shutdown logs a warning that counts what the loops which were running have left undone.
+// broker, so Shutdown logs a warning that counts what the loops which were running have left undone. If ctx has
+// ended by then, that count may take up to 100 ms more.
 //
 // [Queue.Receive], [Consumer.Handle], [Producer.Process] and periodic.Run return nil, even if they are called after
 // Shutdown has begun. Give them a context that the stop signal does not end, or the signal cancels the handlers.

@@ -330,6 +330,22 @@ func TestShutdownInMemoryCountsWhatItDiscards(t *testing.T) {
 	})
 }
 
+// A program may pass the context of its stop signal, or the one that WaitIdle has used up.
+func TestShutdownInMemoryCountsAfterItsContextHasEnded(t *testing.T) {
+	inMemory(t, "mem:", func(t *idleTest) {
+		t.topic("orders", 1)
+		t.produce("orders", 40)
+		go t.queue(mq.JobQueue("mail"), harness.Numbered(60)...).Receive(t.ctx, t.job)
+		go t.consumer("billing", "orders").Handle(t.ctx, mq.HandleConfig{}, t.event)
+
+		ctx, cancel := context.WithTimeout(t.ctx, 1050*time.Millisecond)
+		defer cancel()
+		require.ErrorIs(t, t.client.WaitIdle(ctx), context.DeadlineExceeded)
+		require.ErrorIs(t, t.client.Shutdown(ctx), context.DeadlineExceeded)
+		require.Regexp(t, `Shutdown discards.*group billing on topic orders has \d\d.*queue mail has \d\d`, t.log.String())
+	})
+}
+
 // A subscriber's warnings say where its records went, and advise nothing that the program already does.
 func TestWarningsOfASubscriberInMemory(t *testing.T) {
 	inMemory(t, "mem:?retention=20s", func(t *idleTest) {
