@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
@@ -101,6 +102,24 @@ func TestLateBrokersGetTheReplicasThatTopicsLack(t *testing.T) {
 
 		require.NoError(t, first.Close())
 		require.Equal(t, []string{"second"}, harness.TakeJobs(t.ctx, t.T, t.client, "jobs"))
+	})
+}
+
+// Broker 2 has the controller create __transaction_state, with a request like that of a client.
+func TestLateBrokersLeaveInternalTopicsThatAClientHasCreated(t *testing.T) {
+	withLateBrokers(t, func(t *lateBrokers) {
+		t.start(1, mq.Config{})
+		require.NoError(t, t.client.Close())
+		t.client = nil // the next one knows both brokers from its start
+		t.start(2, mq.Config{})
+		require.NoError(t, t.client.CreateTopic(t.ctx, mq.TopicSpec{Name: "__consumer_offsets", Partitions: 2, Replicas: 2}))
+		_, err := t.client.RoundTrip(t.ctx, 2, &kmsg.FindCoordinatorRequest{Version: 4, CoordinatorType: 1, CoordinatorKeys: []string{"txn"}})
+		require.NoError(t, err)
+		require.Equal(t, map[int][]string{2: {"__consumer_offsets", "__transaction_state"}}, t.factors())
+
+		t.start(3, mq.Config{})
+		require.NoError(t, t.client.CreateTopic(t.ctx, mq.TopicSpec{Name: "__share_group_state", Assignment: [][]int32{{1}}}))
+		require.Equal(t, map[int][]string{1: {"__share_group_state"}, 2: {"__consumer_offsets"}, 3: {"__transaction_state"}}, t.factors())
 	})
 }
 

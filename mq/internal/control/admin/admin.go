@@ -108,7 +108,11 @@ func (a *Admin) replicationFactor(configured int16) int16 {
 // defaultReplicas returns the replication factor of a topic that asks for none. A node (a broker with its own ZooKeeper
 // server) counts even while it is down, since a program's new release creates its topics during a rolling restart.
 // Other brokers that are down may have been retired, and do not count.
-func (a *Admin) defaultReplicas() int {
+func (a *Admin) defaultReplicas(topic string) int {
+	if a.cfg.Owner.IsStandalone() { // only these brokers ask for the default of an internal topic
+		return int(a.replicationFactor(a.cfg.ConfiguredFactor(topic)))
+	}
+
 	factor := int(a.replicationFactor(a.cfg.DefaultReplicationFactor))
 	if a.cfg.DefaultReplicationFactor > 0 || a.cfg.Owner.IsNode == nil {
 		return factor
@@ -128,13 +132,11 @@ const brokerDefault = -1
 // CreateTopic implements backend.Topics.
 func (a *Admin) CreateTopic(ctx context.Context, t backend.NewTopic) backend.Outcome {
 	a.awaitBrokers(ctx)
-	const requested = true
-	return a.createOnKnownBrokers(ctx, t, requested)
+	return a.createOnKnownBrokers(ctx, t)
 }
 
-// createOnKnownBrokers is CreateTopic for a caller that has called awaitBrokers. requested is false if this broker
-// creates the topic by itself.
-func (a *Admin) createOnKnownBrokers(ctx context.Context, t backend.NewTopic, requested bool) backend.Outcome {
+// createOnKnownBrokers is CreateTopic for a caller that has called awaitBrokers.
+func (a *Admin) createOnKnownBrokers(ctx context.Context, t backend.NewTopic) backend.Outcome {
 	spec := controller.TopicSpec{
 		Name: t.Name, Partitions: int(t.Partitions), Replicas: int(t.Replicas), Assignment: t.Assignment,
 		Config: a.initialConfig(t), ValidateOnly: t.ValidateOnly, Internal: topicname.Internal(t.Name),
@@ -143,10 +145,10 @@ func (a *Admin) createOnKnownBrokers(ctx context.Context, t backend.NewTopic, re
 		spec.Partitions = int(a.cfg.NumPartitions)
 	}
 	if t.Replicas == brokerDefault {
-		spec.Replicas = a.defaultReplicas()
+		spec.Replicas = a.defaultReplicas(t.Name)
 	}
-	if spec.Replicas < brokercfg.DefaultReplicas {
-		spec.FactorOrigin = a.factorOrigin(t, requested)
+	if spec.Replicas < brokercfg.DefaultReplicas || t.Assignment != nil {
+		spec.FactorOrigin = a.factorOrigin(t)
 	}
 	out := outcome(a.askController(ctx, func(c *controller.Controller, token uint64) { c.CreateTopic(token, spec) }))
 	if out.Code == kerr.None && !t.ValidateOnly {

@@ -39,21 +39,20 @@ const (
 	copiesMax = 128
 )
 
-// factorOrigin returns the mark for a new topic. requested is set if the topic comes from a CreateTopics request.
-func (a *Admin) factorOrigin(t backend.NewTopic, requested bool) zklayout.FactorOrigin {
+// factorOrigin returns the mark for a new topic.
+func (a *Admin) factorOrigin(t backend.NewTopic) zklayout.FactorOrigin {
 	if !a.cfg.Owner.IsStandalone() {
 		return zklayout.FactorUnknown
 	}
-	chosen := t.Assignment != nil || a.cfg.ConfiguredFactor(t.Name) > 0
+	chosen := t.Assignment != nil || t.Replicas != brokerDefault || a.cfg.ConfiguredFactor(t.Name) > 0
 
 	if topicname.Internal(t.Name) {
-		// Another broker that creates the topic requests as many replicas as there are live brokers: at least two.
-		if chosen || (requested && t.Replicas == 1) {
+		if chosen {
 			return zklayout.FactorChosen
 		}
 		return zklayout.FactorUnknown
 	}
-	if chosen || t.Replicas != brokerDefault {
+	if chosen {
 		return zklayout.FactorUnknown
 	}
 	return zklayout.FactorDefault
