@@ -84,7 +84,8 @@ func (c *Client) requestRemoval(ctx context.Context, id int32, attempt int) (*km
 // DrainBroker reassigns every replica of a broker, alive or not, to the other live brokers, and returns when it has
 // none left. A replica goes to the rack with the fewest replicas of its partition, and there to the broker with the
 // fewest replicas. It waits for partitions that are being reassigned or have no leader. If ctx ends first, the
-// reassignments continue. Until the broker is stopped it gets replicas of new topics.
+// reassignments continue. Until the broker is stopped it gets replicas of new topics, and of those that still lack
+// replicas because they were created before other brokers had started; see StartBroker.
 //
 // Errors: ErrInvalidReplicationFactor if the other brokers are too few for some partition; those of Reassign.
 func (c *Client) DrainBroker(ctx context.Context, broker int32) error {
@@ -156,7 +157,8 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, targets map[TopicP
 
 			id, ok := placement.LeastLoaded(others, plan[tp], racks, replicaCounts)
 			if !ok {
-				return nil, fmt.Errorf("%w: %v has %d replicas, and every other live broker already holds one", ErrInvalidReplicationFactor, tp, len(plan[tp]))
+				return nil, fmt.Errorf("%w: %v has %d replicas, and every other live broker already holds one; "+
+					"start another broker, or give the partition fewer replicas with Client.Reassign", ErrInvalidReplicationFactor, tp, len(plan[tp]))
 			}
 			plan[tp][at] = id
 			replicaCounts[id]++

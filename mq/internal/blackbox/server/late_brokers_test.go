@@ -138,6 +138,25 @@ func TestLateBrokersLeaveAReducedFactor(t *testing.T) {
 	})
 }
 
+func TestLateBrokerReplacesTheOnlyOne(t *testing.T) {
+	withLateBrokers(t, func(t *lateBrokers) {
+		first := t.start(1, mq.Config{})
+		t.useInternalTopics()
+		t.start(2, mq.Config{})
+		topics := t.factors()[2]
+		require.Len(t, topics, 6)
+		require.ErrorContains(t, t.client.DrainBroker(t.ctx, 1), "give the partition fewer replicas with Client.Reassign")
+
+		for _, topic := range topics {
+			t.reassign(topic, 2)
+		}
+		require.Equal(t, map[int][]string{1: topics}, t.factors())
+		require.NoError(t, first.Shutdown(t.ctx))
+		harness.JobQueueWith(t.ctx, t.T, t.client, "jobs", "second")
+		require.Equal(t, []string{"second"}, harness.TakeJobs(t.ctx, t.T, t.client, "jobs"))
+	})
+}
+
 // Only the first broker has the settings, and it is no longer the controller at the end.
 func TestLateBrokersLeaveConfiguredFactors(t *testing.T) {
 	withLateBrokers(t, func(t *lateBrokers) {
