@@ -2,6 +2,7 @@ package upkeep
 
 import (
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
@@ -49,15 +50,18 @@ func (s *Scheduler) retainGrown() {
 }
 
 // FollowStartSoon queues a follower whose log has noted its leader's log start.
-func (s *Scheduler) FollowStartSoon(p *Replica) { s.behindLeadersStart.Add(p) }
+func (s *Scheduler) FollowStartSoon(p *Replica) {
+	dir := max(slices.Index(s.cfg.Dirs.All(), p.Dir()), 0) // an offline directory may have been replaced
+	s.behindLeadersStart[dir].Add(p)
+}
 
 // followStarts deletes the records that the followers' leaders have deleted. It takes one log at a time, so that these
-// syncs never crowd out those of appends.
-func (s *Scheduler) followStarts() {
+// syncs never crowd out those of appends. It runs once for each data directory, so that a hung disk delays no other.
+func (s *Scheduler) followStarts(followers *wake.Set[*Replica]) {
 	added := make(chan struct{}, 1)
 	for {
-		s.behindLeadersStart.Added.Arm(added) // before Take, so that no addition is missed
-		for p := range s.behindLeadersStart.Take() {
+		followers.Added.Arm(added) // before Take, so that no addition is missed
+		for p := range followers.Take() {
 			if s.ctx.Err() == nil {
 				s.followStart(p)
 			}

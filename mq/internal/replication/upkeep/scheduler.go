@@ -29,7 +29,7 @@ type Status struct {
 
 // Control is how upkeep observes and changes a running replica.
 type Control interface {
-	Dir() *logdir.Dir
+	Dir() *logdir.Dir // takes no lock
 	UpkeepStatus() Status
 	Leads() bool
 	// Retained passes on the log start offset after retention was applied, and whether retention has raised it.
@@ -74,16 +74,17 @@ type Config struct {
 }
 
 // Scheduler runs the periodic work. It is safe for concurrent use. The methods that only queue a replica do not call
-// its Control, so the caller may hold the replica's locks.
+// its Control except for Dir, so the caller may hold the replica's locks.
 type Scheduler struct {
 	ctx context.Context
 	cfg Config
 	log *slog.Logger
 
-	toCheckpoint       wake.Set[*Replica] // read or written since the last checkpoint
-	flushCandidates    wake.Set[*Replica] // their topics may set flush.ms
-	thinCandidates     wake.Set[*Replica] // their topics may delete finished messages
-	behindLeadersStart wake.Set[*Replica] // followers with records that their leaders have deleted
+	toCheckpoint    wake.Set[*Replica] // read or written since the last checkpoint
+	flushCandidates wake.Set[*Replica] // their topics may set flush.ms
+	thinCandidates  wake.Set[*Replica] // their topics may delete finished messages
+	// behindLeadersStart has the followers with records that their leaders have deleted, for each data directory.
+	behindLeadersStart []wake.Set[*Replica]
 	// grown are the replicas that RetainSoon has queued, usually because they have grown by a segment.
 	grown struct {
 		sync.Mutex
@@ -104,6 +105,7 @@ func New(ctx context.Context, cfg Config) *Scheduler {
 		compactor: compactor{ctx: ctx, log: log, pace: cfg.Pace, clock: cfg.Broker.Clock},
 		eraser:    eraser{ctx: ctx, log: log, pace: cfg.Pace, dirs: cfg.Dirs},
 	}
+	s.behindLeadersStart = make([]wake.Set[*Replica], 1+len(cfg.Broker.ExtraDataDirs))
 	s.eraser.journalWait.Store(int64(journalPauseMax))
 	return s
 }
@@ -111,13 +113,15 @@ func New(ctx context.Context, cfg Config) *Scheduler {
 // Start starts the scheduler's goroutines in wg.
 func (s *Scheduler) Start(wg *spawn.Group) {
 	wg.Go(s.run)
-	wg.Go(s.expire)       // forgets idle producers
-	wg.Go(s.settleLogs)   // bounds what a start after a kill has to read
-	wg.Go(s.retainGrown)  // applies retention to fast-growing logs between the regular checks
-	wg.Go(s.followStarts) // deletes what the leaders have deleted
-	wg.Go(s.eraser.run)   // removes the bytes of deleted records from the files
-	wg.Go(s.flush)        // applies flush.ms
-	wg.Go(s.thinLogs)     // removes the records that all queues have finished
+	wg.Go(s.expire)      // forgets idle producers
+	wg.Go(s.settleLogs)  // bounds what a start after a kill has to read
+	wg.Go(s.retainGrown) // applies retention to fast-growing logs between the regular checks
+	wg.Go(s.eraser.run)  // removes the bytes of deleted records from the files
+	wg.Go(s.flush)       // applies flush.ms
+	wg.Go(s.thinLogs)    // removes the records that all queues have finished
+	for i := range s.behindLeadersStart {
+		wg.Go(func() { s.followStarts(&s.behindLeadersStart[i]) })
+	}
 	if s.cfg.Broker.LogCleanerEnable {
 		wg.Go(s.compactor.run)
 	}

@@ -3,8 +3,10 @@ package upkeep
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math"
 	"math/rand/v2"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -167,5 +169,47 @@ func TestErasureKeepsToItsRate(t *testing.T) {
 			require.NoError(t, budget.Pace(eraseBytesPerSecond/8))
 		}
 		require.Equal(t, 2*time.Second, time.Since(began))
+	})
+}
+
+func TestHungDirectoryDelaysNoDeletionInAnother(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var hangs atomic.Bool
+		disk := vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
+			if hangs.Load() && op.Kind == vfs.OpSync && strings.HasPrefix(op.Name, "log-0") {
+				<-t.Context().Done()
+			}
+			return nil
+		})
+		cfg := brokercfg.Config{DataDir: "a", ExtraDataDirs: []string{"b"}, FS: disk}.WithDefaults()
+		dirs, err := logdir.Open(cfg.LogDirs(), rand.New(rand.NewPCG(1, 1)))
+		require.NoError(t, err)
+		t.Cleanup(func() { require.NoError(t, dirs.Close(false)) })
+
+		var followers []*testReplica
+		for i, dir := range dirs.All() {
+			p := &testReplica{dir: dir}
+			p.Control = p
+			p.Log, err = partition.Open(partition.Config{FS: disk, Dir: fmt.Sprint("log-", i)})
+			require.NoError(t, err)
+			t.Cleanup(func() { require.NoError(t, p.Log.Close()) })
+			require.NoError(t, p.Log.Follow(0))
+			p.appendOne(t)
+			followers = append(followers, p)
+		}
+
+		s := New(t.Context(), Config{Broker: &cfg, Dirs: dirs})
+		var wg spawn.Group
+		s.Start(&wg)
+		t.Cleanup(wg.Close)
+
+		hangs.Store(true)
+		for _, p := range followers {
+			p.Log.Retention.NoteLeadersStart(1)
+			s.FollowStartSoon(&p.Replica)
+			synctest.Wait()
+		}
+		require.Zero(t, followers[0].Log.LogStart())
+		require.EqualValues(t, 1, followers[1].Log.LogStart())
 	})
 }
