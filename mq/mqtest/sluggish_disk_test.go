@@ -108,6 +108,23 @@ func TestDiskThatStaysSlowIsNamed(t *testing.T) {
 	})
 }
 
+// Most of the periods over which syncs are averaged have no record.
+func TestSlowDiskOfAQuietServiceIsNamed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startSluggishCluster(t)
+		c.syncTime.Store(int64(300 * time.Millisecond))
+		for range 3 {
+			require.NoError(t, c.producer.SendSync(t.Context(), &mq.Record{Topic: "t"}))
+			time.Sleep(30 * time.Second) // virtual
+		}
+		require.Regexp(t, "mq-3 is on a slow disk", c.Broker(3).HealthDetails())
+
+		c.syncTime.Store(0)
+		time.Sleep(30 * time.Second) // virtual
+		require.Empty(t, c.Broker(3).HealthDetails())
+	})
+}
+
 // Broker 3 needs over a second to delete. The call waits for that, and the same client's other records do not.
 func TestDeleteRecordsWaitsForFollowersAndDelaysNoSend(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -40,6 +40,7 @@ func (w *Watchdog) checkSlowDisks(now int) {
 		}
 
 		d.slowPeriods++
+		d.dir.TestSoon() // so that the next period has a sync to judge by, even in a quiet service
 		if d.slowPeriods == slowPeriodsMin {
 			w.logAsync(log.Warn, "a disk has been slow for a minute, and writes to its partitions wait for it", "dir", d.dir.Label(),
 				"sync", mean, "cure", "check the disk and its other users, write less, or move to a faster volume")
