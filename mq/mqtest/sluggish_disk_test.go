@@ -71,7 +71,7 @@ func (c *sluggishCluster) sendFor(t *testing.T, span time.Duration) (longest tim
 	return longest
 }
 
-// Such a disk keeps finishing syncs, as a busy one does.
+// Such a disk keeps finishing syncs, as a busy one does. Its syncs of directories are quick, so a test write takes 5 s.
 func TestClusterGoesOnWithoutADiskWhoseSyncsTakeSeconds(t *testing.T) {
 	for name, stepsUp := range map[string]time.Duration{"at once": 1, "gradually": 10} {
 		t.Run(name, func(t *testing.T) {
@@ -83,7 +83,7 @@ func TestClusterGoesOnWithoutADiskWhoseSyncsTakeSeconds(t *testing.T) {
 						time.Sleep(time.Second) // virtual
 					}
 				}()
-				t.Log("the longest send took", c.sendFor(t, 25*time.Second))
+				require.Less(t, c.sendFor(t, 25*time.Second), 15*time.Second, "in the bubble's time")
 
 				require.Less(t, c.sendFor(t, time.Minute), 100*time.Millisecond, "in the bubble's time")
 				require.Equal(t, []int32{1, 2}, c.InSync("t", 0))

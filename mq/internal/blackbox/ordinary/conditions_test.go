@@ -19,9 +19,10 @@ type condition struct {
 }
 
 var (
-	usualDisk = diskSpeed{perSync: 2 * time.Millisecond, bytesPerSecond: 500e6}
-	smallDisk = diskSpeed{perSync: 2 * time.Millisecond, bytesPerSecond: 25e6}
-	slowDisk  = diskSpeed{perSync: 20 * time.Millisecond, bytesPerSecond: 500e6}
+	usualDisk   = diskSpeed{perSync: 2 * time.Millisecond, bytesPerSecond: 500e6}
+	smallDisk   = diskSpeed{perSync: 2 * time.Millisecond, bytesPerSecond: 25e6}
+	inOrderDisk = diskSpeed{perSync: 2 * time.Millisecond, bytesPerSecond: 25e6, inOrder: true}
+	slowDisk    = diskSpeed{perSync: 20 * time.Millisecond, bytesPerSecond: 500e6}
 )
 
 var (
@@ -30,6 +31,7 @@ var (
 
 	threeReplicas   = condition{name: "three replicas", start: startNode, machines: 3, disk: usualDisk}
 	smallVolumes    = condition{name: "volumes of 25 MB/s", start: startNode, machines: 3, disk: smallDisk}
+	inOrderVolumes  = condition{name: "25 MB/s, syncs in order", start: startNode, machines: 3, disk: inOrderDisk}
 	slowSyncs       = condition{name: "syncs of 20 ms", start: startNode, machines: 3, disk: slowDisk}
 	distantMachines = condition{name: "1 ms between machines", start: startNode, machines: 3, disk: usualDisk, latency: time.Millisecond}
 	rollingDeploy   = condition{name: "a rolling deploy", start: startNode, machines: 3, disk: usualDisk, event: deployOneByOne}

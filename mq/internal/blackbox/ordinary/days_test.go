@@ -43,6 +43,7 @@ var rows = []row{
 	{anHourOfEventsAndJobs, inMemory, costs{wait: 10 * time.Millisecond}},
 
 	{bulkImport, smallVolumes, costs{wait: 18 * time.Second, disk: 450_000}},
+	{bulkImport, inOrderVolumes, costs{wait: 18 * time.Second}},
 	{relaxedBurst, oneSmallVolume, costs{wait: 100 * time.Millisecond}},
 
 	{deposits, slowSyncs, costs{wait: 3 * time.Second, syncs: 75}},

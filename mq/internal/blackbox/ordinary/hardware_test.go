@@ -63,6 +63,7 @@ func (c countedConn) Write(p []byte) (int, error) {
 type diskSpeed struct {
 	perSync        time.Duration
 	bytesPerSecond int64
+	inOrder        bool // a sync waits for all bytes of the earlier ones
 }
 
 // volume is a disk of some speed. A write goes to the cache at once, and the file's next sync waits for those bytes.
@@ -114,11 +115,15 @@ func (v *volume) takeDirty(name string) (bytes int64) {
 	return dirty.to - dirty.from
 }
 
-// sync writes the bytes in pieces, which alternate with those of other syncs.
+// sync writes the bytes in pieces, which alternate with those of other syncs, or else in one piece.
 func (v *volume) sync(bytes int64) {
-	const piece = 256 << 10
 	v.traffic.syncs.Add(1)
 	v.traffic.diskBytes.Add(bytes)
+	piece := int64(256 << 10)
+	if v.speed.inOrder {
+		bytes = max(bytes, 1) // so that even the sync of a directory waits
+		piece = bytes
+	}
 	for ; bytes > 0; bytes -= piece {
 		v.writing <- struct{}{}
 		testwait.Sleep(time.Duration(min(bytes, piece) * int64(time.Second) / v.speed.bytesPerSecond))

@@ -148,7 +148,7 @@ func (f *watchedFile) Sync() error {
 	if bytes == 0 { // such a sync may return even on a frozen file system
 		return nil
 	}
-	c.syncFinished.Store(true)
+	c.work.Add(bytes + syncWork)
 	if detector == &c.vital {
 		c.syncTimes.add(time.Since(began))
 	}

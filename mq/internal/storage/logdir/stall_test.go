@@ -90,21 +90,23 @@ func TestSingleCallThatHangsIsNoticedInTheEnd(t *testing.T) {
 
 // Syncs overlap, so one of them finishes at every tick.
 func TestDiskWhoseSmallestSyncsAreOverdueStalls(t *testing.T) {
-	withSlowDir(t, "", func(t *testing.T, d *slowDir) {
-		runBusily := func(ticks int) zklayout.DiskFault {
-			for range ticks {
-				d.condition.syncFinished.Store(true)
-				d.run(1)
+	for workPerTick, limits := range map[int64]int{syncWork: sickTestLimits, 2 * busyWorkMin: busyTestLimits} {
+		withSlowDir(t, "", func(t *testing.T, d *slowDir) {
+			runBusily := func(ticks int) zklayout.DiskFault {
+				for range ticks {
+					d.condition.work.Add(workPerTick)
+					d.run(1)
+				}
+				return d.Condition()
 			}
-			return d.Condition()
-		}
-		go d.sync()
-		require.Empty(t, runBusily(testLimits*stallTicks))
-		require.Equal(t, zklayout.DiskStalled, runBusily(stallTicks+2))
-		for range 200 {
-			require.Equal(t, zklayout.DiskStalled, runBusily(1))
-		}
-	})
+			go d.sync()
+			require.Empty(t, runBusily(limits*stallTicks))
+			require.Equal(t, zklayout.DiskStalled, runBusily(stallTicks+2))
+			for range 200 {
+				require.Equal(t, zklayout.DiskStalled, runBusily(1))
+			}
+		})
+	}
 }
 
 func TestPauseOfTheProcessIsNoStall(t *testing.T) {
