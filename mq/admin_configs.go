@@ -140,7 +140,6 @@ func (c *Client) AlterBrokerConfigs(ctx context.Context, broker int32, changes .
 	}
 	req := newAlterConfigsRequest(kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(broker)), changes)
 	return c.retry(ctx, func() error {
-		// Administrative changes share the producers' connection.
 		resp, err := c.cluster.Request(ctx, broker, transport.AdminClass, req, c.cfg.RequestTimeout) // brokers do not forward this
 		if err != nil {
 			c.cluster.RefreshSoon()

@@ -298,8 +298,8 @@ type DiskStats struct {
 	// TotalBytes is the size of the directory's volume, and FreeBytes what the broker may still use of it. Both are -1
 	// if they are unknown, and while the disk is stalled.
 	TotalBytes, FreeBytes int64
-	// Full says that the disk has run out of space, Stalled that its calls take longer than log.dir.stall.timeout.ms,
-	// and Failing that writes fail for another reason or that it is offline.
+	// Full says that the disk has run out of space, Stalled that it hangs (see log.dir.stall.timeout.ms), and Failing
+	// that writes fail for another reason or that it is offline.
 	Full, Stalled, Failing bool
 }
 
