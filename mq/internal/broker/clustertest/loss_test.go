@@ -292,6 +292,27 @@ func withLastCopy(t *testing.T, fn func(t *testing.T, s lossStage, last int32)) 
 	})
 }
 
+// One of the two complete replicas leads alone for a while, which commits nothing, and then stays away.
+func TestAbsentReplicaStaysEligibleAfterAComparison(t *testing.T) {
+	for name, early := range map[string]int{"the last to stop leads alone": 0, "the second leads alone": 1} {
+		t.Run(name, func(t *testing.T) {
+			withLossStage(t, nil, func(t *testing.T, s lossStage) {
+				s.stop(s.order[2], s.order[1], s.order[0])
+				s.start(s.order[early])
+				testwait.Until(t, "the wait for the others is over", func() bool { return s.serving() > 0 })
+				s.stop(s.order[early])
+
+				s.start(s.order[1-early], s.order[2])
+				s.expect(lossRecords)
+
+				s.start(s.order[early])
+				s.expect(lossRecords)
+				require.Empty(t, s.c.Broker(1).View().Image().Partition("t", 0).State.Overruled)
+			})
+		})
+	}
+}
+
 // The last member of the ISR returns with a fault, and long before the eligible replica.
 func TestEligibleReplicaReplacesTheLastOneInSync(t *testing.T) {
 	faults := map[string]func(s lossStage, bad int32){

@@ -25,6 +25,7 @@ func TestBestLog(t *testing.T) {
 		"emptied where others end":  {logs: []Position{{-1, 100}, {3, 100}}, best: []int32{0, 1}},
 		"emptied, then written to":  {logs: []Position{{-1, 100}, {3, 101}}, best: []int32{1}},
 		"emptied before a loss":     {state: zklayout.PartitionState{Overruled: []int32{1}}, logs: []Position{{3, 50}, {-1, 100}}, best: []int32{0}},
+		"emptied while eligible":    {state: absentButEligible, logs: []Position{{3, 50}, {-1, 100}}, best: []int32{1}},
 		"never committed":           {state: inherited, logs: []Position{{1, 6}, {2, 8}}, best: []int32{0}},
 		"never committed, but more": {state: inherited, logs: []Position{{1, 2}, {2, 8}}, best: []int32{1}},
 		"after the inherited tail":  {state: inherited, logs: []Position{{1, 6}, {3, 7}}, best: []int32{1}},
@@ -41,6 +42,8 @@ func TestBestLog(t *testing.T) {
 		require.Equal(t, c.best, best, name)
 	}
 }
+
+var absentButEligible = zklayout.PartitionState{ISR: []int32{0}, Eligible: []int32{1}, Overruled: []int32{1}}
 
 var inherited = zklayout.PartitionState{Inherited: zklayout.Tail{LeaderEpoch: 3, LastEpoch: 1, End: 6}}
 

@@ -7,7 +7,8 @@ package replicastate
 //
 // The list ends in one of these ways:
 //
-//   - The ISR grows (expandISR), or a comparison of logs or an unclean election sets it anew.
+//   - The ISR grows (expandISR), or an unclean election sets it anew.
+//   - A comparison of logs sets the ISR anew, and keeps only the absent replicas on the list (proposeBestAsISR).
 //   - The leader may commit alone, and first clears the list (proposeAlone).
 //   - The last member of the ISR has lost records, and the eligible replicas become the ISR (Leave).
 //
