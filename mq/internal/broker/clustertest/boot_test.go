@@ -121,7 +121,7 @@ func TestRelaxedTopicsWaitAfterTheMachine(t *testing.T) {
 						require.Len(t, c.InSync("t", 0), 1)
 					})
 					require.Contains(t, d.log.String(), "a partition is offline")
-					require.Contains(t, d.log.String(), `run vivarium elect -type unclean t 0"`)
+					require.Contains(t, d.log.String(), "run vivarium elect -type unclean t 0 (before -type, add -server HOST:PORT")
 				}
 				d.run(ctx, t, func(c *localcluster.Cluster, r *rawClient) {
 					r.electUnclean("t", 0)

@@ -70,7 +70,9 @@ func (h *Host) logLost(p *Replica, acknowledged int64, only bool) {
 	}
 }
 
-// electAdvice returns the command with which an operator accepts a loss.
+// electAdvice returns the command with which an operator accepts a loss. It is for log lines, which a starting broker
+// writes before it has registered its address.
 func electAdvice(topic string, index int32) string {
-	return fmt.Sprintf("vivarium elect -type unclean %s %d", topic, index)
+	return fmt.Sprintf("vivarium elect -type unclean %s %d (before -type, add -server HOST:PORT, "+
+		"and -secret-file FILE if the cluster has a shared secret)", topic, index)
 }
