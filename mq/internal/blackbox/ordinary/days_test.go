@@ -47,6 +47,7 @@ var rows = []row{
 	{relaxedBurst, oneSmallVolume, costs{wait: 100 * time.Millisecond}},
 
 	{deposits, slowSyncs, costs{wait: 3 * time.Second, syncs: 75}},
+	{deposits, rollingDeploy, costs{wait: 4 * time.Second}},
 
 	{leaderCacheAndLimiter, rollingDeploy, costs{wait: 500 * time.Millisecond}},
 	{overloadedLimiter, rollingDeploy, costs{syncs: 3.5}},
