@@ -24,8 +24,8 @@ func UnknownTopic(name *string, id [16]byte, code kerr.Code) kmsg.MetadataRespon
 	return t
 }
 
-// DescribedPage converts a topic of Metadata for DescribeTopicPartitions. These brokers have no eligible leaders
-// outside the ISR.
+// DescribedPage converts a topic of Metadata for DescribeTopicPartitions. Like Metadata, it does not show the
+// eligible replicas.
 func DescribedPage(t *kmsg.MetadataResponseTopic) kmsg.DescribeTopicPartitionsResponseTopic {
 	out := kmsg.DescribeTopicPartitionsResponseTopic{
 		ErrorCode: t.ErrorCode, Topic: t.Topic, TopicID: t.TopicID, IsInternal: t.IsInternal, AuthorizedOperations: t.AuthorizedOperations,

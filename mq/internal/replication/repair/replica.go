@@ -40,7 +40,6 @@ type Replica struct {
 	salvaged atomic.Bool             // vivarium repair has rewritten the log, and it lacks records
 }
 
-// isLastCopy reports whether this broker has a partition's only replica in sync.
 // isLastCopy reports whether this broker has the only replica in sync. Eligible replicas do not count, since a damaged
 // leader keeps leading until one of them is back in the ISR.
 func (r *Repairer) isLastCopy(mp *metadata.Partition) bool {
