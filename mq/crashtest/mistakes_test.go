@@ -57,7 +57,7 @@ func TestMistakesAreFound(t *testing.T) {
 		{ignoresError, mistake.consumerRound, "are missing in invoices"},
 		{retriesAtTheBack, mistake.consumerRound, "is out of order"},
 		{trustsTheLeader, mistake.consumerRound, "are missing in invoices"},
-		{sendsOutsideTransaction, mistake.transactionRound, "are doubled in invoices"},
+		{sendsOutsideTransaction, mistake.transactionRound, "are duplicated in invoices"},
 		{settlesFirst, mistake.queueRound, "are missing in invoices"},
 		{marksBeforeSending, mistake.queueRound, "are missing in invoices"},
 		{remembersInMemory, mistake.queueRound, "charges of order-"},
