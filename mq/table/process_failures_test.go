@@ -336,7 +336,7 @@ func TestDeadInputsStayCountedAfterCallsMeantForQueues(t *testing.T) {
 			require.Len(s, queues, 1)
 			require.Equal(s, letters+1, queues[0].Dead)
 			for _, err := range []error{purgeErr, receiveErr, declareErr} {
-				require.ErrorContains(s, err, "which is no queue")
+				require.ErrorContains(s, err, "which is not a queue")
 			}
 		}
 	})
