@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/stacks"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/internal/ensemble"
@@ -168,7 +169,7 @@ func TestFloodLeavesNothing(t *testing.T) {
 			synctest.Wait()
 		}
 		settle()
-		goroutines := runtime.NumGoroutine()
+		goroutines := goroutinesInBubble()
 		var used [3]uint64
 		for round := range used {
 			var wg sync.WaitGroup
@@ -177,7 +178,7 @@ func TestFloodLeavesNothing(t *testing.T) {
 			}
 			wg.Wait()
 			settle()
-			require.Equal(t, goroutines, runtime.NumGoroutine())
+			require.Equal(t, goroutines, goroutinesInBubble())
 			require.Zero(t, s.Held())
 			runtime.GC()
 			var m runtime.MemStats
@@ -187,6 +188,17 @@ func TestFloodLeavesNothing(t *testing.T) {
 		require.Less(t, used[2], used[1]+24<<20) // history and disk are in memory
 		require.NoError(t, e.Close())
 	})
+}
+
+// goroutinesInBubble leaves out the goroutines of the runtime and of earlier tests, which end at any time.
+func goroutinesInBubble() (count int) {
+	own := stacks.Current().Bubble
+	for _, g := range stacks.All() {
+		if g.Bubble == own {
+			count++
+		}
+	}
+	return count
 }
 
 func flood(t *testing.T, cfg zk.ClientConfig) {
