@@ -111,7 +111,7 @@ func (a *Address) readMemory(text string, isBroker bool) error {
 
 	_, err := readOptions(options, func(name, value string) (err error) {
 		if name != "retention" {
-			return errors.New("is not retention, the only option of mem:")
+			return errors.New("is not retention, the only option of a mem: address")
 		}
 		a.Retention, err = time.ParseDuration(value)
 		if err != nil || a.Retention < time.Second {

@@ -63,7 +63,8 @@ func writesAreBuffered(f *fixture) {
 
 	for _, way := range [][2]net.Conn{{near, far}, {far, near}} {
 		// One slow write proves nothing: the machine may be busy, or the transport may connect at its first use.
-		if f.writeAwaitsRead(way[0], way[1]) && f.writeAwaitsRead(way[0], way[1]) {
+		firstWaited := f.writeAwaitsRead(way[0], way[1])
+		if firstWaited && f.writeAwaitsRead(way[0], way[1]) {
 			f.Errorf("%w", errUnbuffered)
 			return
 		}
