@@ -223,6 +223,9 @@ func openOurJobs(ctx context.Context, env *Env, queues int, handle func([]byte))
 		if err != nil {
 			return nil, errors.Join(err, closeAll())
 		}
+		if err := q.Declare(ctx); err != nil { // first, since the number of replicas decides where a new log is stored
+			return nil, errors.Join(err, closeAll())
+		}
 		jobs = append(jobs, q)
 		receivers.Go(func() error {
 			return q.Receive(ctx, func(_ context.Context, m *mq.Message) error {
