@@ -38,6 +38,9 @@ func run(ctx context.Context, address string, id int32, queues int) error {
 		if err != nil {
 			return err
 		}
+		if err := q.Declare(ctx); err != nil { // first, since the number of replicas decides where a new log is stored
+			return err
+		}
 		jobs = append(jobs, q)
 		go func() {
 			log.Fatal(q.Receive(ctx, func(context.Context, *mq.Message) error {
