@@ -47,6 +47,11 @@ func TestUnsavedLockOfASuspect(t *testing.T) {
 	require.NoError(t, run(sim.NewEngine(17987862580051)))
 }
 
+// One handler gets more than five periods' worth of jobs.
+func TestOverloadedFleetFinishes(t *testing.T) {
+	require.NoError(t, run(sim.NewEngine(17988176180086)))
+}
+
 // TestMutants puts bugs in and demands that the simulator finds them. Without the flag it only checks that they still
 // apply.
 //
@@ -99,7 +104,7 @@ func run(e *sim.Engine) error {
 	nemesis.Stop()
 	w.faultsEnded = true
 	// Last tries are fetched one at a time, so a slow receiver can need several periods for its backlog.
-	for end := faultPhase + healPhase; end == faultPhase+healPhase || (end <= faultPhase+5*healPhase && w.busy()); end += healPhase {
+	for end := faultPhase + healPhase; end == faultPhase+healPhase || (end <= w.healEnd() && w.busy()); end += healPhase {
 		if err := e.RunUntil(end, check); err != nil {
 			return err
 		}
@@ -108,6 +113,20 @@ func run(e *sim.Engine) error {
 		final()
 	}
 	return w.err
+}
+
+// healEnd is when all work must be done. A fleet may have a single handler, which runs the jobs one after another.
+func (w *world) healEnd() time.Duration {
+	end := faultPhase + 5*healPhase
+	if w.fleet == nil {
+		return end
+	}
+
+	work := time.Duration(0)
+	for _, j := range w.fleet.jobs {
+		work += j.takes
+	}
+	return max(end, faultPhase+2*healPhase+work)
 }
 
 func (w *world) busy() bool {
