@@ -268,7 +268,7 @@ func newReceiver(ctx context.Context, q *Queue) *receiver {
 		once.Do(func() {
 			defer q.wg.Done()
 			defer q.c.loops.end(running)
-			unhook()
+			defer unhook() // Close must still end the wait for the last confirmations
 			ended = q.c.ignoreClosedInShutdown(r.end())
 			q.mu.Lock()
 			defer q.mu.Unlock()

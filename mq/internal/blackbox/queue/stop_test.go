@@ -247,3 +247,28 @@ func TestJobThatOutlastsAStopIsLogged(t *testing.T) {
 		}
 	})
 }
+
+// The receiver's context has ended, and it waits for the confirmation of its last verdict when the cluster closes.
+func TestStoppingReceiverEndsWithItsCluster(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		q := t.Queue(mq.QueueConfig{})
+		require.NoError(t, q.Send(t.Ctx, &mq.Message{}))
+		ctx, cancel := context.WithCancel(t.Ctx)
+		defer cancel()
+		returned := make(chan time.Time, 1)
+		go func() {
+			_ = q.Receive(ctx, func(context.Context, *mq.Message) error {
+				assert.NoError(t, t.Cluster.Kill(1))
+				cancel()
+				return nil
+			})
+			returned <- time.Now()
+		}()
+		<-ctx.Done()
+		t.Elapse(100 * time.Millisecond)
+
+		require.NoError(t, t.Cluster.Close())
+		closed := time.Now()
+		require.Less(t, (<-returned).Sub(closed), 100*time.Millisecond, "in the bubble's time")
+	})
+}
