@@ -71,7 +71,7 @@ func TestHealthyProgramIsSilentOnASlowDisk(t *testing.T) {
 	log := testlog.Default(t)
 	for _, size := range []int{1, 3} {
 		harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
-			disk := diskWithSlowSyncs()
+			disk := diskWithSlowSyncs(30 * time.Millisecond)
 			for range 2 {
 				cluster, err := mq.StartCluster(ctx, mq.ClusterConfig{Brokers: size, Servers: size, DataDir: "/bus", FS: disk})
 				require.NoError(t, err)
@@ -90,10 +90,10 @@ func TestHealthyProgramIsSilentOnASlowDisk(t *testing.T) {
 	}
 }
 
-func diskWithSlowSyncs() vfs.FS {
+func diskWithSlowSyncs(syncTime time.Duration) vfs.FS {
 	return vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
 		if op.Kind == vfs.OpSync || op.Kind == vfs.OpSyncDir {
-			testwait.Sleep(30 * time.Millisecond)
+			testwait.Sleep(syncTime)
 		}
 		return nil
 	})
@@ -105,7 +105,7 @@ func TestStopAtAnyMomentIsSilent(t *testing.T) {
 	for round := range 8 {
 		harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
 			size := 1 + round&2
-			cluster, err := mq.StartCluster(ctx, mq.ClusterConfig{Brokers: size, Servers: size, DataDir: "/bus", FS: diskWithSlowSyncs()})
+			cluster, err := mq.StartCluster(ctx, mq.ClusterConfig{Brokers: size, Servers: size, DataDir: "/bus", FS: diskWithSlowSyncs(30 * time.Millisecond)})
 			require.NoError(t, err)
 			client, err := cluster.Connect(ctx)
 			require.NoError(t, err)

@@ -170,10 +170,17 @@ func TestUnexpandedDirectoryIsLogged(t *testing.T) {
 	})
 }
 
+// With syncs of 60 ms, a returning follower needs longer to empty its logs than their leaders to delete again.
 func TestRollingRestartIsSilent(t *testing.T) {
+	for _, syncTime := range []time.Duration{30 * time.Millisecond, 60 * time.Millisecond} {
+		t.Run(syncTime.String(), func(t *testing.T) { restartInTurn(t, syncTime) })
+	}
+}
+
+func restartInTurn(t *testing.T, syncTime time.Duration) {
 	log := testlog.Default(t)
 	harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
-		network, disk := zk.NewMemoryNetwork(), diskWithSlowSyncs()
+		network, disk := zk.NewMemoryNetwork(), diskWithSlowSyncs(syncTime)
 		nodes := make([]*mq.Node, 3)
 		start := func(i int) (err error) {
 			nodes[i], err = mq.StartNode(ctx, mq.NodeConfig{ID: int32(i + 1), Hosts: []string{"a", "b", "c"}, Network: network, FS: disk, DataDir: fmt.Sprint("/bus", i)})

@@ -53,6 +53,7 @@ type Replica struct {
 	now       int  // in ticks
 
 	members     []member // the other replicas, as a leader sees them
+	restart     restart  // see FollowerNeedsStart
 	stateWrites isrWrite // this replica's writes and rereads of the state znode
 	trust       trust    // what is known about the completeness of this log
 

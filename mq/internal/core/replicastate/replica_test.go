@@ -286,6 +286,31 @@ func TestFollowerEndsAtTheLeadersStart(t *testing.T) {
 	require.Equal(t, Action{Kind: Append, Offset: 5}, firstAction(1, 2), "a member of the ISR has the same records")
 }
 
+func TestFollowerNeedsStartForABoundedTime(t *testing.T) {
+	epochs := &epochtest.Log{End: 9}
+	epochs.Assign(0, 0)
+	leader := New(config(1), Log{Start: 5, End: 9, Synced: 9}, epochs)
+	leader.SetState(state(1, 0, 1), 0)
+	fetchAt := func(offset int64) {
+		leader.Fetch(FetchRequest{Replica: 2, Incarnation: 20, Offset: offset, LastEpoch: -1})
+	}
+	require.False(t, leader.FollowerNeedsStart(), "the follower is absent")
+
+	for range config(1).LagTicks {
+		fetchAt(3)
+		require.True(t, leader.FollowerNeedsStart())
+		leader.Tick()
+	}
+	fetchAt(3)
+	require.False(t, leader.FollowerNeedsStart(), "the follower does not get ahead")
+
+	leader.SetLogStart(7)
+	fetchAt(5)
+	require.True(t, leader.FollowerNeedsStart())
+	leader.SetState(state(1, 0, 1, 2), 1)
+	require.False(t, leader.FollowerNeedsStart(), "the follower is in sync")
+}
+
 func TestLogStart(t *testing.T) {
 	var e epochtest.Log
 	e.End = 9

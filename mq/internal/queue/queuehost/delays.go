@@ -273,6 +273,9 @@ func (m *mover) trim() int64 {
 		return m.trimAt
 	}
 	m.trimAt = now + trimPeriod
+	if m.log.FollowerNeedsStart() {
+		return m.trimAt
+	}
 
 	// A deletion itself writes cost bytes to the disk, which is wasteful for a few records. So each deleted record
 	// earns an allowance of bytes, and trimBudget postpones the deletion if the costs run far ahead of the allowances.

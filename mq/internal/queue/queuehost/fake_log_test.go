@@ -117,6 +117,7 @@ func (l *fakeLog) Unwatch(w backend.Watcher) {
 
 func (*fakeLog) Fetched(int, kerr.Code)   {}
 func (*fakeLog) DeletionCost(int64) int64 { return 0 }
+func (*fakeLog) FollowerNeedsStart() bool { return false }
 
 // epochLog is a fakeLog as a coordinator.Log.
 type epochLog struct{ *fakeLog }

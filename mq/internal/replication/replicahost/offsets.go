@@ -108,6 +108,12 @@ func (p *Replica) Gaps() intervals.Set { return p.log.Thinner.Gaps() }
 // DeletionCost implements backend.Leader. It estimates how many bytes DeleteRecords would cause to be written.
 func (p *Replica) DeletionCost(offset int64) int64 { return p.log.Eraser.Cost(offset) }
 
+// FollowerNeedsStart implements backend.Leader.
+func (p *Replica) FollowerNeedsStart() (needs bool) {
+	p.withCore(func(c *replicastate.Replica) { needs = c.FollowerNeedsStart() })
+	return needs
+}
+
 // DeleteRecords implements backend.Leader. An offset of -1 stands for the high watermark.
 func (p *Replica) DeleteRecords(offset int64) (int64, kerr.Code) {
 	p.mu.Lock()

@@ -10,7 +10,9 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
 
+	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/timer"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
@@ -50,7 +52,7 @@ const (
 //
 // The leader remembers positions in a fetch session (KIP-227), so a request lists only new ones. inspect puts a
 // position into unsent, and request moves it to sent. It stays there, over any number of requests, until the leader
-// has news for the partition (takePartition). Leaders of the first releases keep no sessions, so after each of their
+// has news for the partition (noteResponse). Leaders of the first releases keep no sessions, so after each of their
 // responses all positions return to unsent (resendAll).
 type fetchLoop struct {
 	*fetcher // the part that other goroutines share
@@ -210,7 +212,7 @@ func (f *fetchLoop) queuePosition(next position, verified bool) {
 	if unchanged || f.pauses.holds(p) {
 		return
 	}
-	// Each response with records removes the position (takePartition), so the throttle is asked after each of them.
+	// Each response with records removes the position (noteResponse), so the throttle is asked after each of them.
 	if old == nil && next.outsideISR && f.throttle.exhausted(p.key) {
 		f.pauses.add(p, next.req.LeaderEpoch, kerr.ThrottlingQuotaExceeded)
 		return
@@ -423,7 +425,7 @@ func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
 	// partition itself. It does not with several data directories, where a hung disk would hold up the other disks'
 	// partitions.
 	withRecordsLeft := f.warm(resp)
-	var outOfRange []response
+	var truncations []response
 	for i := range resp.Topics {
 		t := &resp.Topics[i]
 		for j := range t.Partitions {
@@ -437,14 +439,17 @@ func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
 			if q == nil {
 				continue
 			}
-			if kerr.Code(rp.ErrorCode) == kerr.OffsetOutOfRange {
-				outOfRange = append(outOfRange, response{q, rp})
+			if kerr.Code(rp.ErrorCode) == kerr.OffsetOutOfRange || rp.DivergingEpoch.Epoch >= 0 {
+				truncations = append(truncations, response{q, rp})
 			} else {
-				f.takePartition(q, rp, syncNow)
+				failed := q.p.takeFetched(q.req, rp, syncNow)
+				f.noteResponse(q, rp, failed)
 			}
 		}
 	}
-	f.resetTogether(outOfRange)
+	if len(truncations) > 0 {
+		f.truncateTogether(truncations)
+	}
 
 	if f.sessionID == noSessionID {
 		f.resendAll()
@@ -458,22 +463,23 @@ type response struct {
 	partition *kmsg.FetchResponseTopicPartition
 }
 
-// resetTogether concurrently applies responses that say OffsetOutOfRange. A log that ends below its leader's start is
-// emptied, which takes several syncs. After an absence that is true of every busy queue, and the partitions that are in
-// sync again wait for this loop.
-func (f *fetchLoop) resetTogether(responses []response) {
-	var resets bulkio.Group
-	resets.Expect(len(responses))
-	for _, r := range responses {
-		const syncNow = false
-		resets.Go(func() { r.p.takeFetched(r.req, r.partition, syncNow) })
+// truncateTogether concurrently applies responses that cut or empty a log, which takes several syncs. After an absence
+// the log of every busy queue ends below its leader's start, and the partitions that are in sync wait for this loop.
+func (f *fetchLoop) truncateTogether(responses []response) {
+	failed := make([]bool, len(responses))
+	var truncations errgroup.Group
+	truncations.SetLimit(descriptors.Burst())
+	for i, r := range responses {
+		truncations.Go(func() error {
+			const syncNow = false
+			failed[i] = r.p.takeFetched(r.req, r.partition, syncNow)
+			return nil
+		})
 	}
-	resets.Wait()
+	_ = truncations.Wait()
 
-	for _, r := range responses {
-		delete(f.sent, r.p.key) // inspect adds the next position
-		f.markDirty(r.p)
-		f.pauses.add(r.p, r.req.LeaderEpoch, kerr.OffsetOutOfRange)
+	for i, r := range responses {
+		f.noteResponse(r.position, r.partition, failed[i])
 	}
 }
 
@@ -500,8 +506,8 @@ func (f *fetchLoop) warm(resp *kmsg.FetchResponse) (withRecords int) {
 	return withRecords
 }
 
-// takePartition applies a partition's response. Any news, such as records or an error, uses up the position q.
-func (f *fetchLoop) takePartition(q *position, rp *kmsg.FetchResponseTopicPartition, syncNow bool) {
+// noteResponse follows a replica's takeFetched. Any news, such as records or an error, uses up the position q.
+func (f *fetchLoop) noteResponse(q *position, rp *kmsg.FetchResponseTopicPartition, failed bool) {
 	if backend.EndsFetch(rp) {
 		delete(f.sent, q.p.key) // inspect adds the next position
 		f.markDirty(q.p)
@@ -509,7 +515,7 @@ func (f *fetchLoop) takePartition(q *position, rp *kmsg.FetchResponseTopicPartit
 	if q.outsideISR {
 		f.throttle.spend(q.p.key, len(rp.RecordBatches))
 	}
-	if failed := q.p.takeFetched(q.req, rp, syncNow); failed {
+	if failed {
 		f.pauses.add(q.p, q.req.LeaderEpoch, kerr.Code(rp.ErrorCode))
 	} else if rp.ErrorCode == 0 {
 		f.pauses.forget(q.p)
