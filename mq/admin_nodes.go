@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -84,22 +85,27 @@ func (c *Client) requestRemoval(ctx context.Context, id int32, attempt int) (*km
 // DrainBroker reassigns every replica of a broker, alive or not, to the other live brokers, and returns when it has
 // none left. A replica goes to the rack with the fewest replicas of its partition, and there to the broker with the
 // fewest replicas. It waits for partitions that are being reassigned or have no leader. If ctx ends first, the
-// reassignments continue. Until the broker is stopped it gets replicas of new topics, and of those that still lack
-// replicas because they were created before other brokers had started; see StartBroker.
+// reassignments continue. Until the broker is stopped it gets replicas of new topics.
+//
+// Partitions keep their number of replicas, with one exception. A replica that the brokers added to a topic when more
+// of them started (see StartBroker) is dropped if no other broker can take it.
 //
 // Errors: ErrInvalidReplicationFactor if the other brokers are too few for some partition; those of Reassign.
 func (c *Client) DrainBroker(ctx context.Context, broker int32) error {
 	targets := map[TopicPartition][]int32{}
 	var streak retry.Lasting
-	for {
+	for round := 0; ; round++ {
 		remaining, err := c.drainOnce(ctx, broker, targets)
 		if err == nil && len(remaining) == 0 {
 			return nil
 		}
 
-		// After a deleted topic or a lost response, the next round sees what is left to do.
-		keepWaiting := err == nil || errors.Is(err, ErrUnknownTopicOrPartition) || errors.Is(err, ErrUnknownOutcome)
-		if !keepWaiting {
+		// After a deleted topic, a lost response or a concurrent reassignment, the next round sees what is left to do.
+		keepWaiting := err == nil || errors.Is(err, ErrUnknownTopicOrPartition) || errors.Is(err, ErrUnknownOutcome) ||
+			errors.Is(err, ErrReassignmentInProgress)
+		// The first round's metadata may lack a broker that has only just started.
+		mayLackBroker := round == 0 && errors.Is(err, ErrInvalidReplicationFactor)
+		if !keepWaiting && !mayLackBroker {
 			return drainError(broker, remaining, err)
 		}
 		c.logIfPersistent(&streak, "DrainBroker waits", fmt.Sprint(len(remaining), " partitions"), cmp.Or[error](err, ErrReassignmentInProgress))
@@ -133,6 +139,7 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, targets map[TopicP
 	delete(racks, broker)
 	others := slices.Sorted(maps.Keys(racks))
 	replicaCounts := countReplicas(topics)
+	grownTopics := sync.OnceValues(func() (map[string]int, error) { return c.grownTopics(ctx) })
 	plan := map[TopicPartition][]int32{}
 	for _, t := range topics {
 		for _, p := range t.Partitions {
@@ -155,13 +162,22 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, targets map[TopicP
 				continue
 			}
 
-			id, ok := placement.LeastLoaded(others, plan[tp], racks, replicaCounts)
-			if !ok {
+			if id, ok := placement.LeastLoaded(others, plan[tp], racks, replicaCounts); ok {
+				plan[tp][at] = id
+				replicaCounts[id]++
+				continue
+			}
+
+			grownFrom, err := grownTopics()
+			if err != nil {
+				return nil, err
+			}
+			if factor, grown := grownFrom[t.Name]; !grown || factor > len(others) {
 				return nil, fmt.Errorf("%w: %v has %d replicas, and every other live broker already holds one; "+
 					"start another broker, or give the partition fewer replicas with Client.Reassign", ErrInvalidReplicationFactor, tp, len(plan[tp]))
 			}
-			plan[tp][at] = id
-			replicaCounts[id]++
+			targets[tp] = slices.Delete(targets[tp], at, at+1)
+			plan[tp] = targets[tp]
 		}
 	}
 

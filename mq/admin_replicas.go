@@ -2,6 +2,7 @@ package mq
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -10,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // Reassignment describes a partition that is being moved to other brokers.
@@ -49,32 +51,58 @@ func (c *Client) Reassign(ctx context.Context, replicas map[TopicPartition][]int
 
 // Reassignments returns the reassignments in progress.
 func (c *Client) Reassignments(ctx context.Context) (map[TopicPartition]Reassignment, error) {
+	resp, err := c.listReassignments(ctx, kmsg.NewPtrListPartitionReassignmentsRequest())
+	if err != nil {
+		return nil, err
+	}
+
 	all := map[TopicPartition]Reassignment{}
+	for _, t := range resp.Topics {
+		for _, p := range t.Partitions {
+			all[TopicPartition{t.Topic, p.Partition}] = Reassignment{p.Replicas, p.AddingReplicas, p.RemovingReplicas}
+		}
+	}
+	return all, nil
+}
+
+// grownTopics returns the topics to which brokers have added replicas (see StartBroker), with their former replication
+// factors.
+func (c *Client) grownTopics(ctx context.Context) (map[string]int, error) {
+	req := kmsg.NewPtrListPartitionReassignmentsRequest()
+	req.UnknownTags.Set(wire.GrownTag, []byte{1})
+	resp, err := c.listReassignments(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+
+	grownFrom := map[string]int{}
+	if text := wire.Tagged(&resp.UnknownTags, wire.GrownTag); text != nil {
+		err = json.Unmarshal(text, &grownFrom)
+	}
+	return grownFrom, err
+}
+
+func (c *Client) listReassignments(ctx context.Context, req *kmsg.ListPartitionReassignmentsRequest) (*kmsg.ListPartitionReassignmentsResponse, error) {
+	req.TimeoutMillis = c.adminTimeoutMillis()
+	var list *kmsg.ListPartitionReassignmentsResponse
 	err := c.retry(ctx, func() error {
 		if err := c.cluster.Refresh(ctx); err != nil {
 			return err
 		}
-		req := kmsg.NewPtrListPartitionReassignmentsRequest()
-		req.TimeoutMillis = c.adminTimeoutMillis()
 		resp, err := c.cluster.Request(ctx, c.cluster.View().Controller, transport.AdminClass, req, c.cfg.RequestTimeout)
 		if err != nil {
 			return err
 		}
-		r := resp.(*kmsg.ListPartitionReassignmentsResponse)
-		if r.ErrorCode != 0 {
-			return Error(r.ErrorCode)
-		}
-		for _, t := range r.Topics {
-			for _, p := range t.Partitions {
-				all[TopicPartition{t.Topic, p.Partition}] = Reassignment{p.Replicas, p.AddingReplicas, p.RemovingReplicas}
-			}
+		list = resp.(*kmsg.ListPartitionReassignmentsResponse)
+		if list.ErrorCode != 0 {
+			return Error(list.ErrorCode)
 		}
 		return nil
 	})
 	if err != nil {
 		return nil, &OpError{Op: "list reassignments", Err: err}
 	}
-	return all, nil
+	return list, nil
 }
 
 // Election is the type of election that Client.ElectLeaders requests.

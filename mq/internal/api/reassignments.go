@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"encoding/json"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -9,6 +10,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
 )
 
@@ -64,8 +66,22 @@ func (s *Server) listReassignments(cl *call, req *kmsg.ListPartitionReassignment
 				resp.Topics = append(resp.Topics, kmsg.ListPartitionReassignmentsResponseTopic{Topic: name, Partitions: moving})
 			}
 		}
+		if wire.Tagged(&req.UnknownTags, wire.GrownTag) != nil {
+			resp.UnknownTags.Set(wire.GrownTag, encodeGrownTopics(img))
+		}
 		cl.reply(resp)
 	})
+}
+
+func encodeGrownTopics(img *metadata.Image) []byte {
+	grownFrom := map[string]int{}
+	for _, name := range img.TopicNames() {
+		if factor := img.Topics.Get(name).GrownFrom; factor > 0 {
+			grownFrom[name] = factor
+		}
+	}
+	text, _ := json.Marshal(grownFrom) // cannot fail for this type
+	return text
 }
 
 func reassignmentsOf(t *metadata.Topic, wanted func(string, int32) bool) (moving []kmsg.ListPartitionReassignmentsResponseTopicPartition) {

@@ -138,22 +138,47 @@ func TestLateBrokersLeaveAReducedFactor(t *testing.T) {
 	})
 }
 
+// The drain begins before, while and after the controller adds replicas on the new broker.
 func TestLateBrokerReplacesTheOnlyOne(t *testing.T) {
-	withLateBrokers(t, func(t *lateBrokers) {
-		first := t.start(1, mq.Config{})
-		t.useInternalTopics()
-		t.start(2, mq.Config{})
-		topics := t.factors()[2]
-		require.Len(t, topics, 6)
-		require.ErrorContains(t, t.client.DrainBroker(t.ctx, 1), "give the partition fewer replicas with Client.Reassign")
+	for _, pause := range []time.Duration{0, 999 * time.Millisecond, time.Second, 1001 * time.Millisecond, time.Minute} {
+		t.Run(pause.String(), func(t *testing.T) {
+			withLateBrokers(t, func(t *lateBrokers) {
+				old := t.start(1, mq.Config{})
+				t.useInternalTopics()
+				for id := int32(2); id <= 3; id++ {
+					successor := t.start(id, mq.Config{})
+					testwait.Sleep(pause)
+					require.NoError(t, t.client.DrainBroker(t.ctx, id-1))
+					require.Len(t, t.factors()[1], 6)
+					require.Empty(t, old.Stats().Replicas)
+					require.NoError(t, old.Shutdown(t.ctx))
+					old = successor
+				}
 
-		for _, topic := range topics {
-			t.reassign(topic, 2)
-		}
-		require.Equal(t, map[int][]string{1: topics}, t.factors())
-		require.NoError(t, first.Shutdown(t.ctx))
-		harness.JobQueueWith(t.ctx, t.T, t.client, "jobs", "second")
-		require.Equal(t, []string{"second"}, harness.TakeJobs(t.ctx, t.T, t.client, "jobs"))
+				harness.JobQueueWith(t.ctx, t.T, t.client, "jobs", "second")
+				require.Equal(t, []string{"second"}, harness.TakeJobs(t.ctx, t.T, t.client, "jobs"))
+			})
+		})
+	}
+}
+
+func TestDrainDropsOnlyTheReplicasThatWereAdded(t *testing.T) {
+	withLateBrokers(t, func(t *lateBrokers) {
+		t.start(1, mq.Config{})
+		second := t.start(2, mq.Config{})
+		require.NoError(t, t.client.CreateTopic(t.ctx, mq.TopicSpec{Name: "early", Partitions: 3}))
+		t.start(3, mq.Config{})
+		require.NoError(t, t.client.CreateTopic(t.ctx, mq.TopicSpec{Name: "late"}))
+		require.Equal(t, map[int][]string{3: {"early", "late"}}, t.factors())
+		require.ErrorIs(t, t.client.DrainBroker(t.ctx, 2), mq.ErrInvalidReplicationFactor)
+		require.Equal(t, map[int][]string{3: {"early", "late"}}, t.factors())
+
+		require.NoError(t, t.client.DeleteTopics(t.ctx, "late"))
+		require.NoError(t, second.Close())
+		testwait.Sleep(20 * time.Second)
+		require.NoError(t, t.client.DrainBroker(t.ctx, 2))
+		require.Equal(t, map[int][]string{2: {"early"}}, t.factors())
+		require.ErrorIs(t, t.client.DrainBroker(t.ctx, 3), mq.ErrInvalidReplicationFactor)
 	})
 }
 

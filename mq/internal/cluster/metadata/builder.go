@@ -448,6 +448,7 @@ func (b *Builder) rebuild(next *Image, name string) {
 	t.Adding = n.topic.Adding
 	t.Removing = n.topic.Removing
 	t.FactorOrigin = n.topic.FactorOrigin
+	t.GrownFrom = n.topic.GrownFrom
 	if t.Config == nil {
 		t.Config = map[string]string{}
 		t.ConfigMissing = true

@@ -79,7 +79,9 @@ type Topic struct {
 	Partitions []Partition
 	// Adding and Removing are the replicas that reassignments add and remove, by partition.
 	Adding, Removing map[int32][]int32
-	FactorOrigin     zklayout.FactorOrigin
+	// FactorOrigin and GrownFrom are those of zklayout.Topic.
+	FactorOrigin zklayout.FactorOrigin
+	GrownFrom    int
 	// Config is the topic's own configuration; never nil.
 	Config map[string]string
 	// ConfigMissing says that the znode of Config does not exist, or has a value that cannot be read.

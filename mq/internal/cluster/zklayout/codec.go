@@ -171,11 +171,12 @@ type topicJSON struct {
 	Removing   map[string][]int32 `json:"removing_replicas"`
 
 	FactorOrigin FactorOrigin `json:"factor_origin,omitempty"`
+	GrownFrom    int          `json:"grown_from,omitempty"`
 }
 
 // EncodeTopic returns the value of /brokers/topics/T: version 3, or 2 for a topic without an id.
 func EncodeTopic(t Topic) []byte {
-	v := topicJSON{Version: 3, TopicID: t.ID.String(), FactorOrigin: t.FactorOrigin}
+	v := topicJSON{Version: 3, TopicID: t.ID.String(), FactorOrigin: t.FactorOrigin, GrownFrom: t.GrownFrom}
 	if t.ID.IsZero() {
 		v.Version = 2
 		v.TopicID = ""
@@ -196,7 +197,7 @@ func DecodeTopic(data []byte) (Topic, error) {
 		return Topic{}, decodeError("topic", data, errUnversioned)
 	}
 
-	t := Topic{FactorOrigin: v.FactorOrigin}
+	t := Topic{FactorOrigin: v.FactorOrigin, GrownFrom: v.GrownFrom}
 	var err error
 	if v.TopicID != "" {
 		if t.ID, err = ParseID(v.TopicID); err != nil {

@@ -276,15 +276,19 @@ func (a *Admin) awaitBrokers(ctx context.Context) {
 
 // Reassign implements backend.Placement. Nil replicas cancel the reassignment in progress.
 func (a *Admin) Reassign(ctx context.Context, topic string, partition int32, replicas []int32, keepFactor bool) backend.Outcome {
+	tp := controller.TopicPartition{Topic: topic, Partition: partition}
+	return a.beginMove(ctx, controller.Move{TopicPartition: tp, Replicas: replicas, KeepFactor: keepFactor})
+}
+
+func (a *Admin) beginMove(ctx context.Context, move controller.Move) backend.Outcome {
 	session := a.view.Session()
 	if session == nil {
 		return backend.Outcome{Code: kerr.NotController}
 	}
-	if slices.ContainsFunc(replicas, func(id int32) bool { return a.Image().Brokers[id] == nil }) {
+	if slices.ContainsFunc(move.Replicas, func(id int32) bool { return a.Image().Brokers[id] == nil }) {
 		a.awaitBrokers(ctx)
 	}
 
-	move := controller.Move{TopicPartition: controller.TopicPartition{Topic: topic, Partition: partition}, Replicas: replicas, KeepFactor: keepFactor}
 	out := outcome(session.Controller.Ask(ctx, func(c *controller.Controller, token uint64) { c.Reassign(token, move) }))
 	if out.Code == kerr.None {
 		a.awaitImage(ctx, func(img *metadata.Image) bool { return showsMove(img, move) })

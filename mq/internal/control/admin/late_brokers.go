@@ -28,8 +28,11 @@ import (
 //	FactorChosen            stays               stays
 //	FactorUnknown           stays               gets replicas
 //
-// Internal topics need no mark, so those of earlier releases get their replicas too. A reassignment to fewer replicas
-// makes the factor a chosen one.
+// Internal topics need no mark, so those of earlier releases get their replicas too. A reassignment that takes a
+// replica off a broker makes the factor a chosen one, since that broker may be about to be retired.
+//
+// The znode also keeps the factor from before the first added replica. Client.DrainBroker may return to that factor, so
+// a broker that can be drained without the added replicas can be drained with them.
 
 const (
 	// lateBrokerPause lets brokers that start together get their replicas in one reassignment. It also bounds how often
@@ -95,7 +98,7 @@ func (a *Admin) beginMoves(ctx context.Context, moves []controller.Move) backend
 	outcomes := make([]backend.Outcome, len(moves))
 	var wg sync.WaitGroup
 	for i, m := range moves {
-		wg.Go(func() { outcomes[i] = a.Reassign(ctx, m.Topic, m.Partition, m.Replicas, m.KeepFactor) })
+		wg.Go(func() { outcomes[i] = a.beginMove(ctx, m) })
 	}
 	wg.Wait()
 
@@ -139,7 +142,8 @@ func planLateReplicas(cfg *brokercfg.Config, img *metadata.Image) (moves []contr
 			if takes && moving {
 				copying++
 			} else if takes && inSync && len(p.Replicas) < wanted {
-				moves = append(moves, controller.Move{TopicPartition: controller.TopicPartition{Topic: name, Partition: i}, Replicas: slices.Clone(p.Replicas)})
+				tp := controller.TopicPartition{Topic: name, Partition: i}
+				moves = append(moves, controller.Move{TopicPartition: tp, Replicas: slices.Clone(p.Replicas), Grows: true})
 			}
 		}
 	}

@@ -58,6 +58,10 @@ const (
 	BarredTag = 10_133
 )
 
+// GrownTag has one byte in a ListPartitionReassignments request. The response has a JSON object with the topics to
+// which standalone brokers have added replicas, and the replication factor that each had before.
+const GrownTag = 10_210
+
 // Requests between brokers.
 const (
 	// ProducersTag holds backend.ReadResult.Producers, in a partition of a Fetch response.
