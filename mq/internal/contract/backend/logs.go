@@ -73,8 +73,8 @@ type Leader interface {
 	DeleteRecords(offset int64) (logStart int64, code kerr.Code)
 	// DeletionCost estimates the bytes that DeleteRecords would cause to be written. See partition.Eraser.Cost.
 	DeletionCost(offset int64) int64
-	// FollowerNeedsStart reports whether a deletion that can wait should, since a follower is copying the log from its
-	// start. It holds for at most replica.lag.time.max.ms at each log start offset.
+	// FollowerNeedsStart reports whether a follower is copying the log from its start, so that housekeeping should
+	// delete nothing now. It is true for at most replica.lag.time.max.ms at each log start offset.
 	FollowerNeedsStart() bool
 	// Gaps returns offsets whose records are missing from the middle of the log. See partition.Thinner.Gaps.
 	Gaps() intervals.Set

@@ -53,9 +53,10 @@ type Replica struct {
 	now       int  // in ticks
 
 	members     []member // the other replicas, as a leader sees them
-	restart     restart  // see FollowerNeedsStart
 	stateWrites isrWrite // this replica's writes and rereads of the state znode
 	trust       trust    // what is known about the completeness of this log
+
+	followerReset followerReset // see FollowerNeedsStart
 
 	suspension suspension // keeps a leader that may have been replaced from serving clients
 	fetches    int64      // counts the followers' fetches, so that Confirmed can tell which came after some moment

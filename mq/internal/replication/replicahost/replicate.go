@@ -506,7 +506,8 @@ func (f *fetchLoop) warm(resp *kmsg.FetchResponse) (withRecords int) {
 	return withRecords
 }
 
-// noteResponse follows a replica's takeFetched. Any news, such as records or an error, uses up the position q.
+// noteResponse updates the session, the throttle and the pauses after a replica has taken its response. Any news, such
+// as records or an error, uses up the position q.
 func (f *fetchLoop) noteResponse(q *position, rp *kmsg.FetchResponseTopicPartition, failed bool) {
 	if backend.EndsFetch(rp) {
 		delete(f.sent, q.p.key) // inspect adds the next position
