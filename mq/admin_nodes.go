@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -15,6 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/placement"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // This file has the calls that move many replicas when a cluster shrinks or grows, and wait until the moves are done.
@@ -84,18 +84,21 @@ func (c *Client) requestRemoval(ctx context.Context, id int32, attempt int) (*km
 
 // DrainBroker reassigns every replica of a broker, alive or not, to the other live brokers, and returns when it has
 // none left. A replica goes to the rack with the fewest replicas of its partition, and there to the broker with the
-// fewest replicas. It waits for partitions that are being reassigned or have no leader. If ctx ends first, the
-// reassignments continue. Until the broker is stopped it gets replicas of new topics.
+// fewest replicas. It waits for partitions that are being reassigned, have no leader, or have a replica on another
+// broker that is down. If ctx ends first, the reassignments continue. Until the broker is stopped it gets replicas of
+// new topics, and of other topics that still lack replicas (see StartBroker).
 //
-// Partitions keep their number of replicas, with one exception. A replica that the brokers added to a topic when more
-// of them started (see StartBroker) is dropped if no other broker can take it.
+// Partitions keep their number of replicas, with one exception: a replica that the brokers added to a topic when more
+// of them started is dropped if no other broker can take it. The brokers add no more replicas to a drained topic.
 //
 // Errors: ErrInvalidReplicationFactor if the other brokers are too few for some partition; those of Reassign.
 func (c *Client) DrainBroker(ctx context.Context, broker int32) error {
 	targets := map[TopicPartition][]int32{}
 	var streak retry.Lasting
 	for round := 0; ; round++ {
-		remaining, err := c.drainOnce(ctx, broker, targets)
+		// The first round's metadata may lack a broker that has only just started, so that round gives up no replica.
+		brokersKnown := round > 0
+		remaining, err := c.drainOnce(ctx, broker, targets, brokersKnown)
 		if err == nil && len(remaining) == 0 {
 			return nil
 		}
@@ -103,8 +106,7 @@ func (c *Client) DrainBroker(ctx context.Context, broker int32) error {
 		// After a deleted topic, a lost response or a concurrent reassignment, the next round sees what is left to do.
 		keepWaiting := err == nil || errors.Is(err, ErrUnknownTopicOrPartition) || errors.Is(err, ErrUnknownOutcome) ||
 			errors.Is(err, ErrReassignmentInProgress)
-		// The first round's metadata may lack a broker that has only just started.
-		mayLackBroker := round == 0 && errors.Is(err, ErrInvalidReplicationFactor)
+		mayLackBroker := !brokersKnown && errors.Is(err, ErrInvalidReplicationFactor)
 		if !keepWaiting && !mayLackBroker {
 			return drainError(broker, remaining, err)
 		}
@@ -125,8 +127,8 @@ func drainError(broker int32, remaining []TopicPartition, err error) error {
 
 // drainOnce starts the reassignments that it can, and returns the broker's remaining partitions. Stale metadata may
 // show both the old and the new replicas of a finished reassignment, so targets remembers the replicas that each
-// partition is to get.
-func (c *Client) drainOnce(ctx context.Context, broker int32, targets map[TopicPartition][]int32) (remaining []TopicPartition, err error) {
+// partition is to get. mayDrop allows it to drop replicas that the brokers have added.
+func (c *Client) drainOnce(ctx context.Context, broker int32, targets map[TopicPartition][]int32, mayDrop bool) (remaining []TopicPartition, err error) {
 	moving, err := c.Reassignments(ctx)
 	if err != nil {
 		return nil, err
@@ -135,13 +137,20 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, targets map[TopicP
 	if err != nil {
 		return nil, err
 	}
+	var grownFrom map[string]int
+	if mayDrop {
+		grownFrom, err = c.grownTopics(ctx)
+		if err != nil {
+			return nil, err
+		}
+	}
 
 	delete(racks, broker)
 	others := slices.Sorted(maps.Keys(racks))
 	replicaCounts := countReplicas(topics)
-	grownTopics := sync.OnceValues(func() (map[string]int, error) { return c.grownTopics(ctx) })
 	plan := map[TopicPartition][]int32{}
 	for _, t := range topics {
+		formerFactor, grown := grownFrom[t.Name]
 		for _, p := range t.Partitions {
 			tp := TopicPartition{t.Name, p.Partition}
 			if !slices.Contains(p.Replicas, broker) {
@@ -150,7 +159,10 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, targets map[TopicP
 			remaining = append(remaining, tp)
 			if r, ok := moving[tp]; ok {
 				targets[tp] = slices.DeleteFunc(r.Replicas, func(id int32) bool { return slices.Contains(r.Removing, id) })
-				continue
+				// A move that adds replicas to a grown topic is changed, since it never ends if the broker is dead.
+				if !grown || !slices.Contains(targets[tp], broker) {
+					continue
+				}
 			}
 
 			if targets[tp] == nil {
@@ -168,11 +180,7 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, targets map[TopicP
 				continue
 			}
 
-			grownFrom, err := grownTopics()
-			if err != nil {
-				return nil, err
-			}
-			if factor, grown := grownFrom[t.Name]; !grown || factor > len(others) {
+			if !grown || formerFactor > len(others) {
 				return nil, fmt.Errorf("%w: %v has %d replicas, and every other live broker already holds one; "+
 					"start another broker, or give the partition fewer replicas with Client.Reassign", ErrInvalidReplicationFactor, tp, len(plan[tp]))
 			}
@@ -184,7 +192,9 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, targets map[TopicP
 	if len(plan) == 0 {
 		return remaining, nil
 	}
-	return remaining, c.Reassign(ctx, plan)
+	req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
+	req.UnknownTags.Set(wire.DrainTag, []byte{1})
+	return remaining, c.reassign(ctx, req, plan)
 }
 
 // countReplicas returns how many replicas each broker has.

@@ -25,7 +25,10 @@ type Reassignment struct {
 // once all new ones are in sync. Each partition succeeds or fails independently; the errors are joined. Errors:
 // ErrUnknownTopicOrPartition, ErrInvalidReplicaAssignment, ErrNoReassignmentInProgress.
 func (c *Client) Reassign(ctx context.Context, replicas map[TopicPartition][]int32) error {
-	req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
+	return c.reassign(ctx, kmsg.NewPtrAlterPartitionAssignmentsRequest(), replicas)
+}
+
+func (c *Client) reassign(ctx context.Context, req *kmsg.AlterPartitionAssignmentsRequest, replicas map[TopicPartition][]int32) error {
 	req.TimeoutMillis = c.adminTimeoutMillis()
 	for topic, numbers := range byTopic(slices.SortedFunc(maps.Keys(replicas), compareTopicPartitions)) {
 		t := kmsg.AlterPartitionAssignmentsRequestTopic{Topic: topic}

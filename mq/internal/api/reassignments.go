@@ -8,7 +8,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
@@ -29,14 +31,17 @@ func (s *Server) alterReassignments(cl *call, req *kmsg.AlterPartitionAssignment
 		if s.forward(ctx, cl, fail) {
 			return
 		}
-		keepFactor := !req.AllowReplicationFactorChange
+		opts := backend.MoveOptions{
+			KeepFactor: !req.AllowReplicationFactorChange,
+			Drains:     wire.Tagged(&req.UnknownTags, wire.DrainTag) != nil,
+		}
 		var moving bulkio.Group
 		for _, t := range req.Topics {
 			responses := make([]kmsg.AlterPartitionAssignmentsResponseTopicPartition, len(t.Partitions))
 			resp.Topics = append(resp.Topics, kmsg.AlterPartitionAssignmentsResponseTopic{Topic: t.Topic, Partitions: responses})
 			for i, p := range t.Partitions {
 				moving.Go(func() {
-					out := s.backend.Placement.Reassign(ctx, t.Topic, p.Partition, p.Replicas, keepFactor)
+					out := s.backend.Placement.Reassign(ctx, t.Topic, p.Partition, p.Replicas, opts)
 					responses[i].Partition = p.Partition
 					responses[i].ErrorCode = int16(out.Code)
 					responses[i].ErrorMessage = apimsg.Optional(out.Text)
@@ -66,7 +71,7 @@ func (s *Server) listReassignments(cl *call, req *kmsg.ListPartitionReassignment
 				resp.Topics = append(resp.Topics, kmsg.ListPartitionReassignmentsResponseTopic{Topic: name, Partitions: moving})
 			}
 		}
-		if wire.Tagged(&req.UnknownTags, wire.GrownTag) != nil {
+		if wire.Tagged(&req.UnknownTags, wire.GrownTag) != nil && cl.access.CanCluster(acl.Alter) {
 			resp.UnknownTags.Set(wire.GrownTag, encodeGrownTopics(img))
 		}
 		cl.reply(resp)

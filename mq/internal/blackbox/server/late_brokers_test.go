@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -179,6 +181,64 @@ func TestDrainDropsOnlyTheReplicasThatWereAdded(t *testing.T) {
 		require.NoError(t, t.client.DrainBroker(t.ctx, 2))
 		require.Equal(t, map[int][]string{2: {"early"}}, t.factors())
 		require.ErrorIs(t, t.client.DrainBroker(t.ctx, 3), mq.ErrInvalidReplicationFactor)
+	})
+}
+
+func TestDrainKeepsAFactorThatAClientHasRaised(t *testing.T) {
+	withLateBrokers(t, func(t *lateBrokers) {
+		t.start(1, mq.Config{})
+		require.NoError(t, t.client.CreateTopic(t.ctx, mq.TopicSpec{Name: "t"}))
+		t.start(2, mq.Config{})
+		t.start(3, mq.Config{})
+		t.start(4, mq.Config{})
+		require.Equal(t, map[int][]string{3: {"t"}}, t.factors())
+
+		t.reassign("t", 1, 2, 3, 4)
+		require.Equal(t, map[int][]string{4: {"t"}}, t.factors())
+		require.ErrorIs(t, t.client.DrainBroker(t.ctx, 4), mq.ErrInvalidReplicationFactor)
+	})
+}
+
+// The controller's reassignment cannot end without the dead broker, whether that is an old one or the new one.
+func TestDrainOfABrokerThatDiedWhileReplicasWereAdded(t *testing.T) {
+	for _, dead := range []int32{2, 3} {
+		t.Run(fmt.Sprint("broker ", dead), func(t *testing.T) {
+			withLateBrokers(t, func(t *lateBrokers) {
+				brokers := map[int32]*mq.Broker{1: t.start(1, mq.Config{}), 2: t.start(2, mq.Config{})}
+				require.NoError(t, t.client.CreateTopic(t.ctx, mq.TopicSpec{Name: "t", Partitions: 1}))
+				producer := harness.Must(t.client.NewProducer(mq.ProducerConfig{}))
+				require.NoError(t, producer.SendSync(t.ctx, &mq.Record{Topic: "t"}))
+
+				var stalled atomic.Bool
+				disk := vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
+					if stalled.Load() && op.Kind == vfs.OpSync {
+						testwait.Sleep(time.Second)
+					}
+					return nil
+				})
+				brokers[3] = t.start(3, mq.Config{FS: disk, DataDir: "/data"})
+				stalled.Store(true)
+				testwait.Sleep(1500 * time.Millisecond)
+				require.NotEmpty(t, harness.Must(t.client.Reassignments(t.ctx)))
+				require.NoError(t, brokers[dead].Close())
+				stalled.Store(false)
+
+				require.NoError(t, t.client.DrainBroker(t.ctx, dead))
+				require.Equal(t, map[int][]string{2: {"t"}}, t.factors())
+			})
+		})
+	}
+}
+
+func TestLateBrokersGrowTopicsThatWereSpread(t *testing.T) {
+	withLateBrokers(t, func(t *lateBrokers) {
+		t.start(1, mq.Config{})
+		require.NoError(t, t.client.CreateTopic(t.ctx, mq.TopicSpec{Name: "t", Partitions: 2}))
+		t.start(2, mq.Config{})
+		testwait.Sleep(100 * time.Millisecond)
+		require.Equal(t, 1, harness.Must(t.client.SpreadPartitions(t.ctx)))
+		t.start(3, mq.Config{})
+		require.Equal(t, map[int][]string{3: {"t"}}, t.factors())
 	})
 }
 

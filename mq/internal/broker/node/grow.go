@@ -14,6 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/core/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
@@ -137,8 +138,7 @@ func (n *Node) reassign(ctx context.Context, moves []controller.Move) error {
 	var wg sync.WaitGroup
 	for i, m := range moves {
 		wg.Go(func() {
-			const keepFactor = false
-			out := n.Broker.Admin().Reassign(ctx, m.Topic, m.Partition, m.Replicas, keepFactor)
+			out := n.Broker.Admin().Reassign(ctx, m.Topic, m.Partition, m.Replicas, backend.MoveOptions{})
 			outdated := out.Code == kerr.NotController || out.Code == kerr.UnknownTopicOrPartition
 			if out.Code != kerr.None && !outdated {
 				errs[i] = fmt.Errorf("%w: %s-%d: %v: %s", errMoveRefused, m.Topic, m.Partition, out.Code, out.Text)

@@ -57,10 +57,16 @@ type AutoCreation interface {
 	EnsureDefaultTopic(ctx context.Context, topic string) kerr.Code
 }
 
+// MoveOptions qualify a reassignment.
+type MoveOptions struct {
+	KeepFactor bool // forbids a new replication factor
+	Drains     bool // the move takes the partition off a broker that is being retired
+}
+
 // Placement assigns replicas to brokers.
 type Placement interface {
-	// Reassign moves a partition to these brokers; nil cancels a move. keepFactor forbids a new replication factor.
-	Reassign(ctx context.Context, topic string, partition int32, replicas []int32, keepFactor bool) Outcome
+	// Reassign moves a partition to these brokers; nil cancels a move.
+	Reassign(ctx context.Context, topic string, partition int32, replicas []int32, opts MoveOptions) Outcome
 }
 
 // Dirs describes and rearranges this broker's data directories.

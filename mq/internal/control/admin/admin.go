@@ -275,9 +275,9 @@ func (a *Admin) awaitBrokers(ctx context.Context) {
 }
 
 // Reassign implements backend.Placement. Nil replicas cancel the reassignment in progress.
-func (a *Admin) Reassign(ctx context.Context, topic string, partition int32, replicas []int32, keepFactor bool) backend.Outcome {
+func (a *Admin) Reassign(ctx context.Context, topic string, partition int32, replicas []int32, opts backend.MoveOptions) backend.Outcome {
 	tp := controller.TopicPartition{Topic: topic, Partition: partition}
-	return a.beginMove(ctx, controller.Move{TopicPartition: tp, Replicas: replicas, KeepFactor: keepFactor})
+	return a.beginMove(ctx, controller.Move{TopicPartition: tp, Replicas: replicas, KeepFactor: opts.KeepFactor, Drains: opts.Drains})
 }
 
 func (a *Admin) beginMove(ctx context.Context, move controller.Move) backend.Outcome {

@@ -28,11 +28,11 @@ import (
 //	FactorChosen            stays               stays
 //	FactorUnknown           stays               gets replicas
 //
-// Internal topics need no mark, so those of earlier releases get their replicas too. A reassignment that takes a
-// replica off a broker makes the factor a chosen one, since that broker may be about to be retired.
+// Internal topics need no mark, so those of earlier releases get their replicas too. A reassignment to fewer replicas
+// makes the factor a chosen one, and so does Client.DrainBroker.
 //
-// The znode also keeps the factor from before the first added replica. Client.DrainBroker may return to that factor, so
-// a broker that can be drained without the added replicas can be drained with them.
+// The znode also keeps the factor from before the first added replica. Client.DrainBroker may return to that factor if
+// too few brokers remain for the added replicas.
 
 const (
 	// lateBrokerPause lets brokers that start together get their replicas in one reassignment. It also bounds how often

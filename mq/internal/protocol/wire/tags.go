@@ -58,9 +58,16 @@ const (
 	BarredTag = 10_133
 )
 
-// GrownTag has one byte in a ListPartitionReassignments request. The response has a JSON object with the topics to
-// which standalone brokers have added replicas, and the replication factor that each had before.
-const GrownTag = 10_210
+// Reassignments.
+const (
+	// GrownTag has one byte in a ListPartitionReassignments request. For a client that may reassign partitions, the
+	// response has a JSON object: the topics to which standalone brokers have added replicas, and the replication
+	// factor that each had before.
+	GrownTag = 10_210
+	// DrainTag has one byte in an AlterPartitionReassignments request that empties a broker. Standalone brokers then
+	// add no more replicas to these topics.
+	DrainTag = 10_211
+)
 
 // Requests between brokers.
 const (
