@@ -29,7 +29,7 @@ func TestPlacementMeetsANewBroker(t *testing.T) {
 			return a.EnsureTopic(ctx, topicname.Offsets, 1, 0, nil)
 		},
 		"old": func(ctx context.Context, a *admin.Admin) kerr.Code {
-			return a.Reassign(ctx, "old", 0, []int32{1, 2}, false).Code
+			return a.Reassign(ctx, "old", 0, []int32{1, 2}, backend.MoveOptions{}).Code
 		},
 	} {
 		t.Run(topic, func(t *testing.T) {

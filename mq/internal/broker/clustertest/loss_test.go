@@ -22,6 +22,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/broker/localcluster"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/upkeep"
@@ -437,7 +438,7 @@ func TestReassignedReplicaLeavesNoEvidence(t *testing.T) {
 		reassign := func(replicas []int32) {
 			testwait.Until(t, "a controller takes the reassignment", func() bool {
 				b := s.c.Broker(s.c.Controller())
-				return b != nil && b.Admin().Reassign(s.ctx, "t", 0, replicas, false).Code == kerr.None
+				return b != nil && b.Admin().Reassign(s.ctx, "t", 0, replicas, backend.MoveOptions{}).Code == kerr.None
 			})
 		}
 		reassign(s.order[:2])
