@@ -3,6 +3,7 @@ package transport
 import (
 	"bufio"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -206,6 +207,7 @@ func (c *Conn) registerLocked(req outgoing, now time.Time) {
 		now = c.mu.throttledUntil // the timeouts begin when the broker reads again
 	}
 	c.mu.correlation++
+	f.correlation = c.mu.correlation
 	if key := f.key(); key == kmsg.Fetch || key == kmsg.ShareFetch {
 		c.mu.sentFetch = true
 	}
@@ -260,7 +262,12 @@ func (c *Conn) flush() {
 			_ = c.conn.SetWriteDeadline(time.Time{})
 		}
 		if err != nil {
-			c.Fail(fmt.Errorf("mq: write to %s: %w", c.key.addr, err))
+			var firstUnsent *Frame
+			if !WasSent(err) {
+				firstUnsent = frames[0]
+				err = errors.Unwrap(err) // earlier requests may have been sent
+			}
+			c.failFrom(firstUnsent, fmt.Errorf("mq: write to %s: %w", c.key.addr, err))
 		}
 		for _, f := range frames {
 			f.finish(err)
@@ -270,10 +277,14 @@ func (c *Conn) flush() {
 	}
 }
 
-// writeFrames writes the frames, and joins small ones in buf. It returns buf for reuse.
+// writeFrames writes the frames, and joins small ones in buf. It returns buf for reuse. The error is NotSent if the
+// connection has taken nothing of a single frame, as when the broker has closed it while it was idle.
 func (c *Conn) writeFrames(frames []*Frame, buf []byte) ([]byte, error) {
 	if len(frames) == 1 {
-		_, err := c.conn.Write(frames[0].b)
+		n, err := c.conn.Write(frames[0].b)
+		if err != nil && n == 0 {
+			return buf, NotSent(err)
+		}
 		return buf, err
 	}
 
@@ -390,7 +401,11 @@ func (c *Conn) takeCall(correlation int32) (pendingCall, bool) {
 }
 
 // Fail closes the connection and fails its pending requests with err. Only the first call has an effect.
-func (c *Conn) Fail(err error) {
+func (c *Conn) Fail(err error) { c.failFrom(nil, err) }
+
+// failFrom is Fail for a caller that may know a request which was not sent. That request, all later ones, and those
+// that are still queued fail with NotSent, so that even a request with an effect can be repeated.
+func (c *Conn) failFrom(firstUnsent *Frame, err error) {
 	c.mu.Lock()
 	if c.mu.err != nil {
 		c.mu.Unlock()
@@ -409,6 +424,12 @@ func (c *Conn) Fail(err error) {
 	out, held := c.mu.out, c.mu.awaitingLogin
 	c.mu.out = nil
 	c.mu.awaitingLogin = nil
+	lastSent := c.mu.correlation
+	if firstUnsent != nil {
+		lastSent = firstUnsent.correlation - 1
+	} else if len(out) > 0 {
+		lastSent = out[0].correlation - 1
+	}
 	c.mu.Unlock()
 
 	_ = c.conn.Close()
@@ -417,7 +438,11 @@ func (c *Conn) Fail(err error) {
 		f.finish(NotSent(err))
 	}
 	for _, call := range pending {
-		call.done(nil, err)
+		if call.correlation-lastSent > 0 { // a difference, since the ids wrap around
+			call.done(nil, NotSent(err))
+		} else {
+			call.done(nil, err)
+		}
 	}
 	for _, req := range held {
 		req.f.finish(NotSent(err))

@@ -50,6 +50,30 @@ func TestRequestWrittenInPart(t *testing.T) {
 	}
 }
 
+// The first request has reached the broker. Then the broker closes the connection, which no reader has noticed yet.
+func TestRequestOnAClosedConnectionWasNotSent(t *testing.T) {
+	near, far := net.Pipe()
+	c := &Conn{pool: openPool(t, nil), conn: near}
+	defer c.pool.Close()
+	results := make(chan error, 2)
+	send := func() {
+		request := c.Encode(kmsg.NewPtrApiVersionsRequest())
+		require.NoError(t, c.Send(request, time.Hour, func(_ []byte, err error) { results <- err }))
+	}
+
+	send()
+	_, err := far.Read(make([]byte, 1000))
+	require.NoError(t, err)
+	require.NoError(t, far.Close())
+	send()
+
+	first, second := <-results, <-results
+	require.ErrorIs(t, first, io.ErrClosedPipe)
+	require.True(t, WasSent(first))
+	require.ErrorIs(t, second, io.ErrClosedPipe)
+	require.False(t, WasSent(second))
+}
+
 // FuzzResponses decodes arbitrary bytes as the response to any request, in any version. Nothing may panic.
 func FuzzResponses(f *testing.F) {
 	var all []kmsg.Request
