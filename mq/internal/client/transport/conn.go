@@ -262,12 +262,7 @@ func (c *Conn) flush() {
 			_ = c.conn.SetWriteDeadline(time.Time{})
 		}
 		if err != nil {
-			var firstUnsent *Frame
-			if !WasSent(err) {
-				firstUnsent = frames[0]
-				err = errors.Unwrap(err) // earlier requests may have been sent
-			}
-			c.failFrom(firstUnsent, fmt.Errorf("mq: write to %s: %w", c.key.addr, err))
+			c.failWrite(frames[0], err)
 		}
 		for _, f := range frames {
 			f.finish(err)
@@ -277,8 +272,18 @@ func (c *Conn) flush() {
 	}
 }
 
-// writeFrames writes the frames, and joins small ones in buf. It returns buf for reuse. The error is NotSent if the
-// connection has taken nothing of a single frame, as when the broker has closed it while it was idle.
+// failWrite fails the connection after writeFrames has failed for frames that begin with first.
+func (c *Conn) failWrite(first *Frame, err error) {
+	var firstUnsent *Frame
+	if !WasSent(err) {
+		firstUnsent = first
+		err = errors.Unwrap(err) // earlier requests may have been sent
+	}
+	c.failFrom(firstUnsent, fmt.Errorf("mq: write to %s: %w", c.key.addr, err))
+}
+
+// writeFrames writes the frames, and joins small ones in buf. It returns buf for reuse. The error is NotSent if there
+// is only one frame and no byte of it was written.
 func (c *Conn) writeFrames(frames []*Frame, buf []byte) ([]byte, error) {
 	if len(frames) == 1 {
 		n, err := c.conn.Write(frames[0].b)

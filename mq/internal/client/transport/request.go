@@ -65,7 +65,7 @@ func (c *Conn) SetVersion(req kmsg.Request) error {
 type Frame struct {
 	b   []byte
 	err error // why the request could not be encoded; sending the frame returns it
-	// correlation is set when the frame is sent. b no longer has it once the frame is written in part.
+	// correlation is set when the frame is queued. b no longer has it once the frame is written in part.
 	correlation int32
 	// These are set only if the request has no response.
 	written      func(error)   // called once, when the frame has been written or never will be
