@@ -86,17 +86,17 @@ func (c *Client) requestRemoval(ctx context.Context, id int32, attempt int) (*km
 // none left. A replica goes to the rack with the fewest replicas of its partition, and there to the broker with the
 // fewest replicas. It waits for partitions that are being reassigned, have no leader, or have a replica on another
 // broker that is down. If ctx ends first, the reassignments continue. Until the broker is stopped it gets replicas of
-// new topics, and of other topics that still lack replicas (see StartBroker).
+// new topics, and of other topics that still lack replicas.
 //
-// Partitions keep their number of replicas, with one exception: a replica that the brokers added to a topic when more
-// of them started is dropped if no other broker can take it. The brokers add no more replicas to a drained topic.
+// Topics to which the brokers have added replicas (see StartBroker) differ in two ways: an added replica is dropped if
+// no other broker can take it, and a running reassignment to the broker is changed instead of awaited.
 //
 // Errors: ErrInvalidReplicationFactor if the other brokers are too few for some partition; those of Reassign.
 func (c *Client) DrainBroker(ctx context.Context, broker int32) error {
 	targets := map[TopicPartition][]int32{}
 	var streak retry.Lasting
 	for round := 0; ; round++ {
-		// The first round's metadata may lack a broker that has only just started, so that round gives up no replica.
+		// The first round's metadata may lack a broker that has only just started, so that round drops no replica.
 		brokersKnown := round > 0
 		remaining, err := c.drainOnce(ctx, broker, targets, brokersKnown)
 		if err == nil && len(remaining) == 0 {
@@ -159,7 +159,7 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, targets map[TopicP
 			remaining = append(remaining, tp)
 			if r, ok := moving[tp]; ok {
 				targets[tp] = slices.DeleteFunc(r.Replicas, func(id int32) bool { return slices.Contains(r.Removing, id) })
-				// A move that adds replicas to a grown topic is changed, since it never ends if the broker is dead.
+				// The move of a grown topic may be one that adds replicas, which never ends if the broker is dead.
 				if !grown || !slices.Contains(targets[tp], broker) {
 					continue
 				}

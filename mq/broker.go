@@ -28,7 +28,8 @@ type Broker struct{ broker brokerImpl }
 //
 // Brokers may start one after another. A topic that was created while fewer than three ran, without a replication
 // factor from its creator or from Config, gets more replicas when more brokers have started. So do the internal topics.
-// That ends for a topic when Client.DrainBroker has moved it, or a reassignment has reduced its replicas.
+// The brokers stop adding replicas to a topic when a reassignment reduces its replicas, or when Client.DrainBroker
+// moves it off a running broker.
 //
 // Errors: those of Config.Validate; the ensemble cannot be reached, or is older than 3.6; an address is in use; the
 // data directory is locked, or belongs to another broker or cluster; another broker is registered under this id.

@@ -181,22 +181,32 @@ func TestDrainDropsOnlyTheReplicasThatWereAdded(t *testing.T) {
 		require.NoError(t, t.client.DrainBroker(t.ctx, 2))
 		require.Equal(t, map[int][]string{2: {"early"}}, t.factors())
 		require.ErrorIs(t, t.client.DrainBroker(t.ctx, 3), mq.ErrInvalidReplicationFactor)
+
+		t.start(4, mq.Config{})
+		require.Equal(t, map[int][]string{3: {"early"}}, t.factors(), "the successor of a dead broker gets replicas")
 	})
 }
 
-func TestDrainKeepsAFactorThatAClientHasRaised(t *testing.T) {
-	withLateBrokers(t, func(t *lateBrokers) {
-		t.start(1, mq.Config{})
-		require.NoError(t, t.client.CreateTopic(t.ctx, mq.TopicSpec{Name: "t"}))
-		t.start(2, mq.Config{})
-		t.start(3, mq.Config{})
-		t.start(4, mq.Config{})
-		require.Equal(t, map[int][]string{3: {"t"}}, t.factors())
+func TestDrainKeepsAFactorThatAClientHasChanged(t *testing.T) {
+	for _, replicas := range [][]int32{{1, 2}, {1, 2, 3, 4}} {
+		withLateBrokers(t, func(t *lateBrokers) {
+			t.start(1, mq.Config{})
+			require.NoError(t, t.client.CreateTopic(t.ctx, mq.TopicSpec{Name: "t"}))
+			t.start(2, mq.Config{})
+			third := t.start(3, mq.Config{})
+			require.Equal(t, map[int][]string{3: {"t"}}, t.factors())
 
-		t.reassign("t", 1, 2, 3, 4)
-		require.Equal(t, map[int][]string{4: {"t"}}, t.factors())
-		require.ErrorIs(t, t.client.DrainBroker(t.ctx, 4), mq.ErrInvalidReplicationFactor)
-	})
+			if len(replicas) == 4 {
+				t.start(4, mq.Config{})
+			}
+			t.reassign("t", replicas...)
+			if len(replicas) == 2 {
+				require.NoError(t, third.Shutdown(t.ctx))
+			}
+			require.Equal(t, map[int][]string{len(replicas): {"t"}}, t.factors())
+			require.ErrorIs(t, t.client.DrainBroker(t.ctx, 2), mq.ErrInvalidReplicationFactor)
+		})
+	}
 }
 
 // The controller's reassignment cannot end without the dead broker, whether that is an old one or the new one.

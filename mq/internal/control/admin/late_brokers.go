@@ -29,7 +29,7 @@ import (
 //	FactorUnknown           stays               gets replicas
 //
 // Internal topics need no mark, so those of earlier releases get their replicas too. A reassignment to fewer replicas
-// makes the factor a chosen one, and so does Client.DrainBroker.
+// makes the factor a chosen one, and so does Client.DrainBroker for a broker that runs.
 //
 // The znode also keeps the factor from before the first added replica. Client.DrainBroker may return to that factor if
 // too few brokers remain for the added replicas.

@@ -64,8 +64,8 @@ const (
 	// response has a JSON object: the topics to which standalone brokers have added replicas, and the replication
 	// factor that each had before.
 	GrownTag = 10_210
-	// DrainTag has one byte in an AlterPartitionReassignments request that empties a broker. Standalone brokers then
-	// add no more replicas to these topics.
+	// DrainTag has one byte in an AlterPartitionReassignments request that empties a broker. If that broker runs,
+	// standalone brokers add no more replicas to these topics.
 	DrainTag = 10_211
 )
 
