@@ -162,12 +162,11 @@ func (p *partition) stateConfirmedLocked() bool {
 	return p.mu.core != nil && p.mu.core.IsSaved(p.mu.confirmingChange)
 }
 
-// leave removes a session. closed is false if the session was lost rather than closed by its member. leave returns the
-// number of a change to wait for, or 0.
+// leave removes a session, and returns the number of a change to wait for, or 0.
 //
 // The saved progress has a "window": how many more records the leader may hand out before its next save. After a crash,
 // all of those are suspects. The change closes the window, so that the next leader suspects only the locked records.
-func (p *partition) leave(h share.Holder, closed bool, mode share.Mode) (change int64) {
+func (p *partition) leave(h share.Holder, why sessionEnd, mode share.Mode) (change int64) {
 	// If the group sleeps, its progress first moves past the records that the dispatcher has found unwanted.
 	p.skip(new(p.dispatcher.skippedSoFar(p)))
 	p.lock()
@@ -176,8 +175,11 @@ func (p *partition) leave(h share.Holder, closed bool, mode share.Mode) (change 
 	if p.mu.core == nil {
 		return 0
 	}
-	p.mu.core.Leave(p.nowLocked(), h, closed)
+	p.mu.core.Leave(p.nowLocked(), h, why == closedByMember)
 	if mode == share.Plain { // a member of another client library, whose deliveries never make suspects
+		return 0
+	}
+	if why == brokerHasFailed { // whether a killed broker could still save the change would be a matter of chance
 		return 0
 	}
 	return p.mu.core.CloseWindow()

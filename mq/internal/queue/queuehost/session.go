@@ -269,17 +269,23 @@ func (s *Service) joinPartition(sess *session, part share.Part) (*partition, ker
 	return p, kerr.None
 }
 
-// The values of end's parameter closed.
-const closedByMember, endedByBroker = true, false
+// sessionEnd says why a session ends.
+type sessionEnd uint8
+
+const (
+	closedByMember sessionEnd = iota
+	endedByBroker
+	brokerHasFailed // the broker has closed all its connections, as when it is killed
+)
 
 // end leaves the session's partitions, which releases its records. It returns the state changes that must be saved
 // so that the next leader does not suspect unfetched records of a crash (see partition.leave).
-func (m *session) end(closed bool) (changes []pendingChange) {
+func (m *session) end(why sessionEnd) (changes []pendingChange) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.ended.Store(true)
 	for _, p := range m.mu.joined {
-		if change := p.leave(m.holder, closed, share.Mode(m.mode.Load())); change > 0 {
+		if change := p.leave(m.holder, why, share.Mode(m.mode.Load())); change > 0 {
 			changes = append(changes, pendingChange{p: p, change: change, saves: savesLeave})
 		}
 	}
@@ -302,8 +308,10 @@ func (s *Service) Disconnected(conn any, brokerFailed bool) {
 	for _, sess := range ended {
 		if brokerFailed {
 			sess.detachLocks() // the locks that the member can reclaim outlast the session
+			sess.end(brokerHasFailed)
+		} else {
+			sess.end(endedByBroker)
 		}
-		sess.end(endedByBroker)
 	}
 }
 
