@@ -173,6 +173,10 @@ func (b *broker) prepareTruncation(p *partition, act replicastate.Action, leader
 		if was, ok := t.givenUp[o]; !ok || was != p.log.at(o) || t.damaged[b.id] {
 			continue
 		}
+		regained := o < int64(len(t.committed)) && t.committed[o] == p.log.at(o)
+		if regained { // the leader has it, and a replica that empties its log copies it again
+			continue
+		}
 		if !act.SetAside || o < act.AsideFrom {
 			b.c.check.failf("R17: partition %d: broker %d deletes %v at %d, which was committed", p.n, b.id, p.log.at(o), o)
 		}
