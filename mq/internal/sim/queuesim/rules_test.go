@@ -94,6 +94,33 @@ func TestRuleTheNextLeaderWaitsOutUnsavedRenewals(t *testing.T) {
 	}
 }
 
+// The window of the first "a" has ended, but that of "b" keeps the duplicate's id. A leader that reread the duplicate
+// alone would let it open a window.
+func TestRuleTheNextLeaderKnowsTheFirstCopyOfAFixedWindow(t *testing.T) {
+	set := share.Settings{DuplicateWindow: 1000, FixedWindow: true}
+	b := newBench(set, share.State{})
+	send := func(at int64, id string) {
+		b.now = at
+		b.log.add(at, nil, nil, share.HeaderID, id)
+	}
+	send(1, "a")
+	send(500, "b")
+	send(800, "a")
+	got, _ := b.fetch(share.StopAtSuspect, 8)
+	require.Equal(t, []int64{0, 1}, got)
+	b.accept(got...)
+
+	b.now = 1100
+	b.p.ForgetIDs(3, b.now)
+	b.p.ForceChange()
+	next := newBench(set, b.accept())
+	send(1200, "a")
+	next.log = b.log
+	next.now = b.now
+	got, _ = next.fetch(share.StopAtSuspect, 8)
+	require.Equal(t, []int64{3}, got)
+}
+
 func TestRuleASweepKeepsWhatHasNotExpired(t *testing.T) {
 	b := newBench(share.Settings{}, share.State{})
 	b.add(1, "", share.HeaderTTL, "5000")
