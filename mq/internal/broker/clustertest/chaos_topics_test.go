@@ -37,7 +37,10 @@ const (
 // records within recoveryMax, and nothing is left of deleted topics.
 func TestTopicChaos(t *testing.T) {
 	eachChaosSeed(t, func(ctx context.Context, t *testing.T, seed uint64) {
-		s := &topicChaos{t: t, ctx: ctx, seed: seed, stop: make(chan struct{}), told: map[logdir.Key]map[int64]string{}, last: map[string]zklayout.ID{}}
+		s := &topicChaos{
+			t: t, ctx: ctx, seed: seed, stop: make(chan struct{}),
+			told: map[logdir.Key]map[int64]string{}, last: map[string]zklayout.ID{}, producers: map[int64]logdir.Key{},
+		}
 		s.c = startTestCluster(ctx, t, localcluster.Config{Seed: seed, Broker: brokercfg.Config{ReplicaLagTimeMax: 2 * time.Second}})
 		s.run()
 	})
@@ -55,9 +58,10 @@ type topicChaos struct {
 	mu   sync.Mutex
 	told map[logdir.Key]map[int64]string // what was acknowledged or read, by offset
 	last map[string]zklayout.ID          // the last topic of each name, zero if that is not known
-	// producers counts the identities given out.
-	producers, acked, topics int
-	slowest                  time.Duration // recovery
+	// producers has the partition for which each producer id was given out.
+	producers     map[int64]logdir.Key
+	acked, topics int
+	slowest       time.Duration // recovery
 }
 
 // worker runs fn with a client and a source of its own.
@@ -192,8 +196,8 @@ func (s *topicChaos) produce(r *rawClient, rng *rand.Rand, name string, part int
 		state := states[of]
 		if state == nil {
 			s.mu.Lock()
-			s.producers++
-			state = &stateOf{producerState: producerState{id: 1000 + int64(s.producers)}}
+			state = &stateOf{producerState: producerState{id: 1001 + int64(len(s.producers))}}
+			s.producers[state.id] = of
 			s.mu.Unlock()
 			states[of] = state
 		}
@@ -346,6 +350,11 @@ func (s *topicChaos) check(r *rawClient, name string, t *metadata.Topic) {
 			var seq int32
 			if _, err := fmt.Sscanf(all[at], "%d-%d", &id, &seq); err != nil {
 				continue
+			}
+			// A request names its topic, so one that was under way may have reached the next topic of that name.
+			// Only one record of a producer is under way at a time.
+			if _, seen := next[id]; !seen && s.producers[id].Topic != t.ID {
+				next[id] = seq
 			}
 			require.Equal(s.t, next[id], seq, "%s-%d at %d: %s is there twice or not in its place", name, i, at, all[at])
 			next[id]++
