@@ -283,7 +283,7 @@ func (c *Conn) failWrite(first *Frame, err error) {
 }
 
 // writeFrames writes the frames, and joins small ones in buf. It returns buf for reuse. The error is NotSent if there
-// is only one frame and no byte of it was written.
+// is only one frame and this call has written none of its bytes.
 func (c *Conn) writeFrames(frames []*Frame, buf []byte) ([]byte, error) {
 	if len(frames) == 1 {
 		n, err := c.conn.Write(frames[0].b)

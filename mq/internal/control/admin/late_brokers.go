@@ -31,8 +31,8 @@ import (
 // Internal topics need no mark, so those of earlier releases get their replicas too. A reassignment to fewer replicas
 // makes the factor a chosen one, and so does Client.DrainBroker for a broker that runs.
 //
-// The znode also keeps the factor from before the first added replica. Client.DrainBroker may return to that factor if
-// too few brokers remain for the added replicas.
+// The znode also keeps the factor from before the first added replica, or a higher one that a client has assigned
+// since. Client.DrainBroker may return to that factor if too few brokers remain for the added replicas.
 
 const (
 	// lateBrokerPause lets brokers that start together get their replicas in one reassignment. It also bounds how often

@@ -61,8 +61,8 @@ const (
 // Reassignments.
 const (
 	// GrownTag has one byte in a ListPartitionReassignments request. For a client that may reassign partitions, the
-	// response has a JSON object: the topics to which standalone brokers have added replicas, and the replication
-	// factor that each had before.
+	// response has a JSON object: the topics to which standalone brokers have added replicas, each with its
+	// zklayout.Topic.GrownFrom.
 	GrownTag = 10_210
 	// DrainTag has one byte in an AlterPartitionReassignments request that empties a broker. If that broker runs,
 	// standalone brokers add no more replicas to these topics.

@@ -179,7 +179,9 @@ func (p *partition) leave(h share.Holder, why sessionEnd, mode share.Mode) (chan
 	if mode == share.Plain { // a member of another client library, whose deliveries never make suspects
 		return 0
 	}
-	if why == brokerHasFailed { // whether a killed broker could still save the change would be a matter of chance
+	// Whether a killed broker could still save the change would be a matter of chance. A partition without locks may
+	// still close its window when it ends.
+	if why == brokerHasFailed {
 		return 0
 	}
 	return p.mu.core.CloseWindow()
