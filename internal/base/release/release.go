@@ -15,11 +15,11 @@ type Number uint16
 
 const (
 	// Current is the number that the code in this tree will have as a release.
-	Current Number = 10
+	Current Number = 11
 	// Oldest is the oldest release from which a cluster can be upgraded one process at a time.
-	Oldest Number = 8
+	Oldest Number = 9
 
-	oldestCommit = "7e23e7a"
+	oldestCommit = "732397c"
 )
 
 // Each of these is the first release with a feature.
@@ -32,6 +32,9 @@ const (
 
 	// EligibleReplicas: a broker tells the eligible replicas in a partition's state from the members of its ISR.
 	EligibleReplicas Number = 10
+
+	// RedoLogs: a broker replays the redo log of a data directory.
+	RedoLogs Number = 11
 )
 
 // ErrTooOld ends the error of a server that meets a live peer from before Oldest. The peer's name goes before it.
