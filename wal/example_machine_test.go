@@ -60,7 +60,7 @@ func (m *machine) accept(index uint64, values ...uint64) error {
 	return m.log.Sync() // before the leader is told
 }
 
-// commit applies what a quorum has.
+// commit applies what a quorum has. Starting at applied+1 is right only because no entry has the index 0.
 func (m *machine) commit(index uint64) error {
 	for rec, err := range m.log.All(m.applied + 1) {
 		if err != nil || rec.Key > index {
@@ -92,6 +92,11 @@ func (m *machine) install(index, sum uint64) error {
 }
 
 // A state machine with snapshots, as replication protocols need it.
+//
+// The leader's indexes start at 1, so the machine replays from applied+1. Log.Commit starts at key 0, and such a replay
+// would skip its first record. With Commit, store the next key to apply instead, as [the guide] does.
+//
+// [the guide]: https://github.com/vivarium-go/vivarium/blob/main/wal/docs/guide.md
 func Example_stateMachine() {
 	disk := vfs.NewMem()
 	m, err := openMachine(disk)

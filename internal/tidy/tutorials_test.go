@@ -25,6 +25,7 @@ func TestTutorialsRun(t *testing.T) {
 		{page: "mq/docs/start/job-queue.md", file: "main.go", build: "build", serves: true},
 		{page: "mq/docs/start/first-test.md", file: "billing_test.go", build: "test -c -vet=off"},
 		{page: "zk/docs/start/leader-election.md", file: "main.go", build: "build"},
+		{page: "wal/docs/guide.md", file: "account_test.go", build: "test -c -vet=off"},
 	} {
 		t.Run(tutorial.page, func(t *testing.T) {
 			blocks := map[string]string{}
