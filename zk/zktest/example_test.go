@@ -1,14 +1,18 @@
 package zktest_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/example"
 	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/zk/recipes"
 	"github.com/vivarium-go/vivarium/zk/zktest"
 )
 
@@ -80,6 +84,38 @@ func ExampleEnsemble_ExpireSession() {
 	// Output:
 	// /leader <nil>
 	// true
+}
+
+// A leader that is cut off stops leading before the next one is elected.
+func ExampleEnsemble_CutOff() {
+	example.Test(func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			e := zktest.Start(t)
+			var leaders atomic.Int32
+			elected := make(chan *zk.Client, 2)
+			lead := func(leading context.Context, client *zk.Client, _ *recipes.Grant) error {
+				if leaders.Add(1) > 1 {
+					t.Error("two leaders at once")
+				}
+				defer leaders.Add(-1)
+				elected <- client
+				<-leading.Done()
+				return nil
+			}
+			var candidates sync.WaitGroup
+			t.Cleanup(candidates.Wait)
+			for range 2 {
+				selector := recipes.NewLeaderSelector(e.ConnectContext, "/scheduler")
+				candidates.Go(func() { _ = selector.Run(t.Context(), lead) })
+			}
+
+			first := <-elected
+			e.CutOff(first)
+			second := <-elected // once the first leader's session has expired
+			fmt.Println("replaced:", second != first, "leaders:", leaders.Load())
+		})
+	})
+	// Output: replaced: true leaders: 1
 }
 
 // An ensemble takes writes while the disk of a follower hangs.

@@ -194,7 +194,7 @@ func (f effect) indexInMulti(r *Request) int {
 
 // ExpireSession ends the session of any client, also one of another library or process. When it returns, the session's
 // ephemerals are gone on every reachable server. The client is disconnected, and learns of the expiry when it
-// reconnects.
+// reconnects. As with [Ensemble.Expire], two holders of a lock can overlap meanwhile.
 func (e *Ensemble) ExpireSession(id int64) {
 	e.t.Helper()
 	ctx, cancel := e.context()

@@ -252,6 +252,7 @@ func (e *Ensemble) Partition(a, b string) {
 }
 
 // CutOff cuts a client off from every server until Heal. Neither side gets an error: both notice only by a timeout.
+// The client times out first, so the context of its lock or leadership ends before its session expires.
 func (e *Ensemble) CutOff(c *zk.Client) {
 	e.t.Helper()
 	for _, id := range e.IDs() {
@@ -373,8 +374,12 @@ func (d *disks) hook(id int64, op vfs.Op) error {
 	return nil
 }
 
-// Expire ends a client's session at the ensemble, as its timeout would: when Expire returns, the session's ephemerals
-// are gone. The client learns of it only when it next reaches a server.
+// Expire ends a client's session at once, as if its process had been paused for longer than the session timeout. When
+// Expire returns, the session's ephemerals are gone, but the client learns of that only when it next reaches a server.
+// So a lock or a leadership can have its next holder while this client still acts as the holder, even in correct code.
+//
+// Use Expire to test fencing tokens and the recovery from a lost session. To test that two holders never overlap, use
+// [Ensemble.CutOff].
 func (e *Ensemble) Expire(c *zk.Client) {
 	e.t.Helper()
 	ctx, cancel := e.context()
