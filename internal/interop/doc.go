@@ -7,6 +7,7 @@
 //
 //	Apache ZooKeeper 3.8   Debian package zookeeper (server and zkCli)
 //	Apache ZooKeeper 3.9   maven and a JVM: what decides in TestDiff
+//	Apache ZooKeeper 3.10  maven and a JVM: TestNewest
 //	Apache Kafka           maven and a JVM: 2.7.1, and 3.9.1, the last that knows ZooKeeper;
 //	                       3.9.1 and 4.4.0, by themselves: what decides in TestKafkaDiff;
 //	                       2.8.2, which TestKafkaDiffOld asks
