@@ -106,6 +106,12 @@ func BenchmarkIdleHour(b *testing.B) {
 	}
 	withConsumer := func(t *testing.T, c *mqtest.Cluster) { startConsumer(t, c) }
 	run("consumer", time.Hour, withConsumer)
+	run("receiver", time.Hour, func(t *testing.T, c *mqtest.Cluster) {
+		jobs, err := c.Connect().NewQueue(mq.JobQueue("jobs"))
+		require.NoError(t, err)
+		require.NoError(t, jobs.Declare(t.Context()))
+		go jobs.Receive(t.Context(), func(context.Context, *mq.Message) error { return nil })
+	})
 	run("first-minute", time.Minute, withConsumer)
 	run("no-client", time.Hour, func(_ *testing.T, c *mqtest.Cluster) { c.CreateTopic("t", 3) })
 }
