@@ -91,8 +91,7 @@ type ConsumerConfig struct {
 	FetchBytesMax, PartitionBytesMax int
 	// PrefetchBytesMax bounds the fetched bytes that wait to be yielded: fetching pauses while there are more. If a
 	// slow loop keeps them above the bound, each partition without buffered records still gets its turn: it fetches its
-	// share of as much again, and at least 32 KiB or one batch. Those fetches pause at 32 MiB for partitions with a
-	// backlog, which then wait for space, and at 64 MiB for all others. 0: 32 MiB.
+	// share of as much again, and at least 32 KiB or one batch. Those fetches pause at 256 MiB in all. 0: 32 MiB.
 	PrefetchBytesMax int
 	// BatchBytesMax bounds one batch after decompression. 0: 64 MiB.
 	BatchBytesMax int

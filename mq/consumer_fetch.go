@@ -398,7 +398,6 @@ func (f *consumerFetcher) handlePartitionLocked(pp *consumerPartition, part *kms
 	}
 	c.noteOpenTransactionLocked(pp, part)
 	f.queueChunkLocked(pp, part)
-	pp.lag = part.HighWatermark - pp.fetchOffset
 	return false
 }
 
@@ -471,7 +470,6 @@ func (f *consumerFetcher) queueChunkLocked(pp *consumerPartition, part *kmsg.Fet
 	c.mu.chunks = append(c.mu.chunks, chunk)
 	c.mu.chunksFetched++
 	pp.lastChunk = c.mu.chunksFetched
-	pp.justSought = false
 	c.startBodyWatchLocked() // so that it is logged if no loop takes the chunk
 	wake.Up(f.wake)          // there may be more
 	wake.Up(c.readyToYield)

@@ -47,8 +47,6 @@ type consumerPartition struct {
 	seekCount      int   // a response is dropped if this count has changed since its request
 	bufferedChunks int   // fetched and not yet yielded
 	lastChunk      int64 // the number of its last chunk, by Consumer.mu.chunksFetched; 0: none since the last seek
-	lag            int64 // the records after fetchOffset, as of the last response
-	justSought     bool  // it has had no chunk since a seek, such as that of a retry
 	leader         int32 // -1: none known
 	leaderEpoch    int32
 	follower       readReplica // the follower to fetch from in place of the leader (KIP-392), if any
@@ -128,7 +126,6 @@ func (c *Consumer) applySeekLocked(pp *consumerPartition, offset int64) {
 		pp.txnRewindOffset = offset
 	}
 	pp.lastChunk = 0 // a retry is fetched first
-	pp.justSought = true
 	c.repositionLocked(pp, offset, unknownEpoch)
 	c.setConsumedLocked(pp, offset)
 	c.wakeFetcherLocked(pp)

@@ -19,10 +19,9 @@ const (
 	// turnMin bounds the cost of turns: each decompresses its first batch again.
 	turnMin = 100 * time.Millisecond
 
-	// spareBytesMax bounds the spare buffer. Partitions with a backlog fill only half of it, since their batches may be
-	// large. The rest is for retries, and for partitions that lag by at most quietLagMax records.
-	spareBytesMax = 64 << 20
-	quietLagMax   = 100
+	// spareBytesMax bounds the spare buffer. The partitions request half of it at most, since a chunk has a whole batch
+	// even if that is larger than requested.
+	spareBytesMax = 256 << 20
 	// spareChunkBytesMin is the least that a partition requests for the spare buffer, however many there are.
 	spareChunkBytesMin = 32 << 10
 )
@@ -87,13 +86,7 @@ func (c *Consumer) hasSpaceLocked(pp *consumerPartition) bool {
 	if !c.mu.congested {
 		return pp.bufferedChunks < partitionChunksMax && !c.prefetchFullLocked()
 	}
-	if pp.bufferedChunks > 0 {
-		return false
-	}
-	if pp.justSought || pp.lag <= quietLagMax {
-		return c.mu.spareBytes < spareBytesMax
-	}
-	return c.mu.spareBytes < spareBytesMax/2
+	return pp.bufferedChunks == 0 && c.mu.spareBytes < spareBytesMax
 }
 
 // spareChunkBytesLocked returns what a partition requests for the spare buffer. A larger first batch still arrives.

@@ -78,20 +78,45 @@ func TestPartitionsTakeTurns(t *testing.T) {
 	}
 }
 
-// The backlog is 150 MB in batches of 1 MB, so not every partition can have one in memory.
-func TestSlowConsumerFetchesOnceAndKeepsSpaceForQuietPartitions(t *testing.T) {
-	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
-		const partitions, records = 150, 200
-		require.NoError(t, t.Client.CreateTopics(t.Ctx, mq.TopicSpec{Name: "busy", Partitions: partitions}, mq.TopicSpec{Name: "quiet"}))
-		producer := harness.Must(t.Client.NewProducer(mq.ProducerConfig{Partitioner: mq.ManualPartitioner, Linger: time.Millisecond}))
-		value := make([]byte, 4900)
-		for partition := range int32(partitions) {
-			var batch []*mq.Record
-			for range records {
-				batch = append(batch, &mq.Record{Topic: "busy", Partition: partition, Value: value})
-			}
-			require.NoError(t, producer.SendSync(t.Ctx, batch...))
+// importBacklog creates the topics "quiet" and "busy". Each partition of the latter gets one batch of about 1 MB.
+func importBacklog(t *harness.QueueTest, partitions, records int) *mq.Producer {
+	require.NoError(t, t.Client.CreateTopics(t.Ctx, mq.TopicSpec{Name: "busy", Partitions: partitions}, mq.TopicSpec{Name: "quiet"}))
+	producer := harness.Must(t.Client.NewProducer(mq.ProducerConfig{Partitioner: mq.ManualPartitioner, Linger: time.Millisecond}))
+	value := make([]byte, 980_000/records)
+	for partition := range int32(partitions) {
+		var batch []*mq.Record
+		for range records {
+			batch = append(batch, &mq.Record{Topic: "busy", Partition: partition, Value: value})
 		}
+		require.NoError(t, producer.SendSync(t.Ctx, batch...))
+	}
+	return producer
+}
+
+func TestSlowConsumerHoldsBoundedMemory(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes 600 MB of memory")
+	}
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		importBacklog(t, 300, 20)
+		worker, network := t.Watched(mq.ClientConfig{})
+		cfg := mq.ConsumerConfig{Topics: []string{"busy"}, PrefetchBytesMax: 1 << 20, FetchBytesMax: 1 << 20}
+		consumer := harness.Must(worker.Client.NewConsumer(cfg))
+		ctx, cancel := context.WithTimeout(t.Ctx, 10*time.Second)
+		defer cancel()
+		require.NoError(t, consumer.Handle(ctx, mq.HandleConfig{}, func(context.Context, *mq.Record) error {
+			testwait.Sleep(time.Second)
+			return nil
+		}))
+		require.InDelta(t, 262<<20, network.Bytes.Load(), 6<<20, "both buffers, a response for each, and the requests")
+	})
+}
+
+// The backlog is 147 MB, which is several times the prefetch buffer. A round takes 15 s.
+func TestSlowConsumerFetchesOnceAndServesEveryPartition(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		const partitions = 150
+		producer := importBacklog(t, partitions, 200)
 
 		worker, network := t.Watched(mq.ClientConfig{})
 		consumer := harness.Must(worker.Client.NewConsumer(mq.ConsumerConfig{Topics: []string{"busy", "quiet"}}))
@@ -99,7 +124,9 @@ func TestSlowConsumerFetchesOnceAndKeepsSpaceForQuietPartitions(t *testing.T) {
 		defer cancel()
 		var failed *mq.Record
 		calls, quiet, retries := 0, 0, 0
+		served := map[int32]bool{}
 		require.NoError(t, consumer.Handle(ctx, mq.HandleConfig{}, func(_ context.Context, r *mq.Record) error {
+			served[r.Partition] = true
 			testwait.Sleep(100 * time.Millisecond)
 			calls++
 			switch {
@@ -115,7 +142,8 @@ func TestSlowConsumerFetchesOnceAndKeepsSpaceForQuietPartitions(t *testing.T) {
 			return nil
 		}))
 		require.Equal(t, []int{1, 1}, []int{quiet, retries})
-		require.Less(t, network.Bytes.Load(), int64(90<<20), "the prefetch buffer, one response, and half of the spare buffer")
+		require.Len(t, served, partitions)
+		require.Less(t, network.Bytes.Load(), int64(150<<20), "each batch once, and that of the retry again")
 	})
 }
 
