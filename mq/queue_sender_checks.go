@@ -157,7 +157,7 @@ func (q *Queue) checkAtClose(ctx context.Context) {
 	begun := q.c.senderChecks.receiversBegun.Load()
 	receiverWasStarting := begun > enrolled
 	if !receiverWasStarting {
-		defer q.warnOfFeatures(ctx, configs) // last, since it may take the most time
+		defer q.warnOfFeatures(ctx, configs, q.c.tablesReading) // last, since it may take the most time
 	}
 	if configs.awaitsFirstReceiver() && !receiverWasStarting { // case 1
 		const anyAge = 0

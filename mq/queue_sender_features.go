@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
@@ -97,13 +98,16 @@ func (q *Queue) checkFeatures(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	q.warnOfFeatures(ctx, configs)
+	q.warnOfFeatures(ctx, configs, q.c.groupsReading)
 	return nil
 }
 
+// groupSearch returns consumer groups that read a topic.
+type groupSearch func(ctx context.Context, topic string) []string
+
 // warnOfFeatures logs the features in use that have no effect, because a consumer group reads the topic in place of
 // receivers. It names each feature of a queue only once.
-func (q *Queue) warnOfFeatures(ctx context.Context, configs configsByName) {
+func (q *Queue) warnOfFeatures(ctx context.Context, configs configsByName, search groupSearch) {
 	keyOf := func(text string) mistake { return mistake(text + " of queue " + q.cfg.Name) }
 	used := q.c.senderChecks.featuresOf(q.cfg.Name)
 	for bit, text := range featureTexts {
@@ -114,17 +118,26 @@ func (q *Queue) warnOfFeatures(ctx context.Context, configs configsByName) {
 	if used == 0 || !configs.neverReceived() {
 		return
 	}
-	groups := q.c.groupsReading(ctx, q.cfg.Topic)
-	if len(groups) == 0 {
-		return
+
+	queues, err := q.otherQueuesOfTopic(ctx)
+	if err != nil {
+		return // a failure only costs the warning
 	}
+	// The brokers also list a group of Table.Process as a queue. Only the search tells the two apart.
+	var groups []string
+	if !slices.ContainsFunc(queues, func(name string) bool { return !isTableGroup(name) }) {
+		groups = search(ctx, q.cfg.Topic)
+	}
+	queueReceives := slices.ContainsFunc(queues, func(name string) bool { return !slices.Contains(groups, name) })
 
 	var effective receiverFeatures
-	if slices.Contains(groups, q.cfg.Name) {
-		effective |= usesRedrive
-	}
-	if used&(usesTTL|usesRequest) != 0 && q.anotherQueueMayRead(ctx, groups) {
-		effective |= usesTTL | usesRequest
+	switch {
+	case queueReceives:
+		effective = used
+	case len(groups) == 0:
+		return
+	case slices.Contains(groups, q.cfg.Name):
+		effective = usesRedrive
 	}
 	var texts []string
 	for bit, text := range featureTexts {
@@ -143,15 +156,18 @@ func (q *Queue) warnOfFeatures(ctx context.Context, configs configsByName) {
 	}
 }
 
-// anotherQueueMayRead reports whether a queue of another name may read the topic. groups are its consumer groups, some
-// of which the brokers list as queues.
-func (q *Queue) anotherQueueMayRead(ctx context.Context, groups []string) bool {
-	infos, err := q.c.Queues(ctx)
-	return err != nil || slices.ContainsFunc(infos, func(info QueueInfo) bool {
-		isOther := info.Name != q.cfg.Name && !slices.Contains(groups, info.Name)
-		return isOther && slices.Contains(info.Topics, q.cfg.Topic)
+// otherQueuesOfTopic returns the queues of other names that read the topic. It costs one request to each broker.
+func (q *Queue) otherQueuesOfTopic(ctx context.Context) (names []string, _ error) {
+	const what = "listing queues"
+	const readOnly = true
+	err := q.c.manage(ctx, what, readOnly, func(ctx context.Context, cluster *queueadmin.Cluster) (err error) {
+		names, err = cluster.QueuesOf(ctx, q.cfg.Topic)
+		return final(err) // a closing client must not wait for a missing broker
 	})
+	return slices.DeleteFunc(names, func(name string) bool { return name == q.cfg.Name }), err
 }
+
+func isTableGroup(name string) bool { return strings.HasSuffix(name, share.ProcessSuffix) }
 
 // warnIfCancelMisses logs, once for each queue, that a cancelled message still reaches the consumer group for which it
 // was evidently sent.
@@ -201,11 +217,22 @@ func (c *Client) groupsReading(ctx context.Context, topic string) []string {
 			found.groups[read] = append(found.groups[read], g.Group)
 		}
 	}
-	if !errors.Is(ctx.Err(), context.Canceled) { // otherwise the client is closing, and searches once more
+	if !errors.Is(ctx.Err(), context.Canceled) { // otherwise the next caller searches again
 		found.validUntil = time.Now().Add(time.Duration(len(listed)) * time.Second)
 		c.senderChecks.readers.Store(found)
 	}
 	return found.groups[topic]
+}
+
+// tablesReading is groupsReading for a client that is closing. It reads only the groups of Table.Process.
+func (c *Client) tablesReading(ctx context.Context, topic string) (groups []string) {
+	listed, _ := c.ListGroups(ctx) // a failure only costs the warning
+	for _, g := range listed {
+		if g.ProtocolType == "consumer" && isTableGroup(g.Group) && c.topicsOfGroup(ctx, g.Group)[topic] {
+			groups = append(groups, g.Group)
+		}
+	}
+	return groups
 }
 
 // topicsOfGroup returns the topics of a group's assignments, or if it has none those of its offsets.

@@ -54,14 +54,14 @@ func TestShortLivedSenderNamesItsUselessFeatures(t *testing.T) {
 
 // A consumer group reads the topic beside the receivers of a queue, with the sender's name or another.
 func TestFeaturesThatReceiversServeCauseNoWarning(t *testing.T) {
-	for name, message := range map[string]mq.Message{"in": {Priority: 1, TTL: time.Hour}, "workers": {TTL: time.Hour}} {
+	for _, name := range []string{"in", "workers", "images.process"} {
 		withStage(t, 1, func(s *stage) {
 			s.cluster.CreateTopic("in", 1)
 			process(s, s.open(), withLetters, increment)
 			require.NoError(s, must(s.client.NewQueue(mq.QueueConfig{Name: name, Topic: "in"})).Declare(s.ctx))
 			client, log := s.logged()
 			q := must(client.NewQueue(mq.QueueConfig{Name: "in", Topic: "in", Priorities: 2}))
-			message.Key = []byte("k")
+			message := mq.Message{Key: []byte("k"), Priority: 1, TTL: time.Hour}
 			require.NoError(s, q.Send(s.ctx, &message))
 			require.Zero(s, must(must(client.NewQueue(s.deadInputs().Config())).Redrive(s.ctx)))
 			testwait.Sleep(70 * time.Second)

@@ -94,6 +94,25 @@ func (c *Cluster) Count(ctx context.Context, asked ...Queue) (infos []*Info, err
 	return infos, nil
 }
 
+// QueuesOf returns the queues that read a topic, of those that the caller may describe. It fails if the list may be
+// incomplete.
+func (c *Cluster) QueuesOf(ctx context.Context, topic string) (names []string, _ error) {
+	described, err := c.Do(ctx, Describe, Queue{Name: allQueues})
+	if err != nil {
+		return nil, err
+	}
+	for name, r := range described {
+		if r.Error != nil && r.Error.Code != kerr.TopicAuthorizationFailed {
+			return nil, r.Error
+		}
+		if r.Definition != nil && slices.Contains(r.Definition.Topics, topic) {
+			names = append(names, string(name))
+		}
+	}
+	slices.Sort(names)
+	return names, nil
+}
+
 // assumedFilter returns the filter by which the leaders count a queue that is undeclared, and so has no stored filter.
 func (info *Info) assumedFilter(asked []Queue) *share.Filter {
 	if info.OnlyTopic { // a sender has created the topic, and no group reads it
