@@ -16,6 +16,9 @@ type condition struct {
 	disk     diskSpeed
 	latency  time.Duration // between two machines, in each direction
 	event    func(d *day)  // happens once, under load; may be nil
+	// warnings and repeatsMax are what the condition explains: log lines, and units of work that are done again.
+	warnings   warningCounts
+	repeatsMax int
 }
 
 var (
@@ -35,7 +38,12 @@ var (
 	slowSyncs       = condition{name: "syncs of 20 ms", start: startNode, machines: 3, disk: slowDisk}
 	distantMachines = condition{name: "1 ms between machines", start: startNode, machines: 3, disk: usualDisk, latency: time.Millisecond}
 	rollingDeploy   = condition{name: "a rolling deploy", start: startNode, machines: 3, disk: usualDisk, event: deployOneByOne}
-	fullStop        = condition{name: "a full stop and a start", start: startNode, machines: 3, disk: usualDisk, event: stopAndStartAll}
+
+	fullStop = condition{
+		name: "a full stop and a start", start: startNode, machines: 3, disk: usualDisk, event: stopAndStartAll,
+		// Which of these appear depends on the order in which the processes stop.
+		warnings: warningCounts{"no leader yet": 6, "partitions lost their leader": 12, "a queue is stalled, because its progress": 3},
+	}
 )
 
 // downtime is the time between the end of a process and the start of its successor.

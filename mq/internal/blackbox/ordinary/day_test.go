@@ -20,6 +20,9 @@ import (
 //  1. The processes start, the load prepares its topics, and each process begins to serve.
 //  2. After a warm-up the measurement begins. The load offers its work, and meanwhile the condition's event happens.
 //  3. The measurement ends when the work is done, or after drainMax.
+//  4. If the load has queues, the processes run on until they have deleted the finished jobs (storage_test.go).
+//
+// Warnings and repeated work count in all steps.
 
 const (
 	warmUp     = 15 * time.Second
@@ -39,6 +42,8 @@ type load struct {
 	offer func(d *day)
 	// check has the load's own assertions, and runs at the end. It may be nil.
 	check func(d *day)
+	// warnings are those that the load explains.
+	warnings warningCounts
 }
 
 // day is one run of a load under a condition.
@@ -62,9 +67,8 @@ type day struct {
 }
 
 func runDay(t *testing.T, work load, c condition) figures {
-	warnings := &warningLog{counts: map[string]int{}}
+	warnings := &warningLog{counts: warningCounts{}}
 	d := &day{T: t, load: work, condition: c, logger: slog.New(warnings)}
-	d.pending = map[uint64]time.Time{}
 	d.setUpMachines()
 	t.Cleanup(d.closeAll)
 
@@ -80,7 +84,6 @@ func runDay(t *testing.T, work load, c condition) figures {
 	testwait.Sleep(warmUp)
 
 	f := figures{name: work.name + ", " + c.name}
-	warnings.take()
 	d.traffic.reset()
 	d.watchHealth(&f, func() {
 		var event sync.WaitGroup
@@ -92,13 +95,13 @@ func runDay(t *testing.T, work load, c condition) figures {
 
 	d.report(&f)
 	d.traffic.report(&f)
-	for message, count := range warnings.take() {
-		t.Logf("%d times: %s", count, message)
-		f.warnings += count
-	}
 	if work.check != nil {
 		work.check(d)
 	}
+
+	f.stored = d.awaitDeletions()
+	f.repeats = d.repeated()
+	f.warnings = warnings.logged()
 	return f
 }
 
@@ -169,19 +172,20 @@ func (d *day) request(u unit) {
 		if p != nil && p.take(d, u) {
 			return
 		}
-		if !d.anyServes() {
+		if len(d.running()) == 0 {
 			testwait.Sleep(healthPoll)
 		}
 	}
 }
 
-func (d *day) anyServes() bool {
+// running returns the processes that take requests.
+func (d *day) running() (all []*process) {
 	for i := range d.processes {
-		if d.processes[i].Load() != nil {
-			return true
+		if p := d.processes[i].Load(); p != nil {
+			all = append(all, p)
 		}
 	}
-	return false
+	return all
 }
 
 // run starts a loop of the service. The loop must not fail, unless the day is over.

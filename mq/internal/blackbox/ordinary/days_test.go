@@ -12,10 +12,15 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
-// row is one load under one condition. Every row requires that all its work is done, and that the processes stay
-// healthy outside their restarts.
+// row is one load under one condition. Every row requires that:
+//   - all its work is done, and none is repeated unless the condition explains that;
+//   - the processes stay healthy outside their restarts;
+//   - they log only the warnings that the load or the condition names;
+//   - every replica deletes its finished jobs.
 type row struct {
 	load      func() load // makes a new one, since a load may have state
 	condition condition
@@ -67,8 +72,15 @@ func TestOrdinaryDays(t *testing.T) {
 				f := runDay(t, work, r.condition)
 				results[i] = &f
 
+				for message, count := range f.warnings {
+					if allowed := work.warnings.allowance(message) + r.condition.warnings.allowance(message); count > allowed {
+						t.Errorf("logged %d times, and the bound is %d: %s", count, allowed, message)
+					}
+				}
 				require.Positive(t, f.offered)
 				require.Equal(t, f.offered, f.done, "the work that was done")
+				require.LessOrEqual(t, f.repeats, r.condition.repeatsMax, "the work that was done again")
+				requireAtMost(t, "the bytes that a replica still stores of finished jobs", f.stored, storedBytesMax)
 				require.Zero(t, f.unhealthy, "the time for which a process was unhealthy; at first: %v", f.firstSickness)
 				requireAtMost(t, "the longest wait", f.wait, r.atMost.wait)
 				requireAtMost(t, "the slowest send", f.send, r.atMost.send)
@@ -78,6 +90,13 @@ func TestOrdinaryDays(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestMutants plants regressions that the rows must find. Without the flag it only checks that they still apply.
+//
+//	go test ./mq/internal/blackbox/ordinary -run TestMutants -v -mutants all
+func TestMutants(t *testing.T) {
+	sim.Mutants{Dir: "../../..", Tests: "TestOrdinaryDays"}.Test(t)
 }
 
 // requireAtMost checks a figure, unless its bound is zero.

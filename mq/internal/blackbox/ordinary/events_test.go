@@ -15,11 +15,20 @@ import (
 // keyed returns a record whose key spreads the units over the partitions.
 func keyed(topic string, u unit) *mq.Record { return &mq.Record{Topic: topic, Key: u[:8], Value: u} }
 
+// place identifies a record in its topic.
+type place struct {
+	partition int32
+	offset    int64
+}
+
 // The quick group keeps up. The slow group takes a second for each record, has a backlog that exceeds its prefetch
-// buffer, and also reads a topic without records.
+// buffer, and also reads a quiet topic, which gets a refund now and then.
 func eventsWithASlowGroup() load {
 	const eventBytes, backlog, span = 1000, 50_000, time.Minute
+	const round = 24 * time.Second // a record of each partition
 	var slowlyHandled atomic.Int64
+	var slowlySeen sync.Map // by place
+	var refunds ledger
 	return load{
 		name: "events with a slow group",
 		prepare: func(d *day, client *mq.Client) {
@@ -44,7 +53,14 @@ func eventsWithASlowGroup() load {
 				})
 			}
 			handle(mq.ConsumerConfig{Group: "quick", Topics: []string{"orders"}}, func(r *mq.Record) { d.done(r.Value) })
-			handle(mq.ConsumerConfig{Group: "slow", Topics: []string{"orders", "refunds"}}, func(*mq.Record) {
+			handle(mq.ConsumerConfig{Group: "slow", Topics: []string{"orders", "refunds"}}, func(r *mq.Record) {
+				if r.Topic == "refunds" {
+					refunds.done(r.Value)
+					return
+				}
+				if _, again := slowlySeen.LoadOrStore(place{r.Partition, r.Offset}, true); again {
+					d.Errorf("the slow group gets offset %d of partition %d again", r.Offset, r.Partition)
+				}
 				testwait.Sleep(time.Second)
 				slowlyHandled.Add(1)
 			})
@@ -54,11 +70,24 @@ func eventsWithASlowGroup() load {
 		},
 		offer: func(d *day) {
 			slowlyHandled.Store(0)
+			producer := must(d.running()[0].client.NewProducer(mq.ProducerConfig{}))(d)
+			d.background.Go(func() {
+				for range 3 {
+					d.expectSuccess(producer.SendSync(d.Context(), keyed("refunds", refunds.newUnit(eventBytes))))
+					testwait.Sleep(round + 3*time.Second)
+				}
+			})
 			d.offerSteadily(10, span, eventBytes)
 		},
 		check: func(d *day) {
 			allowed := int64(len(d.processes)) * int64(span/time.Second)
 			require.GreaterOrEqual(d, slowlyHandled.Load(), allowed*8/10, "the records that the slow group has handled")
+
+			testwait.Within(d, 2*round, "the quiet topic's records are handled", refunds.allDone)
+			var quiet figures
+			refunds.report(&quiet)
+			require.Less(d, quiet.wait, round+2*time.Second, "the longest wait in the quiet topic")
+			require.Zero(d, refunds.repeated())
 		},
 	}
 }

@@ -1,10 +1,8 @@
 package ordinary_test
 
 import (
-	"context"
 	"encoding/binary"
 	"fmt"
-	"log/slog"
 	"strings"
 	"sync"
 	"text/tabwriter"
@@ -27,16 +25,19 @@ type figures struct {
 	offered, done int
 	unhealthy     time.Duration // for how long any process was
 	firstSickness error
-	warnings      int
+	warnings      warningCounts
+	repeats       int   // how often a unit was done again
+	stored        int64 // the bytes in the largest replica of a queue, at the end
 }
 
 func formatTable(all []*figures) string {
 	var text strings.Builder
 	w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "day\tunits\tdone\tlongest wait\tslowest send\tunhealthy\twarnings\tnetwork B\tdisk B\tsyncs")
+	fmt.Fprintln(w, "day\tunits\tdone\tlongest wait\tslowest send\tunhealthy\twarnings\tnetwork B\tdisk B\tsyncs\trepeats\tstored B")
 	for _, f := range all {
-		fmt.Fprintf(w, "%s\t%d\t%d %%\t%v\t%v\t%v\t%d\t%.0f\t%.0f\t%.2f\n", f.name, f.offered, 100*f.done/max(f.offered, 1),
-			f.wait.Round(time.Millisecond), f.send.Round(time.Millisecond), f.unhealthy, f.warnings, f.network, f.disk, f.syncs)
+		fmt.Fprintf(w, "%s\t%d\t%d %%\t%v\t%v\t%v\t%d\t%.0f\t%.0f\t%.2f\t%d\t%d\n", f.name, f.offered, 100*f.done/max(f.offered, 1),
+			f.wait.Round(time.Millisecond), f.send.Round(time.Millisecond), f.unhealthy, f.warnings.total(),
+			f.network, f.disk, f.syncs, f.repeats, f.stored)
 	}
 	_ = w.Flush() // a strings.Builder does not fail
 	return text.String()
@@ -51,6 +52,7 @@ func (u unit) number() uint64 { return binary.BigEndian.Uint64(u) }
 type ledger struct {
 	mu          sync.Mutex
 	offered     int
+	repeats     int
 	pending     map[uint64]time.Time // when each was offered
 	longestWait time.Duration
 	slowestSend time.Duration
@@ -60,6 +62,9 @@ type ledger struct {
 func (l *ledger) newUnit(size int) unit {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.pending == nil {
+		l.pending = map[uint64]time.Time{}
+	}
 	l.offered++
 	u := make(unit, max(size, 8))
 	binary.BigEndian.PutUint64(u, uint64(l.offered))
@@ -67,14 +72,22 @@ func (l *ledger) newUnit(size int) unit {
 	return u
 }
 
-// done records that a unit is done. It ignores a repetition, and a value of zeros, which was never offered.
+// done records that a unit is done. It ignores a value of zeros, which was never offered.
 func (l *ledger) done(u unit) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if offeredAt, found := l.pending[u.number()]; found {
 		l.longestWait = max(l.longestWait, time.Since(offeredAt))
 		delete(l.pending, u.number())
+	} else if u.number() != 0 {
+		l.repeats++
 	}
+}
+
+func (l *ledger) repeated() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.repeats
 }
 
 // sent records that a send has ended.
@@ -97,32 +110,4 @@ func (l *ledger) report(f *figures) {
 	f.done = l.offered - len(l.pending)
 	f.wait = l.longestWait
 	f.send = l.slowestSend
-}
-
-// warningLog is a slog.Handler that counts warnings and errors by their message.
-type warningLog struct {
-	mu     sync.Mutex
-	counts map[string]int
-}
-
-func (w *warningLog) Enabled(_ context.Context, level slog.Level) bool {
-	return level >= slog.LevelWarn
-}
-func (w *warningLog) WithAttrs([]slog.Attr) slog.Handler { return w }
-func (w *warningLog) WithGroup(string) slog.Handler      { return w }
-
-func (w *warningLog) Handle(_ context.Context, r slog.Record) error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.counts[r.Message]++
-	return nil
-}
-
-// take returns the counts since the last call.
-func (w *warningLog) take() map[string]int {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	counts := w.counts
-	w.counts = map[string]int{}
-	return counts
 }

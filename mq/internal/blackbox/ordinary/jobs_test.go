@@ -49,6 +49,8 @@ func longJobs() load {
 		name:  "long jobs",
 		serve: serveQueues(1, 20*time.Second),
 		offer: func(d *day) { d.offerSteadily(0.5, 90*time.Second, jobBytes) },
+
+		warnings: warningCounts{"Shutdown waits for unfinished work": len(hosts)},
 	}
 }
 

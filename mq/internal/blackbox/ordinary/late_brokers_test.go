@@ -8,7 +8,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-var lateBrokers = condition{name: "late brokers, and the first is lost", start: startBrokerInTurn, machines: 3, disk: usualDisk, event: loseFirstBroker}
+var lateBrokers = condition{
+	name: "late brokers, and the first is lost", start: startBrokerInTurn, machines: 3, disk: usualDisk, event: loseFirstBroker,
+	repeatsMax: 8, // the jobs whose acknowledgements are lost with the broker
+}
 
 // startBrokerInTurn starts a machine's ZooKeeper server at once, and its broker 200 ms after the previous machine's.
 // The service starts as soon as its own broker runs, so the first one creates all topics.
@@ -37,7 +40,7 @@ func startBrokerInTurn(d *day, machine int) *process {
 	d.Cleanup(func() { _ = broker.Close() })
 
 	client := must(mq.Connect(d.Context(), mq.ClientConfig{Seeds: brokers, Network: network, Logger: d.logger}))(d)
-	p := &process{machine: machine, server: broker, client: client}
+	p := &process{machine: machine, server: broker, broker: broker, client: client}
 	d.serve(p)
 	return p
 }

@@ -14,7 +14,8 @@ var inMemory = condition{name: "mem: with a retention", start: startInMemory, ma
 func startInMemory(d *day, machine int) *process {
 	client := must(mq.OpenWith(d.Context(), "mem:?retention=1m", mq.ClientConfig{Logger: d.logger}))(d)
 	d.Cleanup(func() { _ = client.Close() })
-	return &process{machine: machine, server: client.Embedded(), client: client, connectZookeeper: client.ConnectZookeeper}
+	cluster := client.Embedded()
+	return &process{machine: machine, server: cluster, broker: cluster.Broker(1), client: client, connectZookeeper: client.ConnectZookeeper}
 }
 
 // Each event becomes a job. An hour of them is 70 MB twice over, of which the broker must keep only the last minutes.

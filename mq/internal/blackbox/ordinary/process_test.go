@@ -29,6 +29,7 @@ type server interface {
 type process struct {
 	machine          int
 	server           server
+	broker           *mq.Broker
 	client           *mq.Client
 	connectZookeeper func(context.Context) (*zk.Client, error)
 	// beforeStop has what the service ends before it shuts its client down.
@@ -47,8 +48,8 @@ func startAlone(d *day, machine int) *process {
 	d.Cleanup(func() { _ = cluster.Close() })
 
 	network := countedNetwork{cluster.Network(), &d.traffic}
-	client := must(cluster.ConnectWith(d.Context(), mq.ClientConfig{Network: network}))(d)
-	return &process{machine: machine, server: cluster, client: client, connectZookeeper: cluster.Ensemble().Connect}
+	client := must(cluster.ConnectWith(d.Context(), mq.ClientConfig{Network: network, Logger: d.logger}))(d)
+	return &process{machine: machine, server: cluster, broker: cluster.Broker(1), client: client, connectZookeeper: cluster.Ensemble().Connect}
 }
 
 // startNode starts what a node: address starts, on a simulated volume and without TLS. It returns when the node serves.
@@ -62,7 +63,8 @@ func startNode(d *day, machine int) *process {
 	testwait.Within(d, time.Minute, "the node serves", func() bool { return node.Serving() == nil })
 
 	connectZookeeper := func(ctx context.Context) (*zk.Client, error) { return zk.Connect(ctx, node.ZookeeperConfig()) }
-	return &process{machine: machine, server: node, client: must(node.Connect(d.Context()))(d), connectZookeeper: connectZookeeper}
+	client := must(node.Connect(d.Context()))(d)
+	return &process{machine: machine, server: node, broker: node.Broker(), client: client, connectZookeeper: connectZookeeper}
 }
 
 func (d *day) setUpMachines() {

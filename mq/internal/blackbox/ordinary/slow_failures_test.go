@@ -2,6 +2,7 @@ package ordinary_test
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -18,9 +19,11 @@ func jobsBesideSlowFailures() load {
 	cfg := mq.JobQueue("hooks")
 	cfg.Concurrency = handlers
 	cfg.HandlerTimeout = time.Minute
+	var recovered atomic.Bool
 
 	return load{
-		name: "jobs beside slow failures",
+		name:     "jobs beside slow failures",
+		warnings: warningCounts{"a message keeps failing": 10},
 		prepare: func(d *day, client *mq.Client) {
 			hooks := must(client.NewQueue(cfg))(d)
 			for range hanging {
@@ -31,6 +34,9 @@ func jobsBesideSlowFailures() load {
 			hooks := must(p.client.NewQueue(cfg))(d)
 			d.run(func() error {
 				return hooks.Receive(d.Context(), func(ctx context.Context, job *mq.Message) error {
+					if job.Subject == "hangs" && recovered.Load() {
+						return nil
+					}
 					if job.Subject == "hangs" {
 						<-ctx.Done()
 						return ctx.Err()
@@ -46,6 +52,12 @@ func jobsBesideSlowFailures() load {
 			// The first attempts are new jobs too, so the healthy ones would wait behind them.
 			testwait.Sleep(2 * hanging / handlers * cfg.HandlerTimeout)
 			d.offerSteadily(2, 6*time.Minute, jobBytes)
+		},
+		check: func(d *day) { // the host recovers, so that all jobs finish and can be deleted
+			recovered.Store(true)
+			testwait.Sleep(cfg.HandlerTimeout + time.Second)
+			hooks := must(d.running()[0].client.NewQueue(cfg))(d)
+			must(hooks.RetryAllNow(d.Context()))(d)
 		},
 	}
 }
