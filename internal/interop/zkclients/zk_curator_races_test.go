@@ -28,11 +28,15 @@ var curatorRaces = []string{
 	"recipes.shared.TestSharedCount#testDisconnectReconnectEventDoesNotFireValueWatcher",
 }
 
+// curatorExcluded is not even compared with the reference. It fails exactly when CONNECTED arrives late, which is a race
+// in the test, and it does so on Apache ZooKeeper 3.9.2 too.
+const curatorExcluded = "recipes.shared.TestSharedCount#testMultiClients"
+
 const curatorPackage = "org.apache.curator.framework."
 
-// curatorRacesPattern matches the methods of curatorRaces.
+// curatorRacesPattern matches the methods of curatorRaces, and curatorExcluded.
 func curatorRacesPattern() string {
-	var methods []string
+	methods := []string{regexp.QuoteMeta(curatorPackage + curatorExcluded)}
 	for _, method := range curatorRaces {
 		methods = append(methods, regexp.QuoteMeta(curatorPackage+method))
 	}
