@@ -24,12 +24,6 @@ const (
 
 // Each of these is the first release with a feature.
 const (
-	// LongJobs: a broker reads a queue's state of up to 250,000 unfinished records, and lets receivers reclaim locks.
-	LongJobs Number = 8
-
-	// Lineages: a ZooKeeper server tells its peers which leaders have written its history.
-	Lineages Number = 9
-
 	// EligibleReplicas: a broker tells the eligible replicas in a partition's state from the members of its ISR.
 	EligibleReplicas Number = 10
 

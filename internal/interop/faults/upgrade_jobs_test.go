@@ -66,15 +66,15 @@ func TestUpgradeOfQueuesWithJobsInEveryState(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds a release")
 	}
-	for _, commit := range []string{"7e23e7a", "732397c"} {
-		t.Run(commit, func(t *testing.T) { upgradeJobs(t, commit) })
+	// The workers of 7e23e7a treat suspects in their own way, and its brokers are too old to run beside today's.
+	for _, r := range []struct{ brokers, workers string }{{"732397c", "7e23e7a"}, {"732397c", "732397c"}, {"8a06a97", "8a06a97"}} {
+		t.Run(r.workers, func(t *testing.T) { upgradeJobs(t, r.brokers, r.workers) })
 	}
 }
 
-func upgradeJobs(t *testing.T, commit string) {
-	checkout := harness.CheckOut(t, commit)
-	old, now := buildPrograms(t, checkout), buildPrograms(t, harness.Root)
-	oldWorker, newWorker := buildWorker(t, checkout), buildWorker(t, harness.Root)
+func upgradeJobs(t *testing.T, brokersCommit, workersCommit string) {
+	old, now := buildPrograms(t, harness.CheckOut(t, brokersCommit)), buildPrograms(t, harness.Root)
+	oldWorker, newWorker := buildWorker(t, harness.CheckOut(t, workersCommit)), buildWorker(t, harness.Root)
 	c := startBrokers(t, old)
 	var receivers sync.WaitGroup
 	defer receivers.Wait()

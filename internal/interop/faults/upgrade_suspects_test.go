@@ -28,10 +28,11 @@ type suspect struct {
 	name    string
 	queue   *mq.Queue
 	crashes int
+	// hurried lets awaitStart end a wait. That clears the count of crashes, so it is off until the count is reached.
+	hurried bool
 }
 
-// newSuspects returns a job in each state of release 7e23e7a. After one crash it runs beside others, after two it runs
-// alone, after three it has crashed alone, and after four the next crash would give it up.
+// newSuspects returns jobs that have crashed one to four workers.
 func newSuspects(t *testing.T, c *brokerCluster, group, worker string) (suspects []*suspect) {
 	for crashes := 1; crashes <= 4; crashes++ {
 		suspects = append(suspects, newSuspect(t, c, fmt.Sprint(group, "-", crashes), worker, crashes))
@@ -48,6 +49,7 @@ func newSuspect(t *testing.T, c *brokerCluster, name, worker string, crashes int
 	for range crashes {
 		s.kill(s.begin(worker))
 	}
+	s.hurried = true
 	return s
 }
 
@@ -56,10 +58,10 @@ func (s *suspect) launch(worker string, flags ...string) *harness.Program {
 	return harness.StartProgram(s.t, filepath.Join(s.t.TempDir(), "log"), worker, args...)
 }
 
-// awaitStart waits until a worker has started the job. It sits out a wait of seconds, and ends a longer one.
+// awaitStart waits until a worker has started the job. It sits out a wait of seconds, and may end a longer one.
 func (s *suspect) awaitStart(p *harness.Program) {
 	testwait.Within(s.t, harness.ProgramPatience, "the job of "+s.name+" starts", func() bool {
-		if s.crashes > 2 {
+		if s.hurried && s.crashes > 2 {
 			_, _ = s.queue.RetryAllNow(s.t.Context()) // the next poll tries again
 		}
 		return strings.Contains(p.Said(), "the job has started")

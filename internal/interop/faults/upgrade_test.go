@@ -33,18 +33,14 @@ const (
 	everyRelease releaseSet = iota
 	inWindow                // release.Oldest and later, whose servers run beside today's
 	beforeWindow
-	refusedByZookeeper // beforeWindow but for 9cc9fad, whose handshake a ZooKeeper server cannot tell from the next one's
 )
 
 func (s releaseSet) has(n release.Number) bool {
-	const release9cc9fad = 7
 	switch s {
 	case inWindow:
 		return n >= release.Oldest
 	case beforeWindow:
 		return n < release.Oldest
-	case refusedByZookeeper:
-		return n < release9cc9fad
 	}
 	return true
 }

@@ -18,7 +18,7 @@ var upgradeEnsembleStories = []upgradeStory{
 	{name: "zk/both versions and kill -9", from: inWindow, run: upgradeWithKills},
 	{name: "zk/one was away", from: inWindow, run: upgradeWithoutOne},
 	{name: "zk/one has lost its disk", from: inWindow, run: upgradeWithLostDisk},
-	{name: "zk/refused", from: refusedByZookeeper, run: serverRefusesToJoin},
+	{name: "zk/refused", from: beforeWindow, run: serverRefusesToJoin},
 	{name: "zk/all at once", run: func(t *testing.T, old, now build) { upgradeAtOnce(t, 3, old, now) }},
 	{name: "zk/a server alone", run: func(t *testing.T, old, now build) { upgradeAtOnce(t, 1, old, now) }},
 }

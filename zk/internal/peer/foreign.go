@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/vivarium-go/vivarium/internal/base/release"
 	"github.com/vivarium-go/vivarium/zk/internal/identity"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
@@ -63,7 +62,7 @@ func (t *Transport) checkInfo(from zab.ServerID, theirs *Info) error {
 
 // hasForked reports whether two histories that began as one must stay apart.
 func (t *Transport) hasForked(from zab.ServerID, mine, theirs *Info) bool {
-	if theirs.Release < release.Lineages || !mine.Has(InfoCommitted) || !theirs.Has(InfoCommitted) {
+	if !mine.Has(InfoCommitted) || !theirs.Has(InfoCommitted) {
 		return false
 	}
 	// Before an ensemble grows, its sole voter records the new voters. So one that has not was rolled back, or the

@@ -17,7 +17,7 @@ import (
 //	length(2) flags(1) incarnation(8) serial(4) ensemble(16) votersHash(8) accepted(4) current(4) last(8)
 //	voters(1) id(1)… directoryLength(2) directory [moves(1) move… [1 [release(2) committed(8) marks(1) mark…]]]
 //
-// The byte 1 is sent since 9cc9fad, which looks for it. That release and the next send nothing after it.
+// Releases before 732397c end with the byte 1 at the latest.
 //
 // Later versions may add flags, or append fields, which length includes.
 type Info struct {
@@ -34,10 +34,10 @@ type Info struct {
 	// InfoVoters. One case is special: a single id that is not the sender's names the server from which the sender has
 	// copied its history, and which knows the real voters.
 	Voters    []zab.ServerID
-	Directory string           // for error messages
-	Moves     []identity.Move  // the changes of the ensemble's id, one for each move to new addresses
-	Release   release.Number   // 0 before 9cc9fad; that release and the next are both read as unnumberedRelease
-	Lineage   identity.Lineage // valid since release.Lineages
+	Directory string          // for error messages
+	Moves     []identity.Move // the changes of the ensemble's id, one for each move to new addresses
+	Release   release.Number  // 0 before 732397c
+	Lineage   identity.Lineage
 }
 
 // The bits of Info.Flags.
@@ -52,10 +52,6 @@ const (
 
 	InfoJoinSecret = 1 << 7 // the server has a Config.PeerJoinSecret
 )
-
-// unnumberedRelease is 7e23e7a, the last release that sends the byte 1 and no number. A server of 9cc9fad sends the
-// same, and so is not refused, although it is before release.Oldest.
-const unnumberedRelease release.Number = 8
 
 const (
 	infoHead         = 1 + 8 + 4 + 16 + 8 + 4 + 4 + 8 + 1 // the least number of bytes after the length
@@ -88,8 +84,6 @@ func (info *Info) append(dst []byte) []byte {
 	}
 	if info.Release != 0 {
 		dst = append(dst, 1)
-	}
-	if info.Release >= release.Lineages {
 		dst = binary.BigEndian.AppendUint16(dst, uint16(info.Release))
 		dst = binary.BigEndian.AppendUint64(dst, uint64(info.Lineage.Committed))
 		dst = identity.AppendMarks(append(dst, byte(len(info.Lineage.Marks))), info.Lineage.Marks)
@@ -151,22 +145,18 @@ func decodeInfo(b []byte) (*Info, error) {
 		info.Moves = identity.DecodeMoves(b[1:end])
 		b = b[end:]
 	}
-	if len(b) == 0 {
+	if len(b) <= 1 {
 		return info, nil
 	}
-	info.Release = unnumberedRelease
 	b = b[1:]
-	if len(b) == 0 {
-		return info, nil
-	}
 
 	const releaseBytes, lineageHead = 2, 8 + 1
 	if len(b) < releaseBytes+lineageHead {
 		return nil, short
 	}
 	info.Release = release.Number(binary.BigEndian.Uint16(b))
-	if info.Release < release.Lineages {
-		return nil, fmt.Errorf("%w: release %d sends no number", errPeerFrame, info.Release)
+	if info.Release == 0 {
+		return nil, fmt.Errorf("%w: no release has the number 0", errPeerFrame)
 	}
 	b = b[releaseBytes:]
 	marksEnd := lineageHead + int(b[lineageHead-1])*identity.MarkBytes

@@ -43,12 +43,12 @@ func TestLargestInfoFitsEarlierReleases(t *testing.T) {
 }
 
 func TestInfoTellsTheRelease(t *testing.T) {
-	for tail, want := range map[string]release.Number{"": 0, "\x00": 0, "\x00\x01": 8, "\x00\x01\x00\x0c" + strings.Repeat("\x00", 9): 12} {
+	for tail, want := range map[string]release.Number{"": 0, "\x00": 0, "\x00\x01": 0, "\x00\x01\x00\x0c" + strings.Repeat("\x00", 9): 12} {
 		info, err := decodeInfo(append(make([]byte, infoHead+2), tail...))
 		require.NoError(t, err)
 		require.Equal(t, want, info.Release, "%x", tail)
 	}
 
 	written := (&Info{Release: release.Current}).append(nil)
-	require.Equal(t, []byte{0, 1}, written[2+infoHead+2:][:2], "no moves, and the byte that 9cc9fad and 7e23e7a look for")
+	require.Equal(t, []byte{0, 1}, written[2+infoHead+2:][:2], "no moves, and the byte before the number")
 }

@@ -1,8 +1,6 @@
 package metadata
 
 import (
-	"slices"
-
 	"github.com/vivarium-go/vivarium/internal/base/release"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
@@ -28,23 +26,6 @@ func (img *Image) ConsumerGroups() bool {
 		}
 	}
 	return true
-}
-
-// LongJobs reports whether every live broker can read large queue states. The replicas of stateTopic, which stores the
-// states, count even while they are down: a replica that came back without the feature could not load them.
-func (img *Image) LongJobs(stateTopic string) bool {
-	lacks := func(id int32) bool {
-		features, known := img.Features[id]
-		return known && features.Release < release.LongJobs
-	}
-	if t := img.Topics.Get(stateTopic); t != nil {
-		for i := range t.Partitions {
-			if slices.ContainsFunc(t.Partitions[i].Replicas, lacks) {
-				return false
-			}
-		}
-	}
-	return img.AllHave(release.LongJobs)
 }
 
 // OffsetTopicID returns the id to store with an offset that is committed for a topic. It is zero for an unknown

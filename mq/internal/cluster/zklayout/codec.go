@@ -147,7 +147,7 @@ func EncodeIncarnation(v Incarnation) []byte {
 	} else {
 		out.Directories = append(out.Directories, v.Directories...)
 	}
-	return addFlags(marshal(out), v.Release)
+	return marshal(out)
 }
 
 // DecodeIncarnation reads the value of /brokers/incarnations/N.

@@ -1,7 +1,6 @@
 package zklayout
 
 import (
-	"bytes"
 	"math/rand/v2"
 	"strings"
 	"testing"
@@ -38,14 +37,7 @@ func TestEncode(t *testing.T) {
 		},
 		{"incarnation", `{"version":1,"directories":[{"id":"yzCBLrNzQ_6jDLqZ-JcS8g"}]}`, EncodeIncarnation(Incarnation{Directories: []Directory{{ID: id}}})},
 		{"suspicion", `{"version":1,"incarnation":3,"by":2}`, EncodeSuspicion(Suspicion{Incarnation: 3, By: 2})},
-		{
-			"a release's number, and the flags that 7e23e7a looks for", `{"version":1,"directories":[],"release":9,"sparse":true,` +
-				`"offlineReplicas":true,"envelopes":true,"reassignments":true,"transactions":true,"resignations":true,"packs":true,` +
-				`"followerReads":true,"queues":true,"comparisons":true,"wishes":true,"management":true,"stagedDelays":true,` +
-				`"keyBacklogs":true,"largeQueues":true,"backups":true,"repairs":true,"privateTopics":true,"passes":true,"removals":true,` +
-				`"aclJournals":true,"thinning":true,"longJobs":true,"offsetTopicIds":true,"gatewayQueues":true}`,
-			EncodeIncarnation(Incarnation{Features: Features{Release: 9}}),
-		},
+		{"a release's number", `{"version":1,"directories":[],"release":9}`, EncodeIncarnation(Incarnation{Features: Features{Release: 9}})},
 		{"consumer groups", `{"version":1,"directories":[],"consumerGroups":true}`, EncodeIncarnation(Incarnation{Features: Features{ConsumerGroups: true}})},
 		{"no directories", `{"version":1,"directories":[]}`, EncodeIncarnation(Incarnation{})},
 		{
@@ -283,7 +275,9 @@ func TestFlagsTellTheRelease(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, want, read.Release, flags)
 
-		// A starting broker writes its former registration back, which must not gain a flag by that.
-		require.Equal(t, want >= 8, bytes.Contains(EncodeIncarnation(read), []byte("thinning")), flags)
+		// A starting broker writes its former registration back.
+		again, err := DecodeIncarnation(EncodeIncarnation(read))
+		require.NoError(t, err)
+		require.Equal(t, want, again.Release, flags)
 	}
 }

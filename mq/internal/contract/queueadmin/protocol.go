@@ -74,11 +74,6 @@ const (
 	DeleteOrphan Op = "deleteOrphan"
 )
 
-// NeedsLongJobs reports whether an operation may be used only once all brokers support the cluster feature LongJobs.
-func (op Op) NeedsLongJobs() bool {
-	return slices.Contains([]Op{FindDelayed, Find, PurgeChosenDelayed, Cancel}, op)
-}
-
 // ChangesMessages reports whether an operation changes what one queue delivers, which other readers do not notice.
 func (op Op) ChangesMessages() bool {
 	return slices.Contains([]Op{PurgeDelayed, Purge, RetryNow, PurgeChosenDelayed, Cancel}, op)

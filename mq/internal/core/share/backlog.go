@@ -77,13 +77,10 @@ func (s *backlogs) setStarving(b *backlog, on bool) {
 
 // PendingLimit returns how many unfinished records the group keeps track of in a partition.
 func (s *Settings) PendingLimit() int {
-	switch {
-	case s.EntriesMax > 0: // only in tests
+	if s.EntriesMax > 0 { // only in tests
 		return s.EntriesMax
-	case s.LongJobs: // all brokers have this feature, and so can read a larger saved state
-		return PendingMax
 	}
-	return EarlierPendingMax // the limit of earlier releases
+	return PendingMax
 }
 
 // backlogThreshold returns the number of entries from which busy keys get backlogs.
@@ -113,8 +110,7 @@ func (p *Partition) addToBacklog(r *Record, key uint64) bool {
 	if outsideChain := key == 0 && r.Key != nil; outsideChain {
 		s.orderedFrom = r.Offset + 1
 	}
-	// Settings.Backlogs is off only in tests.
-	if key == 0 || !p.settings.Backlogs || p.tracked() < p.settings.backlogThreshold() {
+	if key == 0 || p.tracked() < p.settings.backlogThreshold() {
 		return false
 	}
 

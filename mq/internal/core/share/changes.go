@@ -93,9 +93,7 @@ func (p *Partition) savedForm(e *entry) Run {
 	r.Crashes = e.crashes
 	r.Claimant = e.claimant      // the member that may ask the next leader for the lock
 	r.Renewal = int64(e.renewal) // renewals of a lock are not saved, so the next leader waits this long
-	if p.settings.LongJobs {     // LastError is part of this feature, which earlier releases lack
-		r.LastError = p.stats.lastError(e.offset)
-	}
+	r.LastError = p.stats.lastError(e.offset)
 	r.HasBacklog = p.backlogAfter(e) != nil // later records of the same key wait, and have no entries
 
 	if e.phase == locked {

@@ -15,8 +15,6 @@ import "math"
 //     confirms that no other leader was elected before the request arrived (OnlyConfirms).
 //  3. So every granted renewal arrived before the next leader began. That leader holds the record back for 30 s from
 //     its own start, which outlasts them all (inheritRenewedLock).
-//
-// Earlier releases lack step 3, so every renewal is saved until all brokers have the feature LongJobs.
 
 // extendLock gives a lock its full time. It returns the change that has to be saved before the member is told, or 0.
 func (p *Partition) extendLock(now int64, e *entry) (change int64) {
@@ -25,7 +23,7 @@ func (p *Partition) extendLock(now int64, e *entry) (change int64) {
 	if !p.settings.DurableLocks {
 		return 0
 	}
-	renewalIsSaved := p.settings.LongJobs && int64(e.renewal) == p.settings.LockDuration
+	renewalIsSaved := int64(e.renewal) == p.settings.LockDuration
 	if renewalIsSaved {
 		p.needsConfirmation = true
 		return p.sentChange + 1
@@ -36,7 +34,7 @@ func (p *Partition) extendLock(now int64, e *entry) (change int64) {
 // renewLock is extendLock at a member's request.
 func (p *Partition) renewLock(now int64, e *entry) (change int64) {
 	change = p.extendLock(now, e)
-	if p.settings.DurableLocks && p.settings.LongJobs {
+	if p.settings.DurableLocks {
 		e.renewal = int32(min(p.settings.LockDuration, math.MaxInt32))
 	}
 	return change

@@ -95,7 +95,7 @@ func TestUnlimitedDeliveryCountStops(t *testing.T) {
 
 // A deploy may switch order off and on again. What was read in between has entries, or is finished.
 func TestBacklogHasNoRecordThatWasReadWithoutOrder(t *testing.T) {
-	set := &Settings{DeliveriesMax: 5, LockDuration: 1000, LocksMax: 100, Backlogs: true, EntriesMax: 8}
+	set := &Settings{DeliveriesMax: 5, LockDuration: 1000, LocksMax: 100, EntriesMax: 8}
 	page := &Page{To: 8, Records: make([]Record, 8)}
 	for i := range page.Records {
 		page.Records[i].Offset, page.Records[i].Key = int64(i), []byte("hot")

@@ -38,8 +38,7 @@ func ClaimantOf(member string) Claimant {
 
 // claimantOf returns the claimant of the records that a fetch locks, or 0 if their locks cannot be reclaimed.
 func (p *Partition) claimantOf(f *Fetch) Claimant {
-	// LongJobs: all brokers support reclaims. Renew: locks can be extended.
-	if p.settings.LongJobs && p.settings.Renew && f.Mode.countsCrashes() {
+	if p.settings.Renew && f.Mode.countsCrashes() {
 		return f.Claimant
 	}
 	return 0

@@ -97,10 +97,6 @@ type Settings struct {
 	Registry *Registry
 	Grace    int64
 
-	// These features change what is saved, so each needs every broker's release. Backlogs is always on.
-	Backlogs bool // the records that wait behind a busy key need not be listed (Run.HasBacklog)
-	LongJobs bool // larger states, with Run.Claimant, Cancelled, LastError and Renewal
-
 	// EntriesMax replaces PendingMax in tests, unless it is 0.
 	EntriesMax int
 

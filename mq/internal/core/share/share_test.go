@@ -258,7 +258,7 @@ func TestOneKeyFillsNoMoreThanTheBound(t *testing.T) {
 	p, f := NewPartition(0, "", &Settings{LocksMax: 100, Ordered: true, LockDuration: 1}, State{}), Fetch{Records: 10, Bytes: 1}
 	p.Acquire(0, &f, oneBatch(EarlierPendingMax+5))
 	require.Len(t, f.Got, 1)
-	require.Len(t, p.entries, EarlierPendingMax)
+	require.Len(t, p.entries, EarlierPendingMax/2, "the rest is in the key's backlog")
 	_, code, _ := p.Acknowledge(0, 0, []Ack{{First: 0, Last: math.MaxInt64, Verdicts: []int8{Accept}}})
 	require.Equal(t, kerr.InvalidRecordState, code)
 	require.Equal(t, 1, p.lockCount, "a refused request changes nothing")

@@ -28,7 +28,7 @@ const (
 	// PendingMax bounds the unfinished records that a group keeps track of in one partition. At the bound the group
 	// reads no further until some are finished. Records in a backlog do not count.
 	PendingMax = 250_000
-	// EarlierPendingMax is that bound while a broker lacks the feature LongJobs. It could not read a larger State.
+	// EarlierPendingMax was that bound up to release 9cc9fad, whose clients cannot read a larger State.
 	EarlierPendingMax = 20_000
 	// StateBytesMax bounds a batch or a request with the largest State.
 	StateBytesMax = 24 << 20

@@ -120,13 +120,12 @@ func (k *storedState) noteClockSetBack(date int64) {
 }
 
 // snapshotDue reports whether the slots are used up. A large state has more of them, or its snapshots would cost each
-// change many kilobytes. Earlier releases cannot read the further slots, but a state grows that large only once all
-// brokers have the feature LongJobs.
+// change many kilobytes.
 func (k *storedState) snapshotDue() bool {
 	if k.snapshotRuns > EarlierPendingMax {
 		return k.slot >= slotsMax || k.changedRuns >= k.snapshotRuns
 	}
-	return k.slot >= earlierSlotsMax
+	return k.slot >= usualSlotsMax
 }
 
 type recordValue struct {
@@ -142,8 +141,8 @@ const (
 	// slotsMax is how many changes follow a snapshot at most; a state of smallRuns runs is always written whole.
 	slotsMax  = 4095
 	smallRuns = 4
-	// earlierSlotsMax is the highest slot that brokers without the feature LongJobs read.
-	earlierSlotsMax = 255
+	// usualSlotsMax replaces slotsMax for a state of up to EarlierPendingMax runs.
+	usualSlotsMax = 255
 	// formerMax bounds storedState.formerOwners.
 	formerMax = 16
 	// responseWaitMax is how long a Call waits for its records to be replicated, in milliseconds.

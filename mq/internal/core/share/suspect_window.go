@@ -170,13 +170,11 @@ func (p *Partition) suspectFreeEntries(now int64, s State) {
 // suspectInWindow marks an entry that an earlier leader may have handed out without saving that.
 func (p *Partition) suspectInWindow(e *entry) {
 	e.crashes = 1
-	if p.settings.LongJobs { // all brokers have this feature, which includes the reclaiming of locks
-		e.claimant = anyClaimant // the state does not say which member has got the record
-		// Other members wait until due. If nothing is reserved, due is 1, a time long past. With noDue (0), the next
-		// leader would take the entry for locked, and reserve it (reserveInherited).
-		e.due = max(p.window.reservedUntil, noDue+1)
-		e.since = p.clockLevel // the sum of the clock's jumps so far, so that due can follow later ones
-	}
+	e.claimant = anyClaimant // the state does not say which member has got the record
+	// Other members wait until due. If nothing is reserved, due is 1, a time long past. With noDue (0), the next
+	// leader would take the entry for locked, and reserve it (reserveInherited).
+	e.due = max(p.window.reservedUntil, noDue+1)
+	e.since = p.clockLevel // the sum of the clock's jumps so far, so that due can follow later ones
 }
 
 // reserveWindow sets until when the records of an earlier leader's window are reserved, within one reservation's time.

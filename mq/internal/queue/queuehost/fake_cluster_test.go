@@ -93,7 +93,7 @@ func (c *fakeCluster) Settings(_ *metadata.Image, group string) *share.Settings 
 	}
 	return &share.Settings{
 		Start: share.Earliest, Committed: true, DeliveriesMax: 5, LockDuration: lockDuration.Milliseconds(), LocksMax: 100,
-		Renew: true, LongJobs: true,
+		Renew: true,
 	}
 }
 

@@ -71,7 +71,7 @@ func (p *hosted) elect() {
 	p.leader = int32(p.rng.IntN(fleetBrokers))
 	p.saving = false
 	p.readySince = p.now()
-	settings := &share.Settings{DeliveriesMax: share.Unlimited, LockDuration: fleetLockMillis, LocksMax: 1000, Renew: true, LongJobs: true}
+	settings := &share.Settings{DeliveriesMax: share.Unlimited, LockDuration: fleetLockMillis, LocksMax: 1000, Renew: true}
 	state := p.call(share.Call{Op: share.Claim, End: int64(len(p.log))})
 	p.core = share.NewPartition(p.now(), group, settings, state)
 	p.core.Recover(p.now(), state, int64(len(p.log)))

@@ -28,7 +28,7 @@ type purgeFact struct {
 
 func newPurges(w *world) *purges {
 	u := &purges{world: w, store: &store{world: w, machine: share.NewStore()}, leader: &leader{}}
-	u.settings = share.Settings{DeliveriesMax: share.Unlimited, LockDuration: 60_000, LocksMax: 100, Ordered: true, Backlogs: true, EntriesMax: 14 + w.rng.IntN(60)}
+	u.settings = share.Settings{DeliveriesMax: share.Unlimited, LockDuration: 60_000, LocksMax: 100, Ordered: true, EntriesMax: 14 + w.rng.IntN(60)}
 	w.every(20*time.Millisecond, func() {
 		if !w.faultsEnded {
 			u.log.add(w.now(), fmt.Append(nil, w.rng.IntN(6)), nil)

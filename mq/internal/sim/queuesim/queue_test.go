@@ -95,10 +95,9 @@ func newQueue(w *world) *queue {
 		Ordered: sim.Chance(w.rng, 0.5), DuplicateWindow: w.rng.Int64N(2) * 800, Filter: share.Filter{Subjects: []string{"orders.*.eu"}},
 	}
 	q.settings.FixedWindow = q.settings.DuplicateWindow > 0 && sim.Chance(w.rng, 0.5)
-	q.settings.LongJobs = q.settings.DurableLocks && q.settings.LocksMax%4 > 0
 	q.isolatesSuspects = sim.Chance(w.rng, 0.6)
 	if sim.Chance(w.rng, 0.6) {
-		q.settings.Backlogs, q.settings.EntriesMax = true, 20+w.rng.IntN(60)
+		q.settings.EntriesMax = 20 + w.rng.IntN(60)
 	}
 	q.leaderSettings = &q.settings
 	if sim.Chance(w.rng, 0.5) {

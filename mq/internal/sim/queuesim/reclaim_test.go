@@ -211,7 +211,7 @@ func TestRuleRunningJobsOutliveTheirLeaders(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			s := &succession{T: t, rng: rand.New(rand.NewPCG(seed, 2)), store: share.NewStore(), now: 1e9, finished: map[int64]bool{}}
 			s.settings = share.Settings{
-				DeliveriesMax: 100, LockDuration: 30_000, LocksMax: 100, Renew: true, LongJobs: true, Backlogs: true,
+				DeliveriesMax: 100, LockDuration: 30_000, LocksMax: 100, Renew: true,
 				DurableLocks: seed%3 == 0, Ordered: seed%2 == 0, EntriesMax: 20 + s.rng.IntN(100),
 			}
 			s.cancelled = map[int64]bool{}

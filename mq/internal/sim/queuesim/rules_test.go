@@ -71,27 +71,25 @@ func (b *bench) renew(offset int64, remark share.Remark) (change int64) {
 }
 
 func TestRuleTheNextLeaderWaitsOutUnsavedRenewals(t *testing.T) {
-	for _, upgraded := range []bool{false, true} {
-		set := share.Settings{DurableLocks: true, Renew: true, LongJobs: upgraded}
-		b := newBench(set, share.State{})
-		b.add(1, "")
-		b.fetch(share.StopAtSuspect, 1)
-		stored := b.accept()
-		for i := range 10 {
-			b.now += lockMillis / 3
-			require.False(t, b.p.IsSaved(b.renew(0, share.Remark{})), "a former leader would grant this renewal")
-			unwritten := b.p.OnlyConfirms()
-			require.Equal(t, upgraded && i > 0, unwritten)
-			change := b.accept()
-			if !unwritten {
-				stored = change
-			}
+	set := share.Settings{DurableLocks: true, Renew: true}
+	b := newBench(set, share.State{})
+	b.add(1, "")
+	b.fetch(share.StopAtSuspect, 1)
+	stored := b.accept()
+	for i := range 10 {
+		b.now += lockMillis / 3
+		require.False(t, b.p.IsSaved(b.renew(0, share.Remark{})), "a former leader would grant this renewal")
+		unwritten := b.p.OnlyConfirms()
+		require.Equal(t, i > 0, unwritten)
+		change := b.accept()
+		if !unwritten {
+			stored = change
 		}
-
-		set.LockDuration = 1 // the member counts with the former one
-		next := share.NewPartition(b.now, group, &set, stored)
-		require.Equal(t, b.now+lockMillis, next.WakeAt())
 	}
+
+	set.LockDuration = 1 // the member counts with the former one
+	next := share.NewPartition(b.now, group, &set, stored)
+	require.Equal(t, b.now+lockMillis, next.WakeAt())
 }
 
 // The window of the first "a" has ended, but that of "b" keeps the duplicate's id. A leader that reread the duplicate
@@ -158,7 +156,8 @@ func TestRuleACrashSuspectsNoMoreThanTheWindow(t *testing.T) {
 	s := share.State{Next: 100, Recall: 100, Window: 4, Runs: []share.Run{{First: 0, Last: 99, Count: 1}}}
 	b := newBench(share.Settings{}, s)
 	b.add(200, "")
-	b.p.Recover(0, s, 102)
+	b.now = 1 // when a suspect without a reservation is due
+	b.p.Recover(b.now, s, 102)
 	require.Equal(t, []int64{0, 1, 2, 3, 100, 101}, b.drainSuspects())
 }
 
@@ -184,11 +183,12 @@ func TestRuleSuspectsOutlastACrashDuringRecovery(t *testing.T) {
 	first.p.Recover(0, s, 10)
 	second := newBench(share.Settings{}, first.accept())
 	second.add(10, "")
+	second.now = 1 // when a suspect without a reservation is due
 	require.Equal(t, []int64{0, 1, 2, 3}, second.drainSuspects())
 }
 
 func TestRuleBusyKeysHoldUpNoOther(t *testing.T) {
-	b := newBench(share.Settings{Ordered: true, Backlogs: true, EntriesMax: 40}, share.State{})
+	b := newBench(share.Settings{Ordered: true, EntriesMax: 40}, share.State{})
 	for range 100 {
 		b.add(1, "hot")
 		b.add(1, "warm")
@@ -215,7 +215,7 @@ func TestRuleRecordsExpireWithoutAFetch(t *testing.T) {
 }
 
 func TestRuleLossesAreCounted(t *testing.T) {
-	b := newBench(share.Settings{Ordered: true, Backlogs: true, EntriesMax: 10}, share.State{})
+	b := newBench(share.Settings{Ordered: true, EntriesMax: 10}, share.State{})
 	b.add(30, "hot")
 	b.fetch(share.StopAtSuspect, 2)
 	require.EqualValues(t, 39, b.p.FinishRemoved(40), "all but the locked one")

@@ -88,7 +88,7 @@ func (t *thinning) thin() {
 		}
 	}
 
-	if t.settings.DuplicateWindow == 0 && !t.settings.Backlogs {
+	if t.settings.DuplicateWindow == 0 && t.settings.EntriesMax == 0 {
 		t.assert(kept <= 2*unsettled+500, "the log keeps %d bytes for %d unfinished ones", kept, unsettled)
 	}
 }

@@ -20,14 +20,13 @@ func waitingState(n int64) share.State {
 }
 
 func TestRuleWaitingRecordsCostANewOneNoTurn(t *testing.T) {
-	const waiting = 200_000
-	for _, upgraded := range []bool{false, true} {
-		b := newBench(share.Settings{LongJobs: upgraded}, waitingState(waiting))
+	for waiting, hasSpace := range map[int64]bool{200_000: true, share.PendingMax: false} {
+		b := newBench(share.Settings{}, waitingState(waiting))
 		b.log = make(topic, waiting)
 		b.add(1, "")
 		got, _ := b.fetch(share.StopAtSuspect, 8)
-		require.Equal(t, upgraded, len(got) == 1)
-		require.Equal(t, !upgraded, b.p.AtLimit())
+		require.Equal(t, hasSpace, len(got) == 1)
+		require.Equal(t, !hasSpace, b.p.AtLimit())
 		require.Len(t, b.accept(got...).Runs, len(got))
 
 		b.p.Tick(1000)
@@ -66,7 +65,7 @@ func TestRuleALargeStateIsSeldomWrittenWhole(t *testing.T) {
 }
 
 func TestRuleAStuckKeysIDsHoldUpNoOtherKey(t *testing.T) {
-	b := newBench(share.Settings{Ordered: true, Backlogs: true, EntriesMax: 6, DuplicateWindow: 1000}, share.State{})
+	b := newBench(share.Settings{Ordered: true, EntriesMax: 6, DuplicateWindow: 1000}, share.State{})
 	for _, id := range "abcdeef" {
 		b.add(1, "stuck", share.HeaderID, string(id))
 	}
