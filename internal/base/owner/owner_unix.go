@@ -6,6 +6,7 @@ package owner
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -25,9 +26,9 @@ func Keep(disk vfs.FS, dirs ...string) (give func() error) {
 		if os.Geteuid() != 0 || disk != vfs.OS || dir == "" {
 			continue
 		}
-		owner, top := inheritedOwner(dir)
+		owner, existing, top := inheritedOwner(dir)
 		if owner != nil && owner.Uid != 0 {
-			transfers = append(transfers, func() error { return giveTo(owner, top) })
+			transfers = append(transfers, func() error { return giveTo(owner, existing, top) })
 		}
 	}
 
@@ -40,18 +41,14 @@ func Keep(disk vfs.FS, dirs ...string) (give func() error) {
 	}
 }
 
-// inheritedOwner returns the owner of dir or, if dir is missing, of its nearest ancestor that exists. top is where the
-// transfer begins: dir, or the highest ancestor that will be created with it.
-func inheritedOwner(dir string) (owner *syscall.Stat_t, top string) {
-	if owner := ownerOf(dir); owner != nil {
-		return owner, dir
+// inheritedOwner returns the owner of existing, which is dir or, if dir is missing, its nearest ancestor that exists.
+// top is where the transfer begins within existing: ".", or the child that will be created with dir.
+func inheritedOwner(dir string) (owner *syscall.Stat_t, existing, top string) {
+	existing, top = filepath.Clean(dir), "."
+	for ownerOf(existing) == nil && filepath.Dir(existing) != existing {
+		existing, top = filepath.Dir(existing), filepath.Base(existing)
 	}
-	for top = dir; filepath.Dir(top) != top; top = filepath.Dir(top) {
-		if owner := ownerOf(filepath.Dir(top)); owner != nil {
-			return owner, top
-		}
-	}
-	return nil, top
+	return ownerOf(existing), existing, top
 }
 
 func ownerOf(dir string) *syscall.Stat_t {
@@ -63,9 +60,9 @@ func ownerOf(dir string) *syscall.Stat_t {
 	return st
 }
 
-// giveTo transfers root's files below dir to owner. The owner can already write there, and could plant links to other
-// files of root's. So hard links, symbolic links and devices are left alone.
-func giveTo(owner *syscall.Stat_t, dir string) error {
+// giveTo transfers root's files at and below top in dir to owner. The owner can already write there, and could plant
+// links to other files of root's, even in dir's place. So hard links, symbolic links and devices are left alone.
+func giveTo(owner *syscall.Stat_t, dir, top string) error {
 	root, err := os.OpenRoot(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -74,8 +71,20 @@ func giveTo(owner *syscall.Stat_t, dir string) error {
 		return err
 	}
 	defer root.Close()
+
+	info, err := root.Stat(".")
+	if err != nil {
+		return err
+	}
+	if st, ok := info.Sys().(*syscall.Stat_t); !ok || st.Uid != owner.Uid {
+		return fmt.Errorf("%s no longer belongs to user %d", dir, owner.Uid)
+	}
+	if _, err := root.Lstat(top); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+
 	var names []string
-	err = fs.WalkDir(root.FS(), ".", func(name string, d fs.DirEntry, err error) error {
+	err = fs.WalkDir(root.FS(), top, func(name string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}

@@ -78,6 +78,9 @@ func runBroker(ctx context.Context, cfg mq.Config, monitor *monitor, stdout io.W
 	}
 	defer stopMonitor()
 
+	restoreOwners := keepOwners(log, append([]string{cfg.DataDir}, cfg.ExtraDataDirs...)...)
+	defer restoreOwners()
+
 	manager := findServiceManager(log)
 	manager.notify("STATUS=joins the cluster at " + strings.Join(cfg.Zookeeper.Servers, ","))
 	b, err := mq.StartBroker(ctx, cfg)

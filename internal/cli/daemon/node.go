@@ -170,6 +170,10 @@ func (f *nodeFlags) serveNode(ctx context.Context, cfg mq.NodeConfig, gateways g
 	}
 	defer stop()
 
+	dirs := []string{cfg.DataDir, cfg.Server.DataDir, cfg.Server.DataLogDir, cfg.Broker.DataDir}
+	restoreOwners := keepOwners(log, append(dirs, cfg.Broker.ExtraDataDirs...)...)
+	defer restoreOwners()
+
 	manager := findServiceManager(log)
 	manager.notify("STATUS=waits for the other nodes")
 	n, err := mq.StartNode(ctx, cfg)

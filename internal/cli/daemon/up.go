@@ -138,6 +138,9 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	defer stopMonitor()
 
+	restoreOwners := keepOwners(log, f.data)
+	defer restoreOwners()
+
 	manager := findServiceManager(log) // systemd, if it has started this process
 	ensemble, cluster, err := startEnsembleAndCluster(ctx, &f, settings, log)
 	if err != nil {

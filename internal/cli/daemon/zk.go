@@ -95,6 +95,9 @@ func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bo
 		return err
 	}
 
+	restoreOwners := keepOwners(log, cfg.DataDir, cfg.DataLogDir)
+	defer restoreOwners()
+
 	// The keeper writes changes of membership to the dynamic configuration file, or warns that zoo.cfg is outdated.
 	keeper := newMemberKeeper(file, log)
 	cfg.OnMembership = keeper.onMembership
