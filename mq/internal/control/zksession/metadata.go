@@ -56,6 +56,8 @@ type metadataReader struct {
 	log     *slog.Logger
 	sink    znodeSink
 	publish func(img *metadata.Image, changed []string)
+	// rollback belongs to the View, and so outlasts the session.
+	rollback *rollbackDetector
 
 	mu struct {
 		sync.Mutex
@@ -88,9 +90,9 @@ type metadataLoop struct {
 	takenFlushes []chan struct{}
 }
 
-func newMetadataReader(c *zk.Client, log *slog.Logger, sink znodeSink, publish func(*metadata.Image, []string)) *metadataReader {
+func newMetadataReader(c *zk.Client, log *slog.Logger, sink znodeSink, rollback *rollbackDetector, publish func(*metadata.Image, []string)) *metadataReader {
 	r := &metadataReader{
-		zk: c, log: log, sink: sink, publish: publish,
+		zk: c, log: log, sink: sink, rollback: rollback, publish: publish,
 		wake: make(chan struct{}, 1), firstImageReady: make(chan struct{}),
 	}
 	r.mu.dirty = map[string]struct{}{}
@@ -327,6 +329,7 @@ func (r *metadataLoop) deliver(path string, res *zk.OpResult) {
 	}
 
 	st := &res.Stat
+	r.rollback.note(path, st)
 	n := metadata.Node{Path: path, Data: res.Data, Czxid: st.Czxid, Mzxid: st.Mzxid, Ctime: st.Ctime, Version: st.Version, Owner: st.EphemeralOwner}
 	if err := r.builder.Set(n); err != nil {
 		r.log.Warn("a znode has a value that cannot be read", "path", path, "err", err,
@@ -338,6 +341,10 @@ func (r *metadataLoop) deliver(path string, res *zk.OpResult) {
 // scan reads everything, and removes the znodes that were deleted while there was no watch. The old image stays in use
 // until the caller publishes the new one.
 func (r *metadataLoop) scan(ctx context.Context) error {
+	if err := r.detectRollback(ctx); err != nil {
+		return err
+	}
+
 	found := map[string]bool{}
 	level := scanRoots
 	for len(level) > 0 {

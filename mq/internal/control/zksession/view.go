@@ -34,6 +34,7 @@ type View struct {
 	image     atomic.Pointer[metadata.Image]
 	session   atomic.Pointer[Session]
 	clusterID atomic.Pointer[string]
+	rollback  rollbackDetector
 
 	mu   sync.Mutex
 	next chan struct{} // closed and replaced with each image
@@ -42,6 +43,7 @@ type View struct {
 // NewView returns a view with an empty image and no session. Its sessions stop working when ctx ends.
 func NewView(ctx context.Context, cfg Config) *View {
 	v := &View{cfg: cfg, ctx: ctx, next: make(chan struct{})}
+	v.rollback.newest = map[zklayout.Ref]seenZnode{}
 	img, _ := metadata.NewBuilder().Image()
 	v.image.Store(img)
 	return v
@@ -88,7 +90,7 @@ func (v *View) join(ctx context.Context, s *Session) error {
 	}
 
 	s.Controller = newController(s.ctx, &s.wg, s.ZK, v)
-	s.reader = newMetadataReader(s.ZK, s.cfg.Logger, s.Controller, v.publish)
+	s.reader = newMetadataReader(s.ZK, s.cfg.Logger, s.Controller, &v.rollback, v.publish)
 	if err := s.reader.watch(ctx); err != nil {
 		return err
 	}
