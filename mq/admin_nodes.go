@@ -3,6 +3,7 @@ package mq
 import (
 	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
@@ -84,35 +85,36 @@ func (c *Client) requestRemoval(ctx context.Context, id int32, attempt int) (*km
 
 // DrainBroker reassigns every replica of a broker, alive or not, to the other live brokers, and returns when it has
 // none left. A replica goes to the rack with the fewest replicas of its partition, and there to the broker with the
-// fewest replicas. It waits for partitions that are being reassigned, have no leader, or have a replica on another
-// broker that is down. If ctx ends first, the reassignments continue. Until the broker is stopped it gets replicas of
-// new topics, and of other topics that still lack replicas.
+// fewest replicas. If no broker can take a replica that the brokers have added to a topic (see StartBroker), that
+// replica is dropped. If ctx ends first, the reassignments continue.
 //
-// Topics to which the brokers have added replicas (see StartBroker) differ in two ways: an added replica is dropped if
-// no other broker can take it, and a running reassignment to the broker is changed instead of awaited.
+// It waits for partitions without a leader. An in-sync replica is removed only when all others are in sync, so drain
+// dead brokers before live ones. If one of the broker's partitions is being copied to this broker or to a dead one, the
+// copy goes to another broker instead.
+//
+// Until a drained vivarium broker restarts, other drains and SpreadPartitions leave it out, and a new topic gets a
+// replica there only if the other live brokers are too few. Reassign may still name it.
 //
 // Errors: ErrInvalidReplicationFactor if the other brokers are too few for some partition; those of Reassign.
 func (c *Client) DrainBroker(ctx context.Context, broker int32) error {
-	targets := map[TopicPartition][]int32{}
+	d := drain{broker: broker, targets: map[TopicPartition][]int32{}}
 	var streak retry.Lasting
-	for round := 0; ; round++ {
-		// The first round's metadata may lack a broker that has only just started, so that round drops no replica.
-		brokersKnown := round > 0
-		remaining, err := c.drainOnce(ctx, broker, targets, brokersKnown)
-		if err == nil && len(remaining) == 0 {
+	for ; ; d.brokersKnown = true {
+		done, err := c.drainOnce(ctx, &d)
+		if done {
 			return nil
 		}
 
 		// After a deleted topic, a lost response or a concurrent reassignment, the next round sees what is left to do.
 		keepWaiting := err == nil || errors.Is(err, ErrUnknownTopicOrPartition) || errors.Is(err, ErrUnknownOutcome) ||
 			errors.Is(err, ErrReassignmentInProgress)
-		mayLackBroker := !brokersKnown && errors.Is(err, ErrInvalidReplicationFactor)
+		mayLackBroker := !d.brokersKnown && errors.Is(err, ErrInvalidReplicationFactor)
 		if !keepWaiting && !mayLackBroker {
-			return drainError(broker, remaining, err)
+			return drainError(broker, d.remaining, err)
 		}
-		c.logIfPersistent(&streak, "DrainBroker waits", fmt.Sprint(len(remaining), " partitions"), cmp.Or[error](err, ErrReassignmentInProgress))
+		c.logIfPersistent(&streak, "DrainBroker waits", fmt.Sprint(len(d.remaining), " partitions"), cmp.Or[error](err, ErrReassignmentInProgress))
 		if err := c.sleep(ctx, reassignmentPollPeriod); err != nil {
-			return drainError(broker, remaining, err)
+			return drainError(broker, d.remaining, err)
 		}
 	}
 }
@@ -125,106 +127,113 @@ func drainError(broker int32, remaining []TopicPartition, err error) error {
 	return failure
 }
 
-// drainOnce starts the reassignments that it can, and returns the broker's remaining partitions. Stale metadata may
-// show both the old and the new replicas of a finished reassignment, so targets remembers the replicas that each
-// partition is to get. mayDrop allows it to drop replicas that the brokers have added.
-func (c *Client) drainOnce(ctx context.Context, broker int32, targets map[TopicPartition][]int32, mayDrop bool) (remaining []TopicPartition, err error) {
-	moving, err := c.Reassignments(ctx)
+// drain is the state of a call of DrainBroker.
+type drain struct {
+	broker int32
+	// brokersKnown is false in the first round, whose metadata may lack a broker that has only just started.
+	brokersKnown bool
+	announced    bool             // the controller has accepted a request that names the broker
+	remaining    []TopicPartition // the partitions that the broker had in the last round
+	// targets remembers the replicas that each partition is to get. Stale metadata may show both the old and the new
+	// replicas of a finished reassignment.
+	targets map[TopicPartition][]int32
+}
+
+// drainOnce starts the reassignments that it can, and reports whether the broker is empty.
+func (c *Client) drainOnce(ctx context.Context, d *drain) (done bool, err error) {
+	layout, err := c.readReplicaLayout(ctx)
 	if err != nil {
-		return nil, err
+		return false, err
 	}
-	topics, racks, err := c.topicsAndRacks(ctx)
+	plan, err := d.plan(layout)
 	if err != nil {
-		return nil, err
+		return false, err
 	}
-	var grownFrom map[string]int
-	if mayDrop {
-		grownFrom, err = c.grownTopics(ctx)
-		if err != nil {
-			return nil, err
-		}
+	if len(plan) == 0 && (d.announced || !layout.remembersDrains) {
+		return len(d.remaining) == 0, nil
 	}
 
-	delete(racks, broker)
-	others := slices.Sorted(maps.Keys(racks))
-	replicaCounts := countReplicas(topics)
-	plan := map[TopicPartition][]int32{}
-	for _, t := range topics {
-		formerFactor, grown := grownFrom[t.Name]
-		for _, p := range t.Partitions {
-			tp := TopicPartition{t.Name, p.Partition}
-			if !slices.Contains(p.Replicas, broker) {
-				continue
-			}
-			remaining = append(remaining, tp)
-			if r, ok := moving[tp]; ok {
-				targets[tp] = slices.DeleteFunc(r.Replicas, func(id int32) bool { return slices.Contains(r.Removing, id) })
-				// The move of a grown topic may be one that adds replicas, which never ends if the broker is dead.
-				if !grown || !slices.Contains(targets[tp], broker) {
-					continue
-				}
-			}
-
-			if targets[tp] == nil {
-				targets[tp] = slices.Clone(p.Replicas)
-			}
-			plan[tp] = targets[tp] // the same slice, so targets remembers the replacement chosen below
-			at := slices.Index(plan[tp], broker)
-			if at < 0 { // an earlier round has chosen the replacement
-				continue
-			}
-
-			if id, ok := placement.LeastLoaded(others, plan[tp], racks, replicaCounts); ok {
-				plan[tp][at] = id
-				replicaCounts[id]++
-				continue
-			}
-
-			if !grown || formerFactor > len(others) {
-				return nil, fmt.Errorf("%w: %v has %d replicas, and every other live broker already holds one; "+
-					"start another broker, or give the partition fewer replicas with Client.Reassign", ErrInvalidReplicationFactor, tp, len(plan[tp]))
-			}
-			targets[tp] = slices.Delete(targets[tp], at, at+1)
-			plan[tp] = targets[tp]
-		}
-	}
-
-	if len(plan) == 0 {
-		return remaining, nil
-	}
+	maps.Copy(d.targets, plan)
 	req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
-	req.UnknownTags.Set(wire.DrainTag, []byte{1})
-	return remaining, c.reassign(ctx, req, plan)
+	req.UnknownTags.Set(wire.DrainTag, binary.BigEndian.AppendUint32(nil, uint32(d.broker)))
+	err = c.reassign(ctx, req, plan)
+	d.announced = err == nil
+	return false, err
 }
 
-// countReplicas returns how many replicas each broker has.
-func countReplicas(topics []TopicInfo) map[int32]int {
-	replicaCounts := map[int32]int{}
-	for _, t := range topics {
-		for _, p := range t.Partitions {
-			for _, id := range p.Replicas {
-				replicaCounts[id]++
+// plan returns the reassignments to request now, and updates remaining.
+func (d *drain) plan(layout *replicaLayout) (map[TopicPartition][]int32, error) {
+	d.remaining = nil
+	plan := map[TopicPartition][]int32{}
+	var partitions []placement.Partition
+	for _, t := range layout.topics {
+		for _, info := range t.Partitions {
+			p := placement.Partition{Topic: t.Name, Index: info.Partition, Replicas: info.Replicas}
+			tp := TopicPartition{t.Name, info.Partition}
+			if slices.Contains(info.Replicas, d.broker) || slices.Contains(layout.moving[tp].Replicas, d.broker) {
+				d.remaining = append(d.remaining, tp)
+				p = d.describe(tp, info, layout)
+				plan[tp] = p.Replicas
 			}
+			partitions = append(partitions, p)
 		}
 	}
-	return replicaCounts
+
+	brokers := placement.Brokers{Live: layout.live, Leaving: append(layout.drained, d.broker), Racks: layout.racks}
+	moves, blocked := placement.Plan(brokers, partitions, len(partitions))
+	for _, p := range moves {
+		plan[TopicPartition{p.Topic, p.Index}] = p.Replicas
+	}
+	for _, p := range blocked {
+		tp := TopicPartition{p.Topic, p.Index}
+		if _, moving := layout.moving[tp]; moving && !slices.Contains(d.targets[tp], d.broker) {
+			delete(plan, tp) // its move ends when its brokers return
+			continue
+		}
+		return nil, fmt.Errorf("%w: %v needs %d replicas, and every other live broker already holds one or is drained; start another broker, "+
+			"restart a drained one, or give the partition fewer replicas with Client.Reassign", ErrInvalidReplicationFactor, tp, p.Least)
+	}
+	for tp := range layout.moving {
+		if slices.Equal(plan[tp], d.targets[tp]) {
+			delete(plan, tp)
+		}
+	}
+	return plan, nil
 }
 
-// topicsAndRacks returns what a plan of reassignments starts from: all topics, and the rack of each live broker.
-func (c *Client) topicsAndRacks(ctx context.Context) ([]TopicInfo, map[int32]string, error) {
-	topics, err := c.Topics(ctx)
-	if err != nil {
-		return nil, nil, err
+// describe tells the planner about one of the broker's partitions, and updates the partition's target.
+func (d *drain) describe(tp TopicPartition, info PartitionInfo, layout *replicaLayout) placement.Partition {
+	move, moving := layout.moving[tp]
+	if moving {
+		d.targets[tp] = slices.DeleteFunc(slices.Clone(move.Replicas), func(id int32) bool { return slices.Contains(move.Removing, id) })
 	}
-	cluster, err := c.Cluster(ctx)
-	if err != nil {
-		return nil, nil, err
+	target, ok := d.targets[tp]
+	if !ok {
+		target = info.Replicas
 	}
-	racks := map[int32]string{}
-	for _, b := range cluster.Brokers {
-		racks[b.ID] = b.Rack
+
+	p := placement.Partition{Topic: tp.Topic, Index: tp.Partition, Replicas: target}
+	dispensable := layout.grownFrom[tp.Topic] > 0 && len(info.ISR) > 1
+	if slices.Contains(move.Adding, d.broker) && slices.Contains(info.ISR, d.broker) && !dispensable {
+		return p // a change of the move would drop an in-sync replica at once
 	}
-	return topics, racks, nil
+	p.Wanted, p.Least = len(target), len(target)
+	if !d.brokersKnown {
+		return p
+	}
+	p.Least = min(p.Least, cmp.Or(layout.grownFrom[tp.Topic], p.Least))
+
+	// A move waits for the replicas that it adds, and for all if it removes an in-sync one. Such replicas are replaced
+	// if they are down, so that dead brokers can be drained in any order.
+	awaited := move.Adding
+	leaves := func(id int32) bool { return slices.Contains(move.Removing, id) || slices.Contains(layout.drained, id) }
+	if !slices.Contains(info.ISR, d.broker) && slices.ContainsFunc(info.ISR, leaves) {
+		awaited = target
+	}
+	p.Replicas = slices.DeleteFunc(slices.Clone(target), func(id int32) bool {
+		return info.Leader >= 0 && slices.Contains(awaited, id) && !slices.Contains(layout.live, id)
+	})
+	return p
 }
 
 // spreadBatch is how many partitions SpreadPartitions moves at a time.
@@ -232,7 +241,8 @@ const spreadBatch = 128
 
 // SpreadPartitions evens out the replicas and leaders of all topics over the live brokers, for example after a cluster
 // has grown, and returns how many partitions it has reassigned. It counts replicas, not bytes, keeps them in different
-// racks, and skips partitions that have a replica on a broker that is down.
+// racks, and skips brokers that are down or drained, and their partitions. If every broker has a rack, it also moves
+// replicas that share a rack to the racks that their partition lacks.
 //
 // It waits for other reassignments, moves 128 partitions at a time, and then elects their preferred leaders. If ctx
 // ends first, the moves that have begun continue, and another call does the rest. The errors are those of Reassign.
@@ -280,10 +290,11 @@ func (c *Client) startSpreadMoves(ctx context.Context, moves map[TopicPartition]
 
 // planSpread returns the new replicas of the partitions that are to move.
 func (c *Client) planSpread(ctx context.Context) (map[TopicPartition][]int32, error) {
-	topics, racks, err := c.topicsAndRacks(ctx)
+	layout, err := c.readReplicaLayout(ctx)
 	if err != nil {
 		return nil, err
 	}
+	topics := layout.topics
 	next := make([][][]int32, len(topics)) // the replicas by topic and partition; Spread changes them in place
 	for i, t := range topics {
 		for _, p := range t.Partitions {
@@ -291,7 +302,7 @@ func (c *Client) planSpread(ctx context.Context) (map[TopicPartition][]int32, er
 		}
 	}
 
-	placement.Spread(next, slices.Sorted(maps.Keys(racks)), racks)
+	placement.Spread(next, layout.live, layout.racks)
 	plan := map[TopicPartition][]int32{}
 	for i, t := range topics {
 		for j, p := range t.Partitions {

@@ -58,19 +58,32 @@ func (c *Client) Reassignments(ctx context.Context) (map[TopicPartition]Reassign
 	if err != nil {
 		return nil, err
 	}
+	return reassignmentsIn(resp), nil
+}
 
+func reassignmentsIn(resp *kmsg.ListPartitionReassignmentsResponse) map[TopicPartition]Reassignment {
 	all := map[TopicPartition]Reassignment{}
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {
 			all[TopicPartition{t.Topic, p.Partition}] = Reassignment{p.Replicas, p.AddingReplicas, p.RemovingReplicas}
 		}
 	}
-	return all, nil
+	return all
 }
 
-// grownTopics returns the topics to which brokers have added replicas (see StartBroker), with their former replication
-// factors.
-func (c *Client) grownTopics(ctx context.Context) (map[string]int, error) {
+// replicaLayout is what a plan of reassignments starts from.
+type replicaLayout struct {
+	topics []TopicInfo
+	moving map[TopicPartition]Reassignment
+	// grownFrom has the former replication factors of the topics to which brokers have added replicas.
+	grownFrom       map[string]int
+	live            []int32 // the running brokers that are not drained, ascending
+	drained         []int32
+	racks           map[int32]string
+	remembersDrains bool // false for Apache Kafka and older releases
+}
+
+func (c *Client) readReplicaLayout(ctx context.Context) (*replicaLayout, error) {
 	req := kmsg.NewPtrListPartitionReassignmentsRequest()
 	req.UnknownTags.Set(wire.GrownTag, []byte{1})
 	resp, err := c.listReassignments(ctx, req)
@@ -78,11 +91,34 @@ func (c *Client) grownTopics(ctx context.Context) (map[string]int, error) {
 		return nil, err
 	}
 
-	grownFrom := map[string]int{}
+	layout := &replicaLayout{moving: reassignmentsIn(resp), racks: map[int32]string{}}
 	if text := wire.Tagged(&resp.UnknownTags, wire.GrownTag); text != nil {
-		err = json.Unmarshal(text, &grownFrom)
+		if err := json.Unmarshal(text, &layout.grownFrom); err != nil {
+			return nil, err
+		}
 	}
-	return grownFrom, err
+	if text := wire.Tagged(&resp.UnknownTags, wire.DrainedTag); text != nil {
+		layout.remembersDrains = true
+		if err := json.Unmarshal(text, &layout.drained); err != nil {
+			return nil, err
+		}
+	}
+
+	layout.topics, err = c.Topics(ctx)
+	if err != nil {
+		return nil, err
+	}
+	cluster, err := c.Cluster(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, b := range cluster.Brokers {
+		if !slices.Contains(layout.drained, b.ID) {
+			layout.racks[b.ID] = b.Rack
+		}
+	}
+	layout.live = slices.Sorted(maps.Keys(layout.racks))
+	return layout, nil
 }
 
 func (c *Client) listReassignments(ctx context.Context, req *kmsg.ListPartitionReassignmentsRequest) (*kmsg.ListPartitionReassignmentsResponse, error) {

@@ -27,9 +27,9 @@ type Broker struct{ broker brokerImpl }
 // the ensemble has no quorum.
 //
 // Brokers may start one after another. A topic that was created while fewer than three ran, without a replication
-// factor from its creator or from Config, gets more replicas when more brokers have started. So do the internal topics.
-// The brokers stop adding replicas to a topic when a reassignment reduces its replicas, or when Client.DrainBroker
-// moves it off a running broker.
+// factor from its creator or from Config, gets three replicas once three brokers run. So do the internal topics. A
+// drained broker does not count. The brokers stop adding replicas to a topic when Client.Reassign reduces its replicas.
+// Call Client.DrainBroker before you retire a broker.
 //
 // Errors: those of Config.Validate; the ensemble cannot be reached, or is older than 3.6; an address is in use; the
 // data directory is locked, or belongs to another broker or cluster; another broker is registered under this id.
@@ -156,6 +156,8 @@ var errNotServing = broker.ErrNotServing // a name here keeps the internal packa
 // Health returns nil while the broker serves clients fully. Otherwise it returns ErrClosed, or ErrNotServing if the
 // broker is shutting down, is cut off from the ensemble or from other brokers, has lost a listener, has a disk that is
 // full, stalled or failing, or has records that it cannot serve; the error then names the call or command to use next.
+// It also fails, until the broker restarts, if ZooKeeper was restored from an older copy.
+//
 // It does not block. A call also starts a background test of idle disks, at most every 5 s, so that later calls show a
 // fault even if nothing is written.
 func (b *Broker) Health() error { return b.broker.Health() }
@@ -166,6 +168,10 @@ func (b *Broker) Health() error { return b.broker.Health() }
 //   - the clock of its machine differs from most brokers' clocks ([the page on faults]);
 //   - ZooKeeper has forgotten topics whose records are on the disk ([the page on repairs]);
 //   - partitions have no leader; the warning says which brokers to start, or which command to run;
+//   - partitions refuse writes because too few of their replicas are in sync;
+//   - topics keep one replica because only two brokers of StartBroker run;
+//   - the process has run out of file descriptors;
+//   - ZooKeeper was restored from an older copy while the broker ran;
 //   - a data directory's syncs have been slow for a minute;
 //   - a limit blocks a queue, or has refused a receiver in the last minute.
 //

@@ -75,23 +75,20 @@ func alternateRacks(brokers []int32, racks map[int32]string) (order []int32, n i
 }
 
 // LeastLoaded chooses one of brokers for one more replica of a partition: a broker in the rack with the fewest of the
-// partition's replicas, there the one with the lowest load, and among equals the first. Replicas outside brokers count
-// for no rack, and racks may be nil. It returns false if every broker has a replica.
-func LeastLoaded(brokers, replicas []int32, racks map[int32]string, load map[int32]int) (int32, bool) {
-	var free []int32
-	inRack := map[string]int{}
-	for _, b := range brokers {
-		if slices.Contains(replicas, b) {
-			inRack[racks[b]]++
-		} else {
-			free = append(free, b)
+// partition's replicas, there the one with the lowest load, and among equals the first. racks may be nil. One of
+// brokers must be without a replica.
+func LeastLoaded(brokers, replicas []int32, racks map[int32]string, load map[int32]int) int32 {
+	return slices.MinFunc(without(brokers, replicas), func(a, b int32) int {
+		return cmp.Or(inRackOf(a, replicas, racks)-inRackOf(b, replicas, racks), load[a]-load[b])
+	})
+}
+
+// inRackOf counts the replicas that are known to be in a broker's rack.
+func inRackOf(broker int32, replicas []int32, racks map[int32]string) (n int) {
+	for _, id := range replicas {
+		if rack, known := racks[id]; known && rack == racks[broker] {
+			n++
 		}
 	}
-
-	if len(free) == 0 {
-		return 0, false
-	}
-	return slices.MinFunc(free, func(a, b int32) int {
-		return cmp.Or(cmp.Compare(inRack[racks[a]], inRack[racks[b]]), cmp.Compare(load[a], load[b]))
-	}), true
+	return n
 }

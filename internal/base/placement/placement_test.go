@@ -80,12 +80,8 @@ func TestDeadBrokersTakeTheRestInTurn(t *testing.T) {
 
 func TestLeastLoadedPrefersRackThenLoadThenOrder(t *testing.T) {
 	racks := map[int32]string{1: "a", 2: "b", 3: "b", 4: "a", 5: "a"}
-	id, _ := LeastLoaded([]int32{2, 3, 4, 5}, []int32{1, 2}, racks, map[int32]int{4: 9, 5: 8})
-	require.EqualValues(t, 5, id, "broker 1 leaves, so rack a has no replica")
-	id, _ = LeastLoaded([]int32{4, 3, 2}, []int32{4}, nil, nil)
-	require.EqualValues(t, 3, id)
-	_, ok := LeastLoaded([]int32{1, 2}, []int32{2, 1}, racks, nil)
-	require.False(t, ok)
+	require.EqualValues(t, 5, LeastLoaded([]int32{2, 3, 4, 5}, []int32{2}, racks, map[int32]int{4: 9, 5: 8}))
+	require.EqualValues(t, 3, LeastLoaded([]int32{4, 3, 2}, []int32{4}, nil, nil))
 }
 
 // Topics that were placed on some brokers end up even over all, in as many racks as before.

@@ -8,13 +8,18 @@ import (
 // Spread evens out replicas and preferred leaders over the brokers, within each topic and over all topics, and moves no
 // more than that takes. It changes topics in place: each has the replicas of each partition, the preferred leader
 // first. A replica never moves to a rack that has more of its partition's replicas, and a partition with a replica
-// outside brokers stays as it is. racks may be nil.
+// outside brokers stays as it is. racks may be nil. If every broker has a rack, Spread first evens out each partition
+// over the racks.
 func Spread(topics [][][]int32, brokers []int32, racks map[int32]string) {
+	if !slices.ContainsFunc(brokers, func(id int32) bool { return racks[id] == "" }) {
+		repairRacks(slices.Concat(topics...), brokers, racks)
+	}
+
 	replicaBalancer := balancer{
 		brokers: brokers,
 		counted: func(replicas []int32) []int32 { return replicas },
 		mayMove: func(replicas []int32, at int, to int32) bool {
-			return !slices.Contains(replicas, to) && keepsRackSpread(replicas, at, to, racks)
+			return !slices.Contains(replicas, to) && rackGain(replicas, at, to, racks) >= 0
 		},
 	}
 	replicaBalancer.balance(topics)
@@ -27,22 +32,26 @@ func Spread(topics [][][]int32, brokers []int32, racks map[int32]string) {
 	leaderBalancer.balance(topics)
 }
 
-// keepsRackSpread reports whether replicas[at], if moved to the broker to, would share its rack with no more of the
-// other replicas than it does now.
-func keepsRackSpread(replicas []int32, at int, to int32, racks map[int32]string) bool {
-	inOldRack, inNewRack := 0, 0
-	for i, broker := range replicas {
-		if i == at {
+// repairRacks moves each replica that would share another rack with fewer replicas. It leaves the load to the balancer.
+func repairRacks(partitions [][]int32, brokers []int32, racks map[int32]string) {
+	added := map[int32]int{}
+	for _, replicas := range partitions {
+		if len(without(replicas, brokers)) > 0 || len(replicas) >= len(brokers) {
 			continue
 		}
-		if racks[broker] == racks[replicas[at]] {
-			inOldRack++
-		}
-		if racks[broker] == racks[to] {
-			inNewRack++
+		for at := range slices.Backward(replicas) { // followers move first
+			if to := LeastLoaded(brokers, replicas, racks, added); rackGain(replicas, at, to, racks) > 0 {
+				replicas[at] = to
+				added[to]++
+			}
 		}
 	}
-	return inNewRack <= inOldRack
+}
+
+// rackGain returns with how many fewer replicas replicas[at] would share its rack after a move to the broker to.
+func rackGain(replicas []int32, at int, to int32, racks map[int32]string) int {
+	others := without(replicas, replicas[at:at+1])
+	return inRackOf(replicas[at], others, racks) - inRackOf(to, others, racks)
 }
 
 // balancer evens out one kind of load over the brokers: replicas, or preferred leaders.

@@ -142,7 +142,7 @@ func spread(current assignment, brokers []int32, racks map[int32]string) (assign
 		first := (i + round) % len(brokers)
 		candidates := slices.Concat(brokers[first:], brokers[:first])
 		for len(proposed[tp]) < len(current[tp]) {
-			id, _ := placement.LeastLoaded(candidates, proposed[tp], racks, held)
+			id := placement.LeastLoaded(candidates, proposed[tp], racks, held)
 			proposed[tp] = append(proposed[tp], id)
 			held[id]++
 		}

@@ -2,7 +2,9 @@ package api
 
 import (
 	"context"
+	"encoding/binary"
 	"encoding/json"
+	"maps"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -31,6 +33,14 @@ func (s *Server) alterReassignments(cl *call, req *kmsg.AlterPartitionAssignment
 		if s.forward(ctx, cl, fail) {
 			return
 		}
+		if broker, ok := drainedBy(req, s.backend.Metadata.Image()); ok {
+			if out := s.backend.Placement.MarkDrained(ctx, broker); out.Code != kerr.None {
+				resp.ErrorMessage = apimsg.Optional(out.Text)
+				fail(out.Code)
+				return
+			}
+		}
+
 		opts := backend.MoveOptions{
 			KeepFactor: !req.AllowReplicationFactorChange,
 			Drains:     wire.Tagged(&req.UnknownTags, wire.DrainTag) != nil,
@@ -53,6 +63,31 @@ func (s *Server) alterReassignments(cl *call, req *kmsg.AlterPartitionAssignment
 	})
 }
 
+// drainedBy returns the broker that a request drains, if any. If the client does not name that broker, it is the one
+// that a partition loses.
+func drainedBy(req *kmsg.AlterPartitionAssignmentsRequest, img *metadata.Image) (broker int32, ok bool) {
+	tag := wire.Tagged(&req.UnknownTags, wire.DrainTag)
+	if tag == nil {
+		return 0, false
+	}
+	if len(tag) == 4 {
+		return int32(binary.BigEndian.Uint32(tag)), true
+	}
+
+	for _, t := range req.Topics {
+		for _, p := range t.Partitions {
+			if img.Partition(t.Topic, p.Partition) == nil {
+				continue
+			}
+			stays := func(id int32) bool { return slices.Contains(p.Replicas, id) }
+			if lost := slices.DeleteFunc(img.Topics.Get(t.Topic).Target(p.Partition), stays); len(lost) == 1 {
+				return lost[0], true
+			}
+		}
+	}
+	return 0, false
+}
+
 // listReassignments forwards to the controller: a lagging broker would show a new reassignment as finished.
 func (s *Server) listReassignments(cl *call, req *kmsg.ListPartitionReassignmentsRequest) {
 	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
@@ -73,6 +108,8 @@ func (s *Server) listReassignments(cl *call, req *kmsg.ListPartitionReassignment
 		}
 		if wire.Tagged(&req.UnknownTags, wire.GrownTag) != nil && cl.access.CanCluster(acl.Alter) {
 			resp.UnknownTags.Set(wire.GrownTag, encodeGrownTopics(img))
+			drained, _ := json.Marshal(slices.AppendSeq([]int32{}, maps.Keys(img.Drained))) // cannot fail for this type
+			resp.UnknownTags.Set(wire.DrainedTag, drained)
 		}
 		cl.reply(resp)
 	})
@@ -91,7 +128,7 @@ func encodeGrownTopics(img *metadata.Image) []byte {
 
 func reassignmentsOf(t *metadata.Topic, wanted func(string, int32) bool) (moving []kmsg.ListPartitionReassignmentsResponseTopicPartition) {
 	for n := range int32(len(t.Partitions)) {
-		if len(t.Adding[n])+len(t.Removing[n]) > 0 && wanted(t.Name, n) {
+		if t.Moving(n) && wanted(t.Name, n) {
 			moving = append(moving, kmsg.ListPartitionReassignmentsResponseTopicPartition{
 				Partition: n, Replicas: t.Partitions[n].Replicas, AddingReplicas: t.Adding[n], RemovingReplicas: t.Removing[n],
 			})

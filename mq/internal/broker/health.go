@@ -6,12 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -29,27 +31,20 @@ func (b *Broker) Health() error {
 
 // HealthDetails returns what an operator should mend although the broker may serve in full.
 func (b *Broker) HealthDetails() (details []string) {
-	if open := b.openZnodesWarning(); open != "" {
-		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, open))
-	}
+	warnings := []string{b.rollbackFault(), descriptorsWarning(), b.openZnodesWarning()}
 	if ahead := b.ClockOffset(); ahead != 0 {
-		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, describeClock(ahead)))
+		warnings = append(warnings, describeClock(ahead))
 	}
 	// A topic is "forgotten" if the broker has found its files at the start, but ZooKeeper does not know the topic.
-	if forgotten := b.replicas.DescribeForgotten(b.replicas.Forgotten()); forgotten != "" {
-		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, forgotten))
-	}
-	for _, slow := range b.replicas.SlowDisks() {
-		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, slow))
-	}
-
-	if leaderless := b.replicas.DescribeLeaderless(b.view.Image()); leaderless != "" {
-		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, leaderless))
-	}
-
+	warnings = append(warnings, b.replicas.DescribeForgotten(b.replicas.Forgotten()))
+	warnings = append(warnings, b.replicas.SlowDisks()...)
+	warnings = append(warnings, b.replicas.DescribeLeaderless(b.view.Image()), b.admin.DescribeUnderMinInsync(), b.admin.DescribeSingleCopies())
 	limits, _ := b.queues.DescribeLimits()
-	for _, limit := range limits {
-		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, limit))
+
+	for _, warning := range append(warnings, limits...) {
+		if warning != "" {
+			details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, warning))
+		}
 	}
 	return details
 }
@@ -74,6 +69,31 @@ func (b *Broker) openZnodesWarning() string {
 		return ""
 	}
 	return "the znodes with ACLs and users are open, so any client of ZooKeeper can grant itself any topic: " + why
+}
+
+// rollbackFault describes a ZooKeeper that has gone back in time, or returns "".
+func (b *Broker) rollbackFault() string {
+	if !b.view.RolledBack() {
+		return ""
+	}
+	return zksession.RollbackCause + ": " + zksession.RollbackCure
+}
+
+// descriptorsWarning describes a lack of file descriptors, or returns "". No portable call counts the free ones, so it
+// briefly takes a few: a write may need several at once.
+func descriptorsWarning() string {
+	const needed = 3
+	for range needed {
+		f, err := os.Open(os.DevNull)
+		if vfs.OutOfFiles(err) {
+			return "the process has run out of file descriptors, so writes and new connections may fail: " +
+				"close the files and connections that the program has leaked, or raise ulimit -n"
+		}
+		if err == nil {
+			defer f.Close()
+		}
+	}
+	return ""
 }
 
 // Ready waits until the broker is healthy and has caught up.
@@ -127,6 +147,8 @@ func (b *Broker) whyNotServing(inSync bool) string {
 	switch {
 	case b.stopping.Load():
 		return "it is shutting down"
+	case b.view.RolledBack():
+		return b.rollbackFault()
 	case listenerFault != nil:
 		return listenerFault.Error()
 	case sickness != "":

@@ -64,6 +64,7 @@ func ofOldBrokers(path string) bool {
 	below := func(parent string) bool { return strings.HasPrefix(path, parent+"/") }
 	return path == zklayout.NodesPath || path == "/admin/reassign_partitions" || slices.ContainsFunc([]string{
 		zklayout.NodesPath, zklayout.IncarnationsPath, zklayout.SuspicionsPath, zklayout.ReportsPath, zklayout.TombstonesPath,
+		zklayout.DrainsPath,
 	}, below)
 }
 

@@ -91,4 +91,23 @@ func runWithFewDescriptors(t *testing.T, dir string) {
 	require.NoError(t, p.SendSync(ctx, &mq.Record{Topic: "t"}))
 	require.NoError(t, c.Restart(ctx, 2))
 	testwait.Until(t, "the restarted broker has fetched from its leader", func() bool { return len(c.InSync("t", 0)) == 2 })
+
+	requireLeakIsReported(t, c)
+}
+
+func requireLeakIsReported(t *testing.T, c *mq.Cluster) {
+	reported := func() bool { return strings.Contains(fmt.Sprint(c.HealthDetails()), "run out of file descriptors") }
+	require.False(t, reported())
+	var leaked []*os.File
+	testwait.Until(t, "HealthDetails reports the leak", func() bool {
+		for f, err := os.Open(os.DevNull); err == nil; f, err = os.Open(os.DevNull) {
+			leaked = append(leaked, f)
+		}
+		return reported()
+	})
+
+	for _, f := range leaked {
+		require.NoError(t, f.Close())
+	}
+	require.False(t, reported())
 }

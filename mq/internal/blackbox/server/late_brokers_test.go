@@ -40,6 +40,7 @@ func (t *lateBrokers) start(id int32, cfg mq.Config) *mq.Broker {
 	cfg.BrokerID = id
 	cfg.Network = t.ensemble.Network()
 	cfg.Zookeeper = t.ensemble.ClientConfig()
+	cfg.Zookeeper.Network = t.ensemble.Network().(*zk.MemoryNetwork).Host(fmt.Sprint("mq-", id))
 	cfg.Listeners = []mq.Listener{{Address: fmt.Sprintf("mq-%d:9092", id)}}
 	cfg.Logger = t.log.Logger()
 	broker := harness.Must(mq.StartBroker(t.ctx, cfg))
@@ -94,13 +95,15 @@ func TestLateBrokersGetTheReplicasThatTopicsLack(t *testing.T) {
 		growing := []string{"__consumer_offsets", "__delayed_messages", "__share_group_state", "__transaction_state", "default", "dlq.jobs", "jobs"}
 
 		t.start(2, mq.Config{})
-		require.Equal(t, map[int][]string{1: {"one", "placed"}, 2: growing}, t.factors())
+		require.Equal(t, map[int][]string{1: append(growing, "one", "placed")}, t.factors())
+		require.Regexp(t, `keep one copy: __consumer_offsets, .*, jobs\. .*vivarium reassign-partitions`, first.HealthDetails())
 		require.NoError(t, t.client.CreateTopics(t.ctx, mq.TopicSpec{Name: "later"}, mq.TopicSpec{Name: "two", Replicas: 2}))
 
 		t.start(3, mq.Config{})
 		t.start(4, mq.Config{})
 		require.Equal(t, map[int][]string{1: {"one", "placed"}, 2: {"two"}, 3: append(growing, "later")}, t.factors())
 		require.NotContains(t, t.log.String(), "level=WARN")
+		require.Empty(t, first.HealthDetails())
 
 		require.NoError(t, first.Close())
 		require.Equal(t, []string{"second"}, harness.TakeJobs(t.ctx, t.T, t.client, "jobs"))
@@ -140,7 +143,7 @@ func TestLateBrokersLeaveAReducedFactor(t *testing.T) {
 	})
 }
 
-// The drain begins before, while and after the controller adds replicas on the new broker.
+// The drain begins before, while and after the controller looks for topics that lack replicas.
 func TestLateBrokerReplacesTheOnlyOne(t *testing.T) {
 	for _, pause := range []time.Duration{0, 999 * time.Millisecond, time.Second, 1001 * time.Millisecond, time.Minute} {
 		t.Run(pause.String(), func(t *testing.T) {

@@ -15,7 +15,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/core/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
@@ -30,12 +29,8 @@ import (
 // votersMin voters. It then copies partitions to the new nodes. Last, it writes the number of nodes to nodesPath. That
 // number is called the settled size.
 
-const (
-	// votersMin is the smallest useful number of voters above one: two would both have to run.
-	votersMin = 3
-	// movesMax is how many partitions are copied to new nodes at a time.
-	movesMax = 128
-)
+// votersMin is the smallest useful number of voters above one: two would both have to run.
+const votersMin = 3
 
 // isNode implements brokercfg.Owner.IsNode: the broker has a server in the ensemble, and is not departing.
 func (n *Node) isNode(id int32) bool {
@@ -133,15 +128,15 @@ func (n *Node) warnOfSingleReplicas(img *metadata.Image) {
 var errMoveRefused = errors.New("a partition gets no other replicas") // the controller has refused a move
 
 // reassign asks for all moves at once, so that the controller writes those of a topic together.
-func (n *Node) reassign(ctx context.Context, moves []controller.Move) error {
+func (n *Node) reassign(ctx context.Context, moves []placement.Partition) error {
 	errs := make([]error, len(moves))
 	var wg sync.WaitGroup
 	for i, m := range moves {
 		wg.Go(func() {
-			out := n.Broker.Admin().Reassign(ctx, m.Topic, m.Partition, m.Replicas, backend.MoveOptions{})
+			out := n.Broker.Admin().Reassign(ctx, m.Topic, m.Index, m.Replicas, backend.MoveOptions{})
 			outdated := out.Code == kerr.NotController || out.Code == kerr.UnknownTopicOrPartition
 			if out.Code != kerr.None && !outdated {
-				errs[i] = fmt.Errorf("%w: %s-%d: %v: %s", errMoveRefused, m.Topic, m.Partition, out.Code, out.Text)
+				errs[i] = fmt.Errorf("%w: %s-%d: %v: %s", errMoveRefused, m.Topic, m.Index, out.Code, out.Text)
 			}
 		})
 	}
@@ -172,39 +167,15 @@ func isDueReplicas(t *metadata.Topic, partition int32, wantedFactor, formerSize 
 	return t.Factor(partition) < wantedFactor && (wasOnAllNodes || topicname.Internal(t.Name))
 }
 
-// planMoreReplicas plans more replicas for the partitions that are due some. lacking counts all such partitions,
-// including those that are being copied or wait their turn.
-func planMoreReplicas(c *brokercfg.Config, img *metadata.Image, formerSize int, nodes []int32) (moves []controller.Move, lacking int) {
+// planMoreReplicas is metadata.Image.PlanGrowth for the partitions that are due more replicas.
+func planMoreReplicas(c *brokercfg.Config, img *metadata.Image, formerSize int, nodes []int32) (moves []placement.Partition, lacking int) {
 	wantedFactor := wantedFactors(c, img, formerSize, nodes)
-
-	// Find the partitions that can get replicas now, and count the load that all other partitions put on each node.
-	load := nodeLoad{replicas: map[int32]int{}, preferredLeaders: map[int32]int{}}
-	copying := 0
-	for _, name := range slices.Sorted(maps.Keys(wantedFactor)) {
-		t := img.Topics.Get(name)
-		for i := range int32(len(t.Partitions)) {
-			p := &t.Partitions[i]
-			needsReplicas := isDueReplicas(t, i, wantedFactor[name], formerSize)
-			moving := len(t.Adding[i])+len(t.Removing[i]) > 0
-			lacking += oneIf(needsReplicas)
-			copying += oneIf(needsReplicas && moving)
-			if needsReplicas && !moving && img.Leader(p) >= 0 {
-				moves = append(moves, controller.Move{TopicPartition: controller.TopicPartition{Topic: name, Partition: i}, Replicas: p.Replicas})
-				continue
-			}
-			load.add(p.Replicas)
+	return img.PlanGrowth(slices.Sorted(maps.Keys(wantedFactor)), nodes, func(t *metadata.Topic, partition int32) int {
+		if isDueReplicas(t, partition, wantedFactor[t.Name], formerSize) {
+			return wantedFactor[t.Name]
 		}
-	}
-
-	// So far each move has only its partition's present replicas. Add the new ones to the moves that may start now.
-	freeSlots := max(movesMax-copying, 0)
-	moves = moves[:min(len(moves), freeSlots)]
-	for i := range moves {
-		m := &moves[i]
-		m.Replicas = load.extended(m.Replicas, wantedFactor[m.Topic], nodes)
-		load.add(m.Replicas)
-	}
-	return moves, lacking
+		return 0
+	})
 }
 
 // countLackingInternal counts the partitions of internal topics that have yet to get more replicas.
@@ -227,28 +198,6 @@ func countLackingAt(id int32, c *brokercfg.Config, img *metadata.Image, formerSi
 		}
 	}
 	return lacking
-}
-
-// nodeLoad counts what is assigned to each node.
-type nodeLoad struct{ replicas, preferredLeaders map[int32]int }
-
-func (l nodeLoad) add(replicas []int32) {
-	for at, id := range replicas {
-		l.replicas[id]++
-		l.preferredLeaders[id] += oneIf(at == 0)
-	}
-}
-
-// extended returns a copy of replicas that is filled up to factor with the least loaded nodes. The replica that leads
-// the fewest partitions comes first, as the preferred leader.
-func (l nodeLoad) extended(replicas []int32, factor int, nodes []int32) []int32 {
-	replicas = slices.Clone(replicas)
-	for len(replicas) < factor {
-		id, _ := placement.LeastLoaded(nodes, replicas, nil, l.replicas) // without racks; no factor exceeds len(nodes)
-		replicas = append(replicas, id)
-	}
-	slices.SortStableFunc(replicas, func(a, b int32) int { return l.preferredLeaders[a] - l.preferredLeaders[b] })
-	return replicas
 }
 
 func oneIf(ok bool) int {

@@ -5,7 +5,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata/metadatatest"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/zk"
@@ -27,10 +29,27 @@ func TestGrowthCopiesOnlyWhatWasOnEveryNode(t *testing.T) {
 
 func TestGrowthIsBounded(t *testing.T) {
 	c := metadatatest.New(t, 1, 2)
-	c.AddTopic("t", movesMax+1, 1)
+	c.AddTopic("t", metadata.MovesMax+1, 1)
 	moves, lacking := planMoreReplicas(new(brokercfg.Config), c.Image(), 1, []int32{1, 2})
-	require.Len(t, moves, movesMax)
-	require.Equal(t, movesMax+1, lacking)
+	require.Len(t, moves, metadata.MovesMax)
+	require.Equal(t, metadata.MovesMax+1, lacking)
+}
+
+func TestGrowthRespectsRacks(t *testing.T) {
+	c := metadatatest.New(t, 1)
+	racks := map[int32]string{1: "a", 2: "a", 3: "b", 4: "b", 5: "c", 6: "c"}
+	broker := c.Image().Brokers[1].Broker
+	for id, rack := range racks {
+		broker.Rack = rack
+		c.Set(zklayout.BrokerPath(id), zklayout.EncodeBroker(broker))
+	}
+	c.AddTopic("t", 24, 1)
+
+	moves, _ := planMoreReplicas(new(brokercfg.Config), c.Image(), 1, c.Image().BrokerIDs())
+	require.Len(t, moves, 24)
+	for _, m := range moves {
+		require.ElementsMatch(t, []string{"a", "b", "c"}, []string{racks[m.Replicas[0]], racks[m.Replicas[1]], racks[m.Replicas[2]]})
+	}
 }
 
 // planWithoutThird plans the removal of the last of three voters.

@@ -46,7 +46,7 @@ type Builder struct {
 
 // copiedParts says which parts of the last image have been copied for the next one, and so may be changed in place.
 type copiedParts struct {
-	image, brokers, features, deleting, tombstones, configs, suspicions bool
+	image, brokers, features, deleting, tombstones, configs, suspicions, drained bool
 }
 
 // topicNodes holds the decoded znodes of one topic.
@@ -81,6 +81,7 @@ func NewBuilder() *Builder {
 			Controller: zklayout.NoLeader, Brokers: map[int32]*Broker{}, Deleting: map[string]bool{},
 			Tombstones: map[zklayout.ID]*Tombstone{}, BrokerConfigs: map[string]map[string]string{}, Features: map[int32]zklayout.Features{},
 			Security:   Security{ACLs: &acl.Set{}},
+			Drained:    map[int32]bool{},
 			suspicions: map[int32]int64{},
 			revision:   newRevision(), brokersRevision: newRevision(),
 		},
@@ -251,6 +252,8 @@ func (b *Builder) putOther(ref zklayout.Ref, n *Node) error {
 			return err
 		}
 		b.writableSuspicions()[ref.Broker] = s.Incarnation
+	case zklayout.KindDrained:
+		b.writableDrained()[ref.Broker] = true
 	case zklayout.KindReport:
 		return b.putReport(ref.Broker, n.Data)
 	case zklayout.KindDeleteTopic:
@@ -306,6 +309,8 @@ func (b *Builder) drop(ref zklayout.Ref) {
 		}
 	case zklayout.KindSuspicion:
 		delete(b.writableSuspicions(), ref.Broker)
+	case zklayout.KindDrained:
+		delete(b.writableDrained(), ref.Broker)
 	case zklayout.KindReport:
 		delete(b.reports, ref.Broker)
 		b.reportsDirty = true
@@ -357,6 +362,10 @@ func (b *Builder) writableFeatures() map[int32]zklayout.Features {
 
 func (b *Builder) writableSuspicions() map[int32]int64 {
 	return copyOnWrite(b, &b.copied.suspicions, func(i *Image) *map[int32]int64 { return &i.suspicions })
+}
+
+func (b *Builder) writableDrained() map[int32]bool {
+	return copyOnWrite(b, &b.copied.drained, func(i *Image) *map[int32]bool { return &i.Drained })
 }
 
 func (b *Builder) writableDeleting() map[string]bool {

@@ -17,6 +17,8 @@ type Image struct {
 	Controller int32
 	// Brokers are the live brokers.
 	Brokers map[int32]*Broker
+	// Drained are the brokers, live or not, that a client has drained since their last start.
+	Drained map[int32]bool
 	// Topics by name; those without a readable assignment are left out.
 	Topics Topics
 	// Deleting are the topics whose deletion was asked for.

@@ -8,12 +8,13 @@
 //	/brokers/ids/N                         incarnation, lock                               see Broker
 //	/brokers/topics/T/partitions/P/state   leader_incarnation, suspect and others          see PartitionState
 //
-// and seven kinds of znodes are added:
+// and these kinds of znodes are added:
 //
 //	/brokers/incarnations/N        persistent; its data version is the broker's incarnation, and a multi that lets a replica
 //	                               into an ISR checks it. Holds the ids of the data directories.
 //	/brokers/suspicions/N          broker N refuses connections, and is taken for dead though it is still registered.
 //	/brokers/reports/N             broker N has a disk that takes no records, or a link to another broker is cut.
+//	/brokers/drained/N             broker N was drained, and has not started since. It has no value.
 //	/brokers/topics/T/id-ID        exists as long as the topic named T is the one with this id. Every write of a partition's
 //	                               state checks it, so that a late write never lands on a later topic of the same name.
 //	/brokers/tombstones/ID         a deleted topic: its name, id and assignment. Local data is deleted against it only.

@@ -150,6 +150,7 @@ func TestPaths(t *testing.T) {
 		ProducerIDPath:                             {Kind: KindProducerID},
 		BrokerPath(12):                             {Kind: KindBroker, Broker: 12},
 		ReportPath(3):                              {Kind: KindReport, Broker: 3},
+		DrainedPath(3):                             {Kind: KindDrained, Broker: 3},
 		SuspicionPath(3):                           {Kind: KindSuspicion, Broker: 3},
 		IncarnationPath(0):                         {Kind: KindIncarnation},
 		TopicPath("t.x"):                           {Kind: KindTopic, Topic: "t.x"},

@@ -21,6 +21,7 @@ const (
 	BrokerIDsPath       = "/brokers/ids"
 	SeqIDPath           = "/brokers/seqid"
 	IncarnationsPath    = "/brokers/incarnations"
+	DrainsPath          = "/brokers/drained"
 	TopicsPath          = "/brokers/topics"
 	TombstonesPath      = "/brokers/tombstones"
 	DeleteTopicsPath    = "/admin/delete_topics"
@@ -55,6 +56,9 @@ func BrokerPath(broker int32) string { return BrokerIDsPath + "/" + itoa(broker)
 
 // IncarnationPath is the persistent znode whose data version is the broker's incarnation.
 func IncarnationPath(broker int32) string { return IncarnationsPath + "/" + itoa(broker) }
+
+// DrainedPath exists from the beginning of a broker's drain until that broker starts again.
+func DrainedPath(broker int32) string { return DrainsPath + "/" + itoa(broker) }
 
 // LeavingPath exists while a node is being removed. Its broker gets new replicas only if the others are too few.
 func LeavingPath(broker int32) string { return LeavingPrefix + itoa(broker) }
@@ -148,6 +152,7 @@ const (
 	KindClusterID
 	KindProducerID
 	KindLeaving // Ref.Broker
+	KindDrained // Ref.Broker
 )
 
 // Ref is a parsed path.
@@ -192,6 +197,7 @@ func ParsePath(path string) Ref {
 		{IncarnationsPath, KindIncarnation},
 		{SuspicionsPath, KindSuspicion},
 		{ReportsPath, KindReport},
+		{DrainsPath, KindDrained},
 		{DeleteTopicsPath, KindDeleteTopic},
 		{TopicConfigsPath, KindTopicConfig},
 		{BrokerConfigsPath, KindBrokerConfig},
@@ -210,7 +216,7 @@ func ParsePath(path string) Ref {
 
 func parseLeaf(kind Kind, name string) Ref {
 	switch kind {
-	case KindBroker, KindIncarnation, KindSuspicion, KindReport, KindLeaving:
+	case KindBroker, KindIncarnation, KindSuspicion, KindReport, KindLeaving, KindDrained:
 		id, ok := atoi(name)
 		if !ok {
 			return Ref{}

@@ -67,6 +67,8 @@ type MoveOptions struct {
 type Placement interface {
 	// Reassign moves a partition to these brokers; nil cancels a move.
 	Reassign(ctx context.Context, topic string, partition int32, replicas []int32, opts MoveOptions) Outcome
+	// MarkDrained records that a broker is being retired, until it starts again. It ignores an unknown broker.
+	MarkDrained(ctx context.Context, broker int32) Outcome
 }
 
 // Dirs describes and rearranges this broker's data directories.

@@ -102,7 +102,11 @@ func (a *Admin) replicationFactor(configured int16) int16 {
 	if configured > 0 {
 		return configured
 	}
-	return int16(max(min(brokercfg.DefaultReplicas, len(a.Image().Brokers)), 1))
+	brokers := len(a.Image().Brokers)
+	if a.cfg.Owner.IsStandalone() { // only these add the missing replica when a drained broker's successor starts
+		brokers = len(undrained(a.Image()))
+	}
+	return int16(max(min(brokercfg.DefaultReplicas, brokers), 1))
 }
 
 // defaultReplicas returns the replication factor of a topic that asks for none. A node (a broker with its own ZooKeeper

@@ -18,8 +18,9 @@ import (
 )
 
 // A standalone broker does not know how many brokers will follow it. So a topic without a replication factor gets as
-// many replicas as there are live brokers, and the controller adds the rest when more brokers have started. Nodes add
-// replicas in package node, and an mq.Cluster starts its brokers together.
+// many replicas as there are live brokers, and the controller adds the rest while three brokers run. It adds none for
+// two: a partition with two replicas needs whichever broker has stopped last. Nodes add replicas in package node, and
+// an mq.Cluster starts its brokers together.
 //
 // The topic's znode says where its factor came from:
 //
@@ -29,18 +30,14 @@ import (
 //	FactorUnknown           stays               gets replicas
 //
 // Internal topics need no mark, so those of earlier releases get their replicas too. A reassignment to fewer replicas
-// makes the factor a chosen one, and so does Client.DrainBroker for a broker that runs.
+// makes the factor a chosen one, unless it is part of a drain.
 //
 // The znode also keeps the factor from before the first added replica, or a higher one that a client has assigned
 // since. Client.DrainBroker may return to that factor if too few brokers remain for the added replicas.
 
-const (
-	// lateBrokerPause lets brokers that start together get their replicas in one reassignment. It also bounds how often
-	// the topics are scanned.
-	lateBrokerPause = time.Second
-	// copiesMax is how many partitions are copied to late brokers at a time.
-	copiesMax = 128
-)
+// lateBrokerPause lets brokers that start together get their replicas in one reassignment. It also bounds how often
+// the topics are scanned.
+const lateBrokerPause = time.Second
 
 // factorOrigin returns the mark for a new topic.
 func (a *Admin) factorOrigin(t backend.NewTopic) zklayout.FactorOrigin {
@@ -67,7 +64,7 @@ func (a *Admin) KeepAddingReplicas(ctx context.Context) {
 	var scanned *metadata.Image
 	var streak retry.Lasting
 	isNews := func(img *metadata.Image) bool {
-		return img != scanned && img.Controller == a.cfg.BrokerID && len(img.Brokers) > 1
+		return img != scanned && img.Controller == a.cfg.BrokerID && len(img.Brokers) >= brokercfg.DefaultReplicas
 	}
 
 	for a.view.Await(ctx, isNews) == nil && retry.Sleep(ctx, lateBrokerPause) == nil {
@@ -91,14 +88,15 @@ func (a *Admin) KeepAddingReplicas(ctx context.Context) {
 
 // beginMoves requests all moves at once, so that the controller writes those of a topic together. It returns a failure,
 // if there is one.
-func (a *Admin) beginMoves(ctx context.Context, moves []controller.Move) backend.Outcome {
+func (a *Admin) beginMoves(ctx context.Context, moves []placement.Partition) backend.Outcome {
 	if len(moves) > 0 {
 		a.cfg.Logger.Info("copying partitions to brokers that have started since their creation", "partitions", len(moves))
 	}
 	outcomes := make([]backend.Outcome, len(moves))
 	var wg sync.WaitGroup
 	for i, m := range moves {
-		wg.Go(func() { outcomes[i] = a.beginMove(ctx, m) })
+		move := controller.Move{TopicPartition: controller.TopicPartition{Topic: m.Topic, Partition: m.Index}, Replicas: m.Replicas, Grows: true}
+		wg.Go(func() { outcomes[i] = a.beginMove(ctx, move) })
 	}
 	wg.Wait()
 
@@ -117,45 +115,17 @@ func takesLateReplicas(cfg *brokercfg.Config, t *metadata.Topic) bool {
 	return t.FactorOrigin == zklayout.FactorDefault || (t.FactorOrigin == zklayout.FactorUnknown && topicname.Internal(t.Name))
 }
 
-// planLateReplicas returns the reassignments that can begin now. It leaves a partition alone while one of its replicas
-// is out of sync, since the reassignment could not finish without that replica.
-func planLateReplicas(cfg *brokercfg.Config, img *metadata.Image) (moves []controller.Move) {
-	live := slices.DeleteFunc(img.BrokerIDs(), img.Suspected)
-	racks := map[int32]string{}
-	for _, id := range live {
-		racks[id] = img.Brokers[id].Rack
+// planLateReplicas returns the reassignments that can begin now.
+func planLateReplicas(cfg *brokercfg.Config, img *metadata.Image) []placement.Partition {
+	live := slices.DeleteFunc(undrained(img), img.Suspected)
+	if len(live) < brokercfg.DefaultReplicas {
+		return nil
 	}
-	wanted := min(brokercfg.DefaultReplicas, len(live))
-
-	load := map[int32]int{} // replicas by broker
-	copying := 0
-	for _, name := range img.TopicNames() {
-		t := img.Topics.Get(name)
-		takes := takesLateReplicas(cfg, t) && !img.Deleting[name]
-		for i := range int32(len(t.Partitions)) {
-			p := &t.Partitions[i]
-			for _, id := range p.Replicas {
-				load[id]++
-			}
-			moving := len(t.Adding[i])+len(t.Removing[i]) > 0
-			inSync := img.Leader(p) >= 0 && len(p.State.ISR) == len(p.Replicas)
-			if takes && moving {
-				copying++
-			} else if takes && inSync && len(p.Replicas) < wanted {
-				tp := controller.TopicPartition{Topic: name, Partition: i}
-				moves = append(moves, controller.Move{TopicPartition: tp, Replicas: slices.Clone(p.Replicas), Grows: true})
-			}
+	moves, _ := img.PlanGrowth(img.TopicNames(), live, func(t *metadata.Topic, _ int32) int {
+		if takesLateReplicas(cfg, t) && !img.Deleting[t.Name] {
+			return brokercfg.DefaultReplicas
 		}
-	}
-
-	moves = moves[:min(len(moves), max(copiesMax-copying, 0))]
-	for i := range moves {
-		m := &moves[i]
-		for len(m.Replicas) < wanted {
-			id, _ := placement.LeastLoaded(live, m.Replicas, racks, load) // there is one, since wanted <= len(live)
-			m.Replicas = append(m.Replicas, id)
-			load[id]++
-		}
-	}
+		return 0
+	})
 	return moves
 }

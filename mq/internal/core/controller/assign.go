@@ -15,18 +15,18 @@ import (
 // A broker is known if it has ever registered, and live while it is registered. It is available if it is live, is not
 // shutting down, and is not suspected of being dead.
 
-// placeReplicas assigns partitions to the healthy available brokers. If these are too few it adds the brokers whose
-// disks or links fail, and then those that are down, so that a topic can be created or extended while a broker
-// restarts. Brokers that are being removed come last; the default replication factor counts them until they are gone.
-// It returns nil if there are still too few, or if none is available.
+// placeReplicas assigns partitions to the healthy available brokers. If these are too few it adds the brokers that are
+// drained or whose disks or links fail, and then those that are down, so that a topic can be created or extended while
+// a broker restarts. Brokers that are being removed come last; the default replication factor counts them until they
+// are gone. It returns nil if there are still too few, or if none is available.
 func (c *Controller) placeReplicas(spec placement.Spec) [][]int32 {
 	available := slices.DeleteFunc(c.availableBrokers(), c.isBeingRemoved)
-	preferred := slices.DeleteFunc(slices.Clone(available), c.diagnosis.Unfit)
+	preferred := slices.DeleteFunc(slices.Clone(available), func(b int32) bool { return c.diagnosis.Unfit(b) || c.isDrained(b) })
 	if len(preferred) == 0 {
 		preferred = available
 	}
-	fallback := without(available, preferred) // those whose disks or links fail
-	if spec.Replicas > len(available) {       // add those that are down
+	fallback := without(available, preferred)
+	if spec.Replicas > len(available) { // add those that are down
 		fallback = slices.DeleteFunc(without(c.knownBrokers(), preferred), c.isBeingRemoved)
 	}
 	if spec.Replicas > len(preferred)+len(fallback) { // add those that are being removed
@@ -53,6 +53,9 @@ func (c *Controller) isKnown(broker int32) bool {
 func (c *Controller) isBeingRemoved(broker int32) bool {
 	return c.znodeExists(zklayout.LeavingPath(broker))
 }
+
+// isDrained reports whether a client has drained a broker since that broker's last start.
+func (c *Controller) isDrained(broker int32) bool { return c.znodeExists(zklayout.DrainedPath(broker)) }
 
 // takesReplicas reports whether a request may name a broker for a new replica.
 func (c *Controller) takesReplicas(broker int32) bool {

@@ -64,9 +64,11 @@ const (
 	// response has a JSON object: the topics to which standalone brokers have added replicas, each with its
 	// zklayout.Topic.GrownFrom.
 	GrownTag = 10_210
-	// DrainTag has one byte in an AlterPartitionReassignments request that empties a broker. If that broker runs,
-	// standalone brokers add no more replicas to these topics.
+	// DrainTag is in an AlterPartitionReassignments request that empties a broker, with that broker's id as an int32.
+	// Clients of 8a06a97 send one byte instead.
 	DrainTag = 10_211
+	// DrainedTag follows GrownTag in the response, with a JSON array: the brokers that were drained since their start.
+	DrainedTag = 10_212
 )
 
 // Requests between brokers.
