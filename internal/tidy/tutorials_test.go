@@ -5,6 +5,7 @@ package tidy_test
 import (
 	"bufio"
 	"context"
+	"fmt"
 	"io"
 	"os"
 	"os/exec"
@@ -14,6 +15,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testport"
 )
 
 // A tutorial's program prints the lines of its text block in their order, and ends without an error.
@@ -21,9 +24,12 @@ func TestTutorialsRun(t *testing.T) {
 	for _, tutorial := range []struct {
 		page, file, build string
 		serves            bool // it runs until it is interrupted
+		onTCP             bool // it runs with the change in its diff block
 	}{
 		{page: "mq/docs/start/job-queue.md", file: "main.go", build: "build", serves: true},
 		{page: "mq/docs/start/first-test.md", file: "billing_test.go", build: "test -c -vet=off"},
+		{page: "mq/docs/start/cluster-by-hand.md", file: "main.go", build: "build"},
+		{page: "mq/docs/start/cluster-by-hand.md", file: "main.go", build: "build", onTCP: true},
 		{page: "zk/docs/start/leader-election.md", file: "main.go", build: "build"},
 		{page: "wal/docs/guide.md", file: "account_test.go", build: "test -c -vet=off"},
 	} {
@@ -33,6 +39,9 @@ func TestTutorialsRun(t *testing.T) {
 				blocks[m[1]] += m[2]
 			}
 			require.NotEmpty(t, blocks["text"])
+			if tutorial.onTCP {
+				blocks["go"] = changeToTCP(t, blocks["go"], blocks["diff"])
+			}
 			program := compile(t, tutorial.build, tutorial.file, blocks["go"])
 
 			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
@@ -51,6 +60,17 @@ func TestTutorialsRun(t *testing.T) {
 			require.NoError(t, cmd.Wait())
 		})
 	}
+}
+
+// changeToTCP applies a diff of one line, and replaces the quorum ports with free ones.
+func changeToTCP(t *testing.T, code, diff string) string {
+	before, after, _ := strings.Cut(strings.TrimPrefix(diff, "-"), "\n+")
+	require.Contains(t, code, before)
+	changes := []string{before, after}
+	for i, port := range testport.Free(t, 3) {
+		changes = append(changes, fmt.Sprint(":", 2881+i), fmt.Sprint(":", port))
+	}
+	return strings.NewReplacer(changes...).Replace(code)
 }
 
 // compile saves code as a file, builds it with a subcommand of go, and returns the program's path.
