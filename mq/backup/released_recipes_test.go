@@ -2,6 +2,7 @@ package backup_test
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
@@ -49,6 +50,29 @@ var processedTable = storedState{
 	},
 	check: func(t *testing.T, c gatewayCluster) {
 		require.Equal(t, 2, c.deposit(t))
+	},
+}
+
+// Table.Process has dead-lettered an input, and has noted the topic of its dead letters in its group's configuration.
+var deadInput = storedState{
+	populate: func(t *testing.T, c gatewayCluster) {
+		c.CreateTopic("claims", 1)
+		c.CreateTopic("bad-claims", 1)
+		client := c.Connect()
+		producer := must(client.NewProducer(mq.ProducerConfig{}))(t)
+		require.NoError(t, producer.SendSync(t.Context(), &mq.Record{Topic: "claims", Key: []byte("account")}))
+
+		payouts := must(table.Open(t.Context(), client, table.Config[int]{Topic: "payouts"}))(t)
+		defer payouts.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		defer cancel()
+		cfg := table.ProcessConfig{Input: "claims", HandleConfig: mq.HandleConfig{DeadLetters: "bad-claims", DeliveriesMax: 1}}
+		require.NoError(t, payouts.Process(ctx, cfg, func(*mq.Transaction, *mq.Record, *int) error { return errors.New("no policy") }))
+	},
+	check: func(t *testing.T, c gatewayCluster) {
+		info := must(c.Connect().Queues(t.Context(), "payouts.process"))(t)[0]
+		require.Equal(t, "bad-claims", info.DeadLetters)
+		require.EqualValues(t, 1, info.Dead)
 	},
 }
 

@@ -35,6 +35,10 @@ var archives = map[string][]storedState{
 		gatewaysVersion1, amqpVersion2, mqttVersion2, offsetTrailer, jobsInEveryState, thinnedLog, queueTrailer, crashCounts,
 		recipeZnodes, processedTable,
 	},
+	"bus-8a06a971.zip": {
+		gatewaysVersion1, amqpVersion2, mqttVersion2, offsetTrailer, jobsInEveryState, thinnedLog, queueTrailer, crashCounts,
+		recipeZnodes, processedTable, deadInput,
+	},
 }
 
 var writeArchive = flag.String("write-archive", "", "the name of an archive to write, in a checkout of its release")
@@ -58,6 +62,16 @@ func TestDataOfReleases(t *testing.T) {
 				return // release 7e23e7a cannot run a node on the check's network
 			}
 			checkNodeArchive(t, archive)
+		})
+	}
+
+	for _, name := range clusterArchives {
+		t.Run(name, func(t *testing.T) {
+			archive := filepath.Join("testdata", name)
+			if name == *writeArchive {
+				synctest.Test(t, func(t *testing.T) { archiveCluster(t, archive) })
+			}
+			synctest.Test(t, func(t *testing.T) { checkClusterArchive(t, archive) })
 		})
 	}
 }
@@ -110,7 +124,7 @@ func archiveStates(t *testing.T, archive string, states []storedState) {
 // zipDirectory leaves out two files that a start makes again: megabytes of filler, and a note on this machine's disk.
 func zipDirectory(t *testing.T, archive, dir string) {
 	for _, name := range []string{"reserve", "mount"} {
-		for _, file := range must(filepath.Glob(filepath.Join(dir, "data", "*", name)))(t) {
+		for _, file := range must(filepath.Glob(filepath.Join(dir, "*", "*", name)))(t) {
 			require.NoError(t, os.Remove(file))
 		}
 	}
