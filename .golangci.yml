@@ -1,5 +1,7 @@
 # For editors. What must pass is .ci/run.
 version: "2"
+run:
+  build-tags: [integration]
 linters:
   default: standard
   enable: [errorlint, gosec, misspell, revive, unconvert, unparam]

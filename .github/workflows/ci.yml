@@ -49,7 +49,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-go@v6
         with: { go-version: stable }
-      - run: go test -short ./...
+      - run: go test -tags integration -short ./...
   vulnerabilities:
     runs-on: ubuntu-latest
     steps:

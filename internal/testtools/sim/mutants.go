@@ -116,7 +116,7 @@ func build(t *testing.T, sources map[string]string) string {
 	binary := filepath.Join(dir, "mutant.exe")
 	writeFile(t, list, b)
 
-	cmd := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-overlay", list, "-o", binary, ".")
+	cmd := exec.CommandContext(t.Context(), "go", "test", "-c", "-tags=integration", "-vet=off", "-overlay", list, "-o", binary, ".")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("the mutant does not build: %v\n%s", err, out)
 	}

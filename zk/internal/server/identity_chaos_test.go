@@ -1,3 +1,5 @@
+//go:build integration
+
 package server_test
 
 import (
@@ -33,7 +35,7 @@ func TestBeginningsInChaos(t *testing.T) {
 			cryptotest.SetGlobalRandom(t, seed)
 			synctest.Test(t, func(t *testing.T) { newBeginning(t, seed).run() })
 			if t.Failed() {
-				t.Logf("again: go test ./zk/internal/server -run TestBeginningsInChaos -seeds %d", seed)
+				t.Logf("again: go test -tags integration ./zk/internal/server -run TestBeginningsInChaos -seeds %d", seed)
 			}
 		})
 	}

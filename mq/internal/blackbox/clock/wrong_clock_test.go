@@ -1,3 +1,5 @@
+//go:build integration
+
 package clock_test
 
 import (
@@ -321,7 +323,7 @@ func TestDuplicateWindowAcrossSteps(t *testing.T) {
 // TestMutants breaks the rules about clocks, and demands that a test notices. Without the flag it only checks that the
 // mutants still apply.
 //
-//	go test ./mq/internal/blackbox/clock -run TestMutants -v -mutants all
+//	go test -tags integration ./mq/internal/blackbox/clock -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) {
 	sim.Mutants{Dir: "../../..", Tests: "Test(OneWrongClock|TimeToLiveIsMeasured|TransactionTimeoutIgnores|SleepHandsOut).*"}.Test(t)
 }

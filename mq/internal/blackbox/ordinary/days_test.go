@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package ordinary_test runs steady loads under everyday conditions, in virtual time, and reports what each costs.
 // With -v it prints the figures as one table. Compare it before and after a change to timing, buffering or
 // scheduling.
@@ -94,7 +96,7 @@ func TestOrdinaryDays(t *testing.T) {
 
 // TestMutants plants regressions that the rows must find. Without the flag it only checks that they still apply.
 //
-//	go test ./mq/internal/blackbox/ordinary -run TestMutants -v -mutants all
+//	go test -tags integration ./mq/internal/blackbox/ordinary -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) {
 	sim.Mutants{Dir: "../../..", Tests: "TestOrdinaryDays"}.Test(t)
 }

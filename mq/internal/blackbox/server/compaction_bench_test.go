@@ -1,3 +1,5 @@
+//go:build integration
+
 package server_test
 
 import (
@@ -16,7 +18,7 @@ import (
 // operation lasts from the kill of a coordinator until groups of every partition of __consumer_offsets have told their
 // last offsets. Of that, ms-load come after the election. The broker stays dead, and registered, until they have.
 //
-//	go test ./mq/internal/blackbox/server -run '^$' -bench CoordinatorAfterKill -benchtime 3x
+//	go test -tags integration ./mq/internal/blackbox/server -run '^$' -bench CoordinatorAfterKill -benchtime 3x
 func BenchmarkCoordinatorAfterKill(b *testing.B) {
 	const groups, partitions, rounds, offsetsTopic = 1000, 100, 100, "__consumer_offsets"
 	ctx, cancel := context.WithTimeout(b.Context(), 10*time.Minute)

@@ -1,3 +1,5 @@
+//go:build integration
+
 package clustertest
 
 import (
@@ -36,7 +38,7 @@ func eachChaosSeed(t *testing.T, fn func(ctx context.Context, t *testing.T, seed
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			defer func() {
 				if t.Failed() {
-					t.Logf("again: go test ./mq/internal/broker/clustertest -run '%s' -seeds %d", t.Name(), seed)
+					t.Logf("again: go test -tags integration ./mq/internal/broker/clustertest -run '%s' -seeds %d", t.Name(), seed)
 				}
 			}()
 			inBubble(t, 30*time.Minute, func(ctx context.Context, t *testing.T) { fn(ctx, t, seed) })

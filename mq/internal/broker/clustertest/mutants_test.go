@@ -1,3 +1,5 @@
+//go:build integration
+
 package clustertest
 
 import (
@@ -9,7 +11,7 @@ import (
 // TestMutants breaks the rules of compaction and failover that no core decides, and demands that a test notices.
 // Without the flag it only checks that the mutants still apply.
 //
-//	go test ./mq/internal/broker/clustertest -run TestMutants -v -mutants all
+//	go test -tags integration ./mq/internal/broker/clustertest -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) {
 	sim.Mutants{Dir: ".", Tests: "Test(JoiningTransactions|OffsetsAreCompacted|OnlyRefusalsRaiseSuspicions|SharedStallEnds)"}.Test(t)
 }

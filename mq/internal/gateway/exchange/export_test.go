@@ -1,3 +1,5 @@
+//go:build integration
+
 package exchange
 
 // FillBudget charges the whole budget, so that memory is tight from now on.
