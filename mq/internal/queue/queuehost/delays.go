@@ -56,6 +56,7 @@ type mover struct {
 
 	trimmedTo, trimAt int64 // the offset of the last trim, and the earliest time of the next
 	trimBudget        writeBudget
+	trimTurn          deletionTurn
 }
 
 // LeadDelays starts a mover for a partition of delay.Topic, which runs until the epoch ends. It does not block.
@@ -77,6 +78,7 @@ func (s *Service) runMovers(log backend.Partition, appender coordinator.Log, epo
 	defer log.Unwatch(work)
 	for failures := 1; ; failures++ {
 		m := &mover{s: s, log: log, appender: appender, epoch: epoch, trimBudget: newWriteBudget(epoch)}
+		m.trimTurn = newDeletionTurn(&s.deletionRate, epoch)
 		err := m.run(work)
 		if retry.Sleep(s.ctx, writeBackoff.Delay(failures)) != nil {
 			return
@@ -286,10 +288,15 @@ func (m *mover) trim() int64 {
 		if !m.trimBudget.allows(now, cost, allowance) {
 			return m.trimBudget.deadline
 		}
+		urgent := m.log.DeletionIsUrgent(floor)
+		if !m.trimTurn.allows(urgent) {
+			return now + m.trimTurn.waitMillis()
+		}
 		if _, code := m.log.DeleteRecords(floor); code != kerr.None {
 			return m.trimAt
 		}
 		m.trimBudget.spend(cost, allowance)
+		m.trimTurn.spend(urgent)
 	}
 
 	m.trimmedTo = floor

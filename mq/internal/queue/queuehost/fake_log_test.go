@@ -115,9 +115,10 @@ func (l *fakeLog) Unwatch(w backend.Watcher) {
 	delete(l.watchers, w)
 }
 
-func (*fakeLog) Fetched(int, kerr.Code)   {}
-func (*fakeLog) DeletionCost(int64) int64 { return 0 }
-func (*fakeLog) FollowerNeedsStart() bool { return false }
+func (*fakeLog) Fetched(int, kerr.Code)      {}
+func (*fakeLog) DeletionCost(int64) int64    { return 0 }
+func (*fakeLog) DeletionIsUrgent(int64) bool { return false }
+func (*fakeLog) FollowerNeedsStart() bool    { return false }
 
 // epochLog is a fakeLog as a coordinator.Log.
 type epochLog struct{ *fakeLog }

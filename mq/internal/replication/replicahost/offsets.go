@@ -108,6 +108,18 @@ func (p *Replica) Gaps() intervals.Set { return p.log.Thinner.Gaps() }
 // DeletionCost implements backend.Leader. It estimates how many bytes DeleteRecords would cause to be written.
 func (p *Replica) DeletionCost(offset int64) int64 { return p.log.Eraser.Cost(offset) }
 
+// A deletion is urgent if it frees largeDeletionBytes, or if its directory has less than nearlyFullBytes free.
+const (
+	largeDeletionBytes = 2 << 20
+	nearlyFullBytes    = 256 << 20
+)
+
+// DeletionIsUrgent implements backend.Leader.
+func (p *Replica) DeletionIsUrgent(offset int64) bool {
+	dir := p.dir.Load()
+	return dir.InMemory() || p.log.Eraser.Freed(offset) >= largeDeletionBytes || dir.CheckSpace(nearlyFullBytes) != nil
+}
+
 // FollowerNeedsStart implements backend.Leader.
 func (p *Replica) FollowerNeedsStart() (needs bool) {
 	p.withCore(func(c *replicastate.Replica) { needs = c.FollowerNeedsStart() })

@@ -46,6 +46,33 @@ func (er *Eraser) Cost(offset int64) int64 {
 	return max(cost, 0)
 }
 
+// Freed estimates how many bytes deleting and erasing the records below offset would free. It reads no records.
+func (er *Eraser) Freed(offset int64) (bytes int64) {
+	l, err := er.store.wal()
+	if err != nil {
+		return 0 // the deletion reports the error
+	}
+	segments := l.Segments()
+	for len(segments) > 1 && int64(segments[1].First) <= offset {
+		bytes += segments[0].Bytes
+		segments = segments[1:]
+	}
+	if len(segments) == 0 {
+		return bytes
+	}
+
+	// The records of the segment that has the offset are taken to be equally large.
+	first, end := int64(segments[0].First), er.live.leo.Load()
+	if len(segments) > 1 {
+		end = int64(segments[1].First)
+	}
+	deleted := min(offset, end) - max(first, er.live.logStart.Load())
+	if deleted <= 0 {
+		return bytes
+	}
+	return bytes + int64(float64(segments[0].Bytes)*float64(deleted)/float64(end-first))
+}
+
 // stateCost returns the part of Cost that grows with the log's producers, time index and aborted transactions.
 func (er *Eraser) stateCost() int64 {
 	er.live.mu.Lock()
