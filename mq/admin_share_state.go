@@ -38,7 +38,7 @@ type ShareRecord struct {
 	GivenUp uint8
 	// DueMillis is the earliest time of the next delivery, since 1970; 0 if the record does not wait.
 	DueMillis int64
-	// KeyHash is the hash of the record's key with QueueConfig.OrderByKey, and otherwise 0.
+	// KeyHash is the hash of the record's key with QueueConfig.OrderByKey or Message.Coalesce, and otherwise 0.
 	KeyHash uint64
 }
 

@@ -59,7 +59,7 @@ type QueueConfig struct {
 	OrderByKey bool
 	// DuplicateWindow skips a message if one with the same ID, Key and Priority was sent less than this long before or
 	// after it, by the brokers' clocks and whatever their delays. The copy that is due first is delivered. 0: no
-	// deduplication.
+	// deduplication. It also skips a job whose first copy has finished; to merge waiting jobs, see Message.Coalesce.
 	DuplicateWindow time.Duration
 	// DuplicateWindowFixed counts the window from the copy that was delivered, as SQS and JetStream do. Otherwise
 	// skipped copies count too, so an ID that keeps being sent is never delivered again.
@@ -212,7 +212,7 @@ type Queue struct {
 	closing         closeState
 	created         onceOK    // the topics exist
 	tracked         sync.Once // the client follows the topics, from the first Send on
-	delaySupport    onceOK    // the cluster supports delays
+	onVivarium      onceOK    // the brokers are vivarium's, and so support delays and Message.Coalesce
 	// txnDelaySupport succeeds if the cluster supports delays in transactions too.
 	txnDelaySupport onceOK
 	// deletesFinished is set once this Queue has declared QueueConfig.DeleteFinished. Topics that it recreates then

@@ -21,6 +21,7 @@ type lease struct {
 	session *shareSession // which has fetched it
 	id      string        // Message.ID, for the log
 
+	coalesces        bool // Message.Coalesce
 	deliveries       int32
 	unforwardedBytes int32 // what it adds to Client.unforwardedBytes, until it is handed out or ends
 
@@ -39,6 +40,7 @@ func (l *lease) String() string {
 func (l *lease) beginLocked() bool {
 	r := l.session.r
 	l.id = l.message.ID
+	l.coalesces = l.message.Coalesce
 	l.uncountBytesLocked()
 	if l.session.clockLocked().expired(&l.message) {
 		l.failure = errExpired

@@ -18,7 +18,7 @@ import (
 // "vivarium.". Send neither keeps nor modifies it. As with a Record, the bytes of a received message may be kept but
 // must not be modified.
 type Message struct {
-	// Key chooses the partition, and is the key of QueueConfig.OrderByKey.
+	// Key chooses the partition, and is the key of QueueConfig.OrderByKey and Coalesce.
 	Key     []byte
 	Value   []byte
 	Headers []Header
@@ -36,6 +36,13 @@ type Message struct {
 	// TTL dead-letters or drops the message if it still awaits delivery this long after it reached its topic, by the
 	// brokers' clocks. 0: never.
 	TTL time.Duration
+	// Coalesce lets one run serve several copies of a job, such as "reindex this document". The queue skips the message
+	// only if one with the same Key, Subject, Value and Priority has succeeded in a delivery that began after this
+	// message became readable: after its delay, and after its transaction's commit. So a copy that is sent during a run
+	// causes one more run, and so may a change of leader.
+	//
+	// Every copy must set Coalesce, and needs a Key. Such messages with one Key and Priority run one at a time.
+	Coalesce bool
 
 	// Topic, Partition, Offset and Timestamp are those of a received message's record.
 	Topic     string
@@ -153,6 +160,9 @@ func (m *Message) allHeaders() ([]Header, error) {
 	if m.TTL < 0 {
 		return nil, errors.New("Message.TTL is negative")
 	}
+	if m.Coalesce && len(m.Key) == 0 {
+		return nil, errors.New("Message.Coalesce needs a Key")
+	}
 	if m.Delay != 0 && !m.DeliverAt.IsZero() {
 		return nil, errors.New("Message.Delay and Message.DeliverAt are both set")
 	}
@@ -172,6 +182,9 @@ func (m *Message) allHeaders() ([]Header, error) {
 	}
 	if m.TTL > 0 {
 		all = append(all, numberHeader(share.HeaderTTL, millisUp(m.TTL)))
+	}
+	if m.Coalesce {
+		all = append(all, Header{share.HeaderCoalesce, []byte("1")})
 	}
 	return all, nil
 }
@@ -194,6 +207,7 @@ func (m *Message) read(r *batch.Record) (queue []byte) {
 		case share.LetterGroup: // a dead letter: the earlier headers were for the queue that gave it up
 			queue = nil
 			m.TTL = 0
+			m.Coalesce = false
 		}
 	}
 	return queue
@@ -211,6 +225,8 @@ func (m *Message) readHeader(key string, value []byte) {
 		m.appendedHeader = value
 	case key == headerReplyTo:
 		m.replyTo = string(value)
+	case key == share.HeaderCoalesce:
+		m.Coalesce = len(m.Key) > 0
 	case key == share.HeaderQuiet:
 		m.expiresQuietly = true
 	case key == share.HeaderTTL:

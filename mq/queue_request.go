@@ -39,8 +39,8 @@ var errNotRequest = errors.New("the message was not sent with Request")
 
 // Request sends a request to a topic and returns the first reply, which a receiver of a Queue on that topic sends with
 // Message.Reply. ctx bounds the wait. Its deadline becomes the request's TTL unless the TTL is shorter, so that no
-// receiver starts on an abandoned request. A request has no Delay and no Priority. Requests and replies are stored, and
-// survive failures of brokers and responders; Relay.Request stores neither, and is faster.
+// receiver starts on an abandoned request. A request has no Delay, Priority or Coalesce. Requests and replies are
+// stored, and survive failures of brokers and responders; Relay.Request stores neither, and is faster.
 //
 // Replies travel through topic + ".replies", which is created with a retention of ten minutes if it is missing. The
 // client reads it from the first request until it is closed, or one of the two topics is deleted. Errors:
@@ -89,7 +89,7 @@ func (c *Client) RequestMany(ctx context.Context, topic string, request *Message
 }
 
 // Reply replies to a request. For Client.Request it returns when the reply is replicated, and does not settle the
-// request. For Relay.Request it returns as Relay.Publish does. A reply has no Delay and no Priority. Errors: the
+// request. For Relay.Request it returns as Relay.Publish does. A reply has no Delay, Priority or Coalesce. Errors: the
 // message is not a request; those of Producer.SendSync or Relay.Publish.
 func (m *Message) Reply(ctx context.Context, reply *Message) (err error) {
 	switch {
@@ -136,6 +136,9 @@ func (m *Message) plainRecord(topic string) (*Record, error) {
 	}
 	if m.delayed() || m.Priority != 0 {
 		return nil, errors.New("requests and replies have no Delay and no Priority")
+	}
+	if m.Coalesce {
+		return nil, errors.New("requests and replies cannot set Message.Coalesce: a skipped request would get no reply")
 	}
 	return m.record(topic)
 }

@@ -23,8 +23,8 @@ var errNilMessage = errors.New("the message is nil")
 // Messages of one call and of concurrent calls are batched. If one is invalid, or ctx has ended before the call, none
 // is sent; otherwise each succeeds or fails independently.
 //
-// Errors: those of Producer.SendSync; ErrInvalidRecord for an invalid message; errors.ErrUnsupported for a Delay or
-// DeliverAt on Apache Kafka.
+// Errors: those of Producer.SendSync; ErrInvalidRecord for an invalid message; errors.ErrUnsupported for a Delay,
+// DeliverAt or Coalesce on Apache Kafka.
 func (q *Queue) Send(ctx context.Context, messages ...*Message) (err error) {
 	messages, calls := q.beginSends(ctx, messages) // calls the OnSend hook, if there is one
 	defer func() { calls.end(err) }()
@@ -132,6 +132,11 @@ func (q *Queue) recordsOf(ctx context.Context, messages []*Message) ([]*Record, 
 		if err != nil {
 			return nil, &renamedError{err.Error(), errors.Join(err, ErrInvalidRecord)} // matches both errors, with only err's text
 		}
+		if m.Coalesce {
+			if err := q.requireVivarium(ctx, "Message.Coalesce"); err != nil {
+				return nil, err
+			}
+		}
 		if m.delayed() {
 			if err := q.addressDelayed(ctx, m, r); err != nil {
 				return nil, err
@@ -161,16 +166,20 @@ func (q *Queue) recordOf(m *Message) (*Record, error) {
 	return m.record(q.topics[m.Priority])
 }
 
-// addressDelayed turns the record of a delayed message into one for delay.Topic.
-func (q *Queue) addressDelayed(ctx context.Context, m *Message, r *Record) error {
-	err := q.delaySupport.do(func() error {
+// requireVivarium returns an error that names a feature, unless the brokers are vivarium's.
+func (q *Queue) requireVivarium(ctx context.Context, feature string) error {
+	return q.onVivarium.do(func() error {
 		configs, err := q.groupSettings(ctx)
 		if err == nil && !configs.vivarium() {
-			return unsupported("Message.Delay and Message.DeliverAt")
+			return unsupported(feature)
 		}
 		return err
 	})
-	if err != nil {
+}
+
+// addressDelayed turns the record of a delayed message into one for delay.Topic.
+func (q *Queue) addressDelayed(ctx context.Context, m *Message, r *Record) error {
+	if err := q.requireVivarium(ctx, "Message.Delay and Message.DeliverAt"); err != nil {
 		return err
 	}
 

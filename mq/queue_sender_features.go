@@ -26,6 +26,7 @@ const (
 	usesFilter
 	usesPriority
 	usesTTL
+	usesCoalesce
 	usesRequest
 	usesRedrive
 	usesPause
@@ -41,6 +42,7 @@ var featureTexts = []string{
 	"Filter (the group gets every message)",
 	"Message.Priority (the message goes to another topic)",
 	"Message.TTL (the group gets expired messages)",
+	"Message.Coalesce (the group gets every copy)",
 	"Request (the group cannot reply)",
 	"Redrive (the group's dead letters need a Queue with the group's name)",
 	"Pause (the group keeps reading)",
@@ -73,6 +75,9 @@ func featuresOf(messages []*Message) (used receiverFeatures) {
 		}
 		if m.TTL > 0 {
 			used |= usesTTL
+		}
+		if m.Coalesce {
+			used |= usesCoalesce
 		}
 	}
 	return used

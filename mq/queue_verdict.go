@@ -93,7 +93,7 @@ func (l *lease) settleAsync(failure error) { l.settle(failure, nil) }
 func (l *lease) outcomeOf(failure error) (receive.Outcome, error) {
 	r, q := l.session.r, l.session.r.q
 	if failure == nil {
-		return receive.Outcome{Kind: share.Accept}, nil
+		return receive.Outcome{Kind: share.Accept, Urgent: l.coalesces}, nil
 	}
 	reject, wait := retryPolicy(failure, int(l.deliveries), q.cfg.RetryBackoff, q.cfg.RetryBackoffMax)
 	_, handlerChoseWait := errors.AsType[*verdictError](failure)

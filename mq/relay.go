@@ -86,8 +86,8 @@ func (c *Client) OpenRelay(ctx context.Context, topic string) (*Relay, error) {
 }
 
 // Publish sends a message to every matching subscription, without waiting for the broker. It blocks, within ctx, while
-// the relay is disconnected or a megabyte is unsent. The message has no Delay, Priority or TTL, and the caller may
-// reuse it at once. Errors: ctx's, ErrClosed, ErrMessageTooLarge above 1 MiB, ErrTopicAuthorizationFailed.
+// the relay is disconnected or a megabyte is unsent. The message has no Delay, Priority, TTL or Coalesce, and the
+// caller may reuse it at once. Errors: ctx's, ErrClosed, ErrMessageTooLarge above 1 MiB, ErrTopicAuthorizationFailed.
 func (r *Relay) Publish(ctx context.Context, m *Message) error {
 	m, call := r.c.beginSendMessage(ctx, OperationRelay, r.topic, m)
 	fallback, err := r.sendOnLink(ctx, relay.Op{Kind: relay.Publish}, m, nil)
@@ -202,6 +202,9 @@ func (r *Relay) sendOnLink(ctx context.Context, op relay.Op, m *Message, w *requ
 	}
 	if m.delayed() || m.Priority != 0 || m.TTL != 0 {
 		return nil, errors.New("relayed messages have no Delay, Priority or TTL")
+	}
+	if m.Coalesce {
+		return nil, errors.New("relayed messages cannot set Message.Coalesce")
 	}
 
 	all, err := m.allHeaders()

@@ -278,6 +278,7 @@ func (r *Relay) decodeMessage(op relay.Op) *Message {
 	m.Offset = -1
 	m.Timestamp = time.Time{}
 	m.TTL = 0
+	m.Coalesce = false
 	m.relayed = &both.from
 	m.Headers = m.Headers[:len(m.Headers):len(m.Headers)] // subscribers share them, and may append
 	return m

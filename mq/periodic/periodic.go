@@ -29,8 +29,9 @@ type Config struct {
 	Location *time.Location
 	// Missed says what is sent when a tick is over a minute late, because no process ran or the cluster was down.
 	Missed Missed
-	// Message is what each tick sends, with a header that Tick reads. It has no DeliverAt. Give it a TTL if ticks must
-	// not pile up while no receiver runs. Leave its ID empty, or a DuplicateWindow would skip later ticks.
+	// Message is what each tick sends, with a header that Tick reads. It has no DeliverAt. If ticks must not pile up
+	// while no receiver runs, set its Key and Coalesce, or a TTL. Leave its ID empty, or a DuplicateWindow would skip
+	// later ticks.
 	Message mq.Message
 	// Logger reports missed ticks, suspicious settings, and failures that are retried. Nil: slog.Default.
 	Logger *slog.Logger
@@ -76,6 +77,8 @@ func Run(ctx context.Context, client *mq.Client, queue *mq.Queue, cfg Config) er
 		return fmt.Errorf("periodic: Config.Missed is %d, which is none of SendLatest, SendAll, Skip", cfg.Missed)
 	case !cfg.Message.DeliverAt.IsZero():
 		return errors.New("periodic: Config.Message has a DeliverAt, which would apply to every tick")
+	case cfg.Message.Coalesce && cfg.Missed == SendAll:
+		return errors.New("periodic: Config.Message has Coalesce, which would skip the ticks that SendAll sends")
 	}
 
 	r := &runner{

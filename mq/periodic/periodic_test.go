@@ -102,6 +102,27 @@ func underKills(t *testing.T, rng *rand.Rand) {
 	}
 }
 
+func TestTicksThatHavePiledUpCoalesce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		kill := start(t, c, Config{Every: time.Minute, Message: mq.Message{Key: []byte("report"), Coalesce: true}})
+		testwait.Sleep(10*time.Minute + 30*time.Second)
+		kill()
+		ticks, _ := sent(t, c, mq.ReadCommitted)
+		require.Len(t, ticks, 10)
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		var handled []time.Time
+		require.NoError(t, jobs(t, c.Connect()).Receive(ctx, func(_ context.Context, m *mq.Message) error {
+			tick, _ := Tick(m)
+			handled = append(handled, tick)
+			return nil
+		}))
+		require.Equal(t, ticks[:1], handled)
+	})
+}
+
 func TestOneProcessSendsOnTimeAndAnotherTakesOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, cfg := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1}), Config{Cron: "*/10 * * * * *"}
@@ -220,6 +241,8 @@ func TestInvalidConfigFailsAtTheStart(t *testing.T) {
 			"Config.Name":          {Name: "a b", Cron: "@yearly"},
 			"Config.Missed":        {Name: "a", Cron: "@yearly", Missed: 3},
 			"DeliverAt":            {Name: "a", Cron: "@yearly", Message: mq.Message{DeliverAt: time.Now()}},
+			"SendAll sends":        {Name: "a", Cron: "@yearly", Missed: SendAll, Message: mq.Message{Key: []byte("k"), Coalesce: true}},
+			"needs a Key":          {Name: "a", Cron: "@yearly", Message: mq.Message{Coalesce: true}},
 			"Message.Priority":     {Name: "a", Cron: "@yearly", Message: mq.Message{Priority: 1}},
 			"1000000 at most":      {Name: "a", Cron: "@yearly", Message: mq.Message{Value: make([]byte, 1<<20)}},
 		} {

@@ -39,6 +39,7 @@ var rows = []row{
 	{shortJobs, fullStop, costs{wait: 30 * time.Second}},
 	{shortJobs, lateBrokers, costs{wait: 15 * time.Second}},
 	{longJobs, rollingDeploy, costs{wait: time.Minute}},
+	{editedDocuments, rollingDeploy, costs{wait: 4 * time.Minute}},
 	{jobsBesideSlowFailures, oneProcess, costs{wait: 3 * time.Minute}},
 
 	{fiftyQueues, oneProcess, costs{syncs: 11}},

@@ -95,6 +95,8 @@ var outcomeColumns = []column[share.Outcomes]{
 	{"vivarium_queue_messages_handled_total", "Messages that a receiver has accepted.", func(o share.Outcomes) int64 { return o.Handled }},
 	{"vivarium_queue_messages_failed_total", "Deliveries that ended in an error, a crash or a lost lock.", func(o share.Outcomes) int64 { return o.Failed }},
 	{"vivarium_queue_messages_dropped_total", "Messages dropped without a dead letter, or removed unfinished.", func(o share.Outcomes) int64 { return o.Dropped }},
+	{"vivarium_queue_messages_duplicate_total", "Messages skipped for their ID, within a duplicate window.", func(o share.Outcomes) int64 { return o.Duplicates }},
+	{"vivarium_queue_messages_coalesced_total", "Messages skipped because an equal one has succeeded.", func(o share.Outcomes) int64 { return o.Coalesced }},
 }
 
 // As in Kafka, the series of kafka_cluster_partition are 0 on followers.

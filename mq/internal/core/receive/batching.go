@@ -13,7 +13,7 @@ import (
 //	has a backlog    lingers: it sends no request at all    the fetched messages are handled, or lingerUntil
 //	is nearly empty  holds accepts back, but still fetches  acceptDelay has passed since it sent verdicts
 //
-// A failure or an awaited verdict ends either wait. Neither applies with Config.InFlightMax.
+// A failure, or an awaited or urgent verdict, ends either wait. Neither applies with Config.InFlightMax.
 type verdictBatching struct {
 	lingerUntil      int64
 	acceptDelay      int64 // how long accepts may be held, as the broker said with the last messages
@@ -31,7 +31,7 @@ func (s *Session) linger(took int64) {
 	r := s.r
 	wait := r.pace.Gather(took) // 0 unless the handlers are quicker than the fetch
 	neverLingers := r.cfg.InFlightMax > 0 || !r.cfg.OnVivarium
-	if wait == 0 || neverLingers || slices.ContainsFunc(s.verdicts, isAwaited) {
+	if wait == 0 || neverLingers || slices.ContainsFunc(s.verdicts, isUrgent) {
 		return
 	}
 	s.lingerUntil = r.now + wait
@@ -70,7 +70,7 @@ func (s *Session) beginAcceptDelay() {
 
 // wakeForVerdict has the verdict on an outcome sent, unless the session batches it.
 func (s *Session) wakeForVerdict(o *Outcome) {
-	if o.Awaited || o.Kind != share.Accept {
+	if o.Awaited || o.Urgent || o.Kind != share.Accept {
 		s.lingerUntil = 0
 	}
 	if o.Awaited {

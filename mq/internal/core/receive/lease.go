@@ -116,7 +116,7 @@ func (l *Lease) backOff(o Outcome) {
 func (l *Lease) settle(o Outcome) {
 	v := l.verdict(o)
 	// A suspect's accept goes at once, before another crash.
-	v.mayWait = o.Kind == share.Accept && !o.Awaited && l.acceptDelay > 0 && l.Crashes == 0
+	v.mayWait = o.Kind == share.Accept && !isUrgent(v) && l.acceptDelay > 0 && l.Crashes == 0
 	if l.session == nil {
 		l.member.orphans[l.Key].setVerdict(v)
 	} else {

@@ -12,6 +12,8 @@ type Outcome struct {
 	Kind int8 // share.Accept, Release, Reject, Renew, or Gap for an offset without a record
 	// Awaited says that a caller waits for the broker's response, so the verdict is sent at once.
 	Awaited bool
+	// Urgent says that other messages may wait for the verdict, so it is not held back to share a sync.
+	Urgent bool
 	// Failed says that the delivery has failed and counts, which the caller logs when the broker has confirmed it.
 	Failed bool
 	// Last says that the broker will give the message up.
@@ -32,6 +34,8 @@ type Verdict struct {
 }
 
 func isAwaited(v Verdict) bool { return v.Awaited }
+
+func isUrgent(v Verdict) bool  { return v.Awaited || v.Urgent }
 func isFailure(v Verdict) bool { return v.Failed }
 func isRenewal(v Verdict) bool { return v.Kind == share.Renew }
 
@@ -48,7 +52,7 @@ func (l *Lease) verdict(o Outcome) Verdict {
 func (v *Verdict) canMerge(next *Verdict) bool {
 	bothAccept := v.Kind == share.Accept && next.Kind == share.Accept
 	adjacent := v.LastOffset+1 == next.Offset && v.Part == next.Part
-	alike := bothAccept && v.lock == next.lock && v.mayWait == next.mayWait
+	alike := bothAccept && v.lock == next.lock && v.mayWait == next.mayWait && v.Urgent == next.Urgent
 	return alike && adjacent && !next.Awaited
 }
 

@@ -157,6 +157,7 @@ func (p *Partition) applyVerdict(now int64, e *entry, a *Ack) {
 		return
 	}
 	p.stats.note(e.offset, v, &a.Remark)
+	p.endRun(e, v)
 	unhandled := v == Release && a.Untouched && a.Wait == 0
 	if !unhandled { // a handler has returned, if only to postpone it (Untouched with a Wait), so it is no suspect
 		e.crashes = 0

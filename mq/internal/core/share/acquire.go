@@ -19,7 +19,7 @@ import "slices"
 //	free entries     records are read, but nobody holds them     locks them (acquireListed), and goes on to unread ones
 //	unread records   otherwise                                   gives them entries, and locks them (acquireNew)
 //
-// Only a group that is ordered by key has backlogs. There only the first unfinished record of a key can be locked. If
+// Backlogs arise where records are ordered by key. There only the first unfinished record of a key can be locked. If
 // many wait behind it, the later ones get no entries, and stay in the log as the key's backlog.
 
 // Fetch is one pass of a member over a partition, by ascending offsets.
@@ -184,11 +184,17 @@ func (p *Partition) acquireListed(now int64, f *Fetch, page *Page, offsets []int
 			p.setFate(e, Done, noDue)
 			continue
 		}
+		headers := queueHeadersOf(r, p.Topic)
+		if headers.coalesce && p.skipIfCovered(r, headers) {
+			if replaced := p.finishCopy(e, offsets[i:]); replaced {
+				i-- // another entry is at this position now
+			}
+			continue
+		}
 		if p.skipsForCrashes(f, e) {
 			keep()
 			continue
 		}
-		headers := queueHeadersOf(r, p.Topic)
 		if !p.memberWants(f, r, headers) {
 			staysFree := p.leaveOrDrop(f, e, r, headers) // for another member, if one wants it
 			if staysFree {
@@ -225,6 +231,7 @@ func (p *Partition) acquireListed(now int64, f *Fetch, page *Page, offsets []int
 // acquireNew reads the page's records from p.firstUnread on, until the fetch is full or the group can track no more
 // records (AtLimit). Each record takes one of these ways:
 //   - It is skipped if the group does not admit it, as when no receiver wants it or it is a duplicate.
+//   - It is skipped if it is a copy of a job that has succeeded since (coalesce.go).
 //   - It waits, in a backlog or as an entry, if an earlier record of its key is unfinished.
 //   - It is locked if this member wants it.
 //   - It becomes a free entry if only another member wants it.
@@ -247,6 +254,9 @@ func (p *Partition) acquireNew(now int64, f *Fetch, page *Page) {
 			continue
 		}
 		if backlogged := p.addToBacklog(r, key); backlogged {
+			continue
+		}
+		if headers.coalesce && p.skipIfCovered(r, headers) {
 			continue
 		}
 		e, firstOfKey := p.addEntry(entry{offset: r.Offset, key: key})
@@ -339,6 +349,10 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers qu
 	p.provisional = Provisional{} // from now on, new settings do not apply to records that were read ahead
 	f.Change = max(f.Change, p.extendLock(now, e))
 	p.lockCount++
+	f.Change = max(f.Change, p.changeForSkips())
+	if headers.coalesce {
+		p.beginRun(e, r, headers)
+	}
 	if headers.ttl > 0 || f.Mode == Relaying {
 		f.Expiring = true
 		f.ClockLag = max(f.ClockLag, p.ttlLag(r, headers))

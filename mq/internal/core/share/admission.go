@@ -29,6 +29,7 @@ func (p *Partition) admit(now int64, r *Record, headers queueHeaders, knownToMat
 	if !wanted {
 		g, wanted = p.settings.anyReceiverWants(r, headers)
 	}
+	g.Ordered = g.Ordered || headers.coalesce
 	if headers.onlyForGroup != nil { // an addressed record need not be wanted
 		if string(headers.onlyForGroup) != p.group {
 			return 0, false
@@ -47,6 +48,9 @@ func (p *Partition) admit(now int64, r *Record, headers queueHeaders, knownToMat
 	duplicate := p.recentIDs.addAndCheck(Date{now, p.Date.History}, r, headers, g)
 	if duplicate {
 		p.backlogs.noteDuplicate(r)
+		if r.Offset >= p.firstUnread { // rebuildIDs must not count the record again
+			p.stats.duplicates++
+		}
 		return 0, false
 	}
 	return g.orderingKey(r), true

@@ -20,8 +20,9 @@ import (
 
 // deliveryStats is what a Partition remembers of past deliveries, for administrators.
 type deliveryStats struct {
-	dropped         int64 // records given up without a dead letter, or removed from the log unfinished
-	handled, failed int64 // deliveries since NewPartition
+	dropped               int64 // records given up without a dead letter, or removed from the log unfinished
+	handled, failed       int64 // deliveries since NewPartition
+	duplicates, coalesced int64 // records skipped since NewPartition
 	// lastErrors is by offset. In an outage thousands of records fail with the same text, which they then share.
 	lastErrors map[int64]unique.Handle[string]
 }

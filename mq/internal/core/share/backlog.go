@@ -107,7 +107,7 @@ func (p *Partition) addToBacklog(r *Record, key uint64) bool {
 		}
 	}
 
-	if outsideChain := key == 0 && r.Key != nil; outsideChain {
+	if key == 0 && p.bypassesChain(r) {
 		s.orderedFrom = r.Offset + 1
 	}
 	if key == 0 || p.tracked() < p.settings.backlogThreshold() {
@@ -123,6 +123,18 @@ func (p *Partition) addToBacklog(r *Record, key uint64) bool {
 	s.records++
 	p.alsoToSave = append(p.alsoToSave, last) // the next save must include this entry, which now has Run.HasBacklog
 	return true
+}
+
+// bypassesChain reports whether a record that is not ordered may follow entries in its key's chain.
+func (p *Partition) bypassesChain(r *Record) bool {
+	if p.provisional.Under != 0 { // rejudge may yet make a chain of earlier records
+		return r.Key != nil
+	}
+	if len(p.lastOfKey) == 0 {
+		return false
+	}
+	_, keyIsBusy := p.lastOfKey[keyOf(r)]
+	return keyIsBusy
 }
 
 // starvedAt returns the offset from which the log has to be read again. At least one backlog must be starving.
@@ -152,6 +164,10 @@ func (p *Partition) refillBacklogs(page *Page) {
 		}
 		if !p.settings.Takes(p.group, p.Topic, r) || s.isDuplicate(r.Offset) {
 			continue // the group's filters exclude the record, or it is a duplicate
+		}
+		if headers := queueHeadersOf(r, p.Topic); headers.coalesce && p.skipIfCovered(r, headers) {
+			s.records--
+			continue
 		}
 		hasEnough := b.entries >= quota || p.tracked()+len(found) >= p.settings.PendingLimit()
 		if hasEnough && !b.starving { // a starving backlog always gets one entry

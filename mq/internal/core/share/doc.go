@@ -10,7 +10,7 @@
 //	                              └────────────── waiting ◄──────────────── released ───────────────┘ ▼ │ dead letter written
 //	                                    due                                                          dying
 //
-// A record is blocked only in a group that orders by key, while an earlier record of its key is unfinished. A verdict
+// A record is blocked only if it is ordered by key, and an earlier record of its key is unfinished. A verdict
 // is the member's acknowledgement: accept, release for a retry, or reject. It takes effect when it is saved: only then
 // is the record redelivered, or the next one of its key delivered. A record that the group gives up is dying until its
 // dead letter, a report in another topic, is written.
@@ -40,6 +40,7 @@
 //	suspects.go     how long suspects wait, and when they are given up; suspect_window.go finds them after a crash
 //	reclaim.go      locks that outlive their leader or connection; durable_locks.go has those that a leader waits out
 //	backlog.go      the records of busy keys, which have no entries
+//	coalesce.go     one run for several equal records; covers.go remembers the runs that have succeeded
 //	letters.go      dead letters; batch_id.go has them written once; sources.go lists whose letters a topic holds
 //	headers.go      the headers that mean something to a queue; filter.go and duplicates.go go by them
 //	clock.go        the times of sending and of the append; steps.go follows steps of the clock

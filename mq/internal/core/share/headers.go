@@ -18,6 +18,8 @@ const (
 	HeaderTTL = HeaderPrefix + "ttl.ms"
 	// HeaderQuiet, with any value, says that a record is meant to expire, so its expiry is not reported.
 	HeaderQuiet = HeaderPrefix + "ttl.quiet"
+	// HeaderCoalesce, with any value, lets one delivery stand for several equal records. It needs a key.
+	HeaderCoalesce = HeaderPrefix + "coalesce"
 	// HeaderQueue names the only group that a record is for.
 	HeaderQueue = HeaderPrefix + "queue"
 	// HeaderQueueTopic follows HeaderQueue, and names the only topic in which HeaderQueue applies, because programs
@@ -89,6 +91,7 @@ type queueHeaders struct {
 	ttl, delayed              int64  // in milliseconds; delayed is how long the record waited as a delayed message
 	hasSkipHeader             bool   // there is a HeaderSkip
 	quiet                     bool   // there is a HeaderQuiet
+	coalesce                  bool   // there is a HeaderCoalesce, and a key
 }
 
 // SubjectOf returns the value of HeaderSubject.
@@ -119,6 +122,8 @@ func queueHeadersOf(r *Record, topic string) (headers queueHeaders) {
 			headers.ttl, _ = strconv.ParseInt(string(v), 10, 64)
 		case HeaderQuiet:
 			headers.quiet = true
+		case HeaderCoalesce:
+			headers.coalesce = len(r.Key) > 0
 		case HeaderAppended:
 			headers.appended = v
 		case HeaderDelayed:
@@ -128,6 +133,7 @@ func queueHeadersOf(r *Record, topic string) (headers queueHeaders) {
 			headers.id = nil
 			headers.onlyForGroup = nil
 			headers.ttl = 0
+			headers.coalesce = false
 		}
 	}
 	return headers

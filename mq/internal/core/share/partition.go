@@ -107,6 +107,9 @@ type Partition struct {
 	ExpiryLag int64
 	// Date is the last reading of the clock. Without it, no stored date counts as coming from a slow clock.
 	Date Date
+	// Host and LeaderEpoch serve the records with HeaderCoalesce. The caller sets them before the first fetch.
+	Host        CoalesceHost
+	LeaderEpoch int32
 
 	group       string
 	settings    *Settings
@@ -128,6 +131,8 @@ type Partition struct {
 	suspects  suspectRule   // decides how long suspects wait
 	selection selection     // applies the members' filters
 	stats     deliveryStats
+
+	coalescing coalescing // skips the copies of jobs that have succeeded
 
 	// Duplicates are detected by message id. Provisional records were read only to cancel or expire one of them, and
 	// reviewProvisional has them read again if the settings for order or duplicates change before the next delivery.
@@ -272,17 +277,24 @@ func (p *Partition) enterPhase(now int64, e *entry) {
 
 // removeEntry marks a finished entry as gone, and unblocks the next record of its key.
 func (p *Partition) removeEntry(now int64, e *entry) {
-	if b := p.backlogs.byKey[e.key]; b != nil {
-		b.entries = max(b.entries-1, 0)
-	}
+	p.leaveKey(e)
 	e.phase = gone
 	p.goneCount++
 	delete(p.reasons, e.offset)
 	delete(p.stats.lastErrors, e.offset)
+	delete(p.coalescing.runs, e.offset)
 
 	if e.nextOfKey != 0 {
 		p.enterPhase(now, p.entryAt(e.nextOfKey))
-	} else if e.key != 0 {
+	}
+}
+
+// leaveKey stops counting the first entry of a key among that key's entries.
+func (p *Partition) leaveKey(e *entry) {
+	if b := p.backlogs.byKey[e.key]; b != nil {
+		b.entries = max(b.entries-1, 0)
+	}
+	if e.nextOfKey == 0 && e.key != 0 {
 		delete(p.lastOfKey, e.key)
 	}
 }

@@ -62,6 +62,7 @@ func (p *Partition) rejudge(r *Record, key uint64, admitted bool) {
 	}
 	// Takes makes the same checks as admit, except the one for duplicates.
 	if duplicate := !admitted && p.settings.Takes(p.group, p.Topic, r); duplicate {
+		p.stats.duplicates++
 		e.cancelled = true // a blocked entry is finished later, and only this mark tells the next leader
 		p.setFateWhenFree(e, Done)
 		p.saveEntry(e)

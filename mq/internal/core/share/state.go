@@ -66,7 +66,7 @@ type Run struct {
 	Fate        Fate
 	Count       int16   // deliveries that have ended
 	Due         int64   // no delivery before this time (ms); a record that is given up keeps its dead letter's BatchID here
-	Key         uint64  // hash of the key in a group that keeps order, else 0
+	Key         uint64  // hash of the key if the record is ordered, else 0
 	Crashes     Crashes // counts the crashes during which the record may have been in flight
 	HasBacklog  bool    // every later record of the key below State.Next is unfinished too, and in no Run
 	Cancelled   bool    // the record is not to be delivered again; see cancel.go

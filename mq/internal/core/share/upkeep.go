@@ -103,6 +103,9 @@ func (p *Partition) readAheadRecord(now int64, r *Record) {
 	if backlogged := p.addToBacklog(r, backlogKey); backlogged {
 		return
 	}
+	if headers.coalesce && p.skipIfCovered(r, headers) {
+		return
+	}
 
 	added, firstOfKey := p.addEntry(e)
 	if !firstOfKey {

@@ -129,6 +129,9 @@ func (p *partition) claimOnce(set *share.Settings, start int64) kerr.Code {
 	state := resp.State.Corrected(dateOf(now)) // adjusts the due times that a slow clock has set
 	p.mu.core = share.NewPartition(now.Now, p.group, set, state)
 	p.mu.core.Topic = topic
+	p.mu.core.Host = p
+	p.mu.core.LeaderEpoch = p.epoch
+	p.adoptCoversLocked()
 	p.mu.counted = p.mu.core.Outcomes()
 	p.mu.core.Recover(now.Now, resp.State, inherited) // suspects what a crashed leader may have handed out; ignores this state's due times
 	if p.s.retired.Load() {                           // the broker is stopping
@@ -182,6 +185,7 @@ func (p *partition) step() (*share.Call, int64) {
 		return p.changeLocked(), 0
 	}
 	if len(p.mu.sessions) == 0 && c.Idle() {
+		p.parkCoversLocked()
 		p.ended.Store(true)
 		p.work.Wake() // so that serve notices the end
 	}
@@ -301,6 +305,7 @@ func (p *partition) end() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.keepPagesLocked(0) // drops all cached records
+	p.dropCoversLocked()
 	p.wakeSaveWaitersLocked()
 	p.waitQueue.wakeAll()
 }

@@ -101,6 +101,7 @@ type Service struct {
 	delayIndexes  indexCache[share.Part, delayIndex]
 	idNeeds       idNeedsTable // what queues still need of their logs to detect duplicates
 	limits        limitTable   // the limits that queues have reached
+	covers        coverTable   // bounds what queues remember to skip the copies of jobs
 	deletionRate  deletionRate // of the small deletions in all logs
 	// Stores runs the partitions of topicname.ShareState. The broker tells it which of them it leads.
 	Stores *coordinator.Coordinator[*share.Store]

@@ -181,6 +181,7 @@ func (k *sweeper) collectDirty() {
 	for _, p := range dirty {
 		p.sweeperNotified.Store(false)
 		p.dropPages() // frees its cache of records, which otherwise only a fetch does
+		p.pruneCovers()
 		k.withIDs[p] = struct{}{}
 		if l := k.logs[p.Part]; l != nil && l.watches[p.group] != nil {
 			l.watches[p.group].resetBackoff()

@@ -12,7 +12,7 @@ import (
 // running partition here nor a configuration, as after the queue was deleted.
 
 // queueTotals is the sum of a group's outcomes on this broker.
-type queueTotals struct{ handled, failed, dropped atomic.Int64 }
+type queueTotals struct{ handled, failed, dropped, duplicates, coalesced atomic.Int64 }
 
 // totalsTable has the totals by group. Service.mu guards it.
 type totalsTable struct {
@@ -55,7 +55,10 @@ func (s *Service) Outcomes() map[string]share.Outcomes {
 	s.pruneTotalsLocked()
 	all := make(map[string]share.Outcomes, len(s.mu.totals.byGroup))
 	for group, totals := range s.mu.totals.byGroup {
-		all[group] = share.Outcomes{Handled: totals.handled.Load(), Failed: totals.failed.Load(), Dropped: totals.dropped.Load()}
+		all[group] = share.Outcomes{
+			Handled: totals.handled.Load(), Failed: totals.failed.Load(), Dropped: totals.dropped.Load(),
+			Duplicates: totals.duplicates.Load(), Coalesced: totals.coalesced.Load(),
+		}
 	}
 	return all
 }
@@ -66,5 +69,7 @@ func (p *partition) countOutcomesLocked() {
 	p.totals.handled.Add(now.Handled - p.mu.counted.Handled)
 	p.totals.failed.Add(now.Failed - p.mu.counted.Failed)
 	p.totals.dropped.Add(max(now.Dropped-p.mu.counted.Dropped, 0)) // less after a purge
+	p.totals.duplicates.Add(now.Duplicates - p.mu.counted.Duplicates)
+	p.totals.coalesced.Add(now.Coalesced - p.mu.counted.Coalesced)
 	p.mu.counted = now
 }

@@ -55,13 +55,16 @@ func (p *hosted) addJob(takes time.Duration) *fleetJob {
 	return j
 }
 
-func (p *hosted) call(c share.Call) share.State {
-	c.LeaderEpoch = p.epoch
-	c.Owner = uint64(p.epoch)
-	p.store.Serve(p.now(), 1, &c)
-	ready, _ := p.store.Ready()
-	p.store.Written(ready.Writes[0].ID, 0, kerr.None)
-	ready, _ = p.store.Ready()
+func (p *hosted) call(c share.Call) share.State { return callStore(p.store, p.now(), p.epoch, c) }
+
+// callStore makes a call for the leader of an epoch, and completes its write.
+func callStore(store *share.Store, now int64, epoch int32, c share.Call) share.State {
+	c.LeaderEpoch = epoch
+	c.Owner = uint64(epoch)
+	store.Serve(now, 1, &c)
+	ready, _ := store.Ready()
+	store.Written(ready.Writes[0].ID, 0, kerr.None)
+	ready, _ = store.Ready()
 	return ready.Replies[0].Value.(share.Response).State
 }
 

@@ -25,7 +25,9 @@ type bench struct {
 
 func newBench(set share.Settings, s share.State) *bench {
 	set.DeliveriesMax, set.LockDuration, set.LocksMax = 5, lockMillis, 100
-	return &bench{p: share.NewPartition(0, group, &set, s), r: rand.New(rand.NewPCG(1, 1))}
+	b := &bench{p: share.NewPartition(0, group, &set, s), r: rand.New(rand.NewPCG(1, 1))}
+	b.p.Host = b
+	return b
 }
 
 func (b *bench) add(n int, key string, headers ...string) {

@@ -31,7 +31,7 @@ func TestSim(t *testing.T) {
 		Required: []string{
 			"fenced", "write failed", "compacted", "change in a slot", "lock ran out", "renewed", "refused", "waited", "letter 2", "letter 3", "letter 4",
 			"duplicate", "filtered", "behind its key", "round resumed", "moved", "clock set back", "batch id fenced", "batch id repeated", "lock inherited",
-			"confirmed",
+			"confirmed", "coalesced", "copy reclaimed",
 			"requeued", "adopted", "staged aborted", "answered", "unheard", "dropped", "late answer",
 			"thinned", "purged", "purge spared", "cancelled", "hidden",
 			"suspect waited", "alone", "alone after a leader", "retired", "backlog",
@@ -70,6 +70,10 @@ type world struct {
 }
 
 func run(e *sim.Engine) error {
+	if err := runCoalescing(e); err != nil {
+		return err
+	}
+
 	w := &world{engine: e, rng: e.Rand("world")}
 	fault := func(name string, mean time.Duration, do func()) sim.Fault {
 		return sim.Fault{Name: name, Mean: mean, Do: func(*rand.Rand) bool { do(); return true }}

@@ -1,0 +1,170 @@
+package queue_test
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+func copiesOf(value string, n int) []*mq.Message {
+	return slices.Repeat([]*mq.Message{{Key: []byte("doc"), Value: []byte(value), Coalesce: true}}, n)
+}
+
+func TestCopiesShareARun(t *testing.T) {
+	harness.WithQueues(t, 3, func(t *harness.QueueTest) {
+		q := t.Queue(mq.QueueConfig{Concurrency: 4, DeadLetters: "dead"})
+		send := func(messages ...*mq.Message) { require.NoError(t, q.Send(t.Ctx, messages...)) }
+		expect := func(runs string, handle func(context.Context, *mq.Message) error) {
+			t.Helper()
+			require.Equal(t, runs, strings.Join(t.Receive(q, 5*time.Second, handle), " "))
+		}
+
+		send(copiesOf("many", 15_000)...)
+		expect("many/1 many/1", func(_ context.Context, m *mq.Message) error {
+			if m.Offset == 0 { // a received message can be sent again
+				send(m, m, m)
+			}
+			return nil
+		})
+		require.Empty(t, t.Counts(q))
+		require.Less(t, len(t.Records("__share_group_state")), 30, "the writes")
+
+		send(copiesOf("retried", 3)...)
+		expect("retried/1 retried/2", func(_ context.Context, m *mq.Message) error {
+			if m.Deliveries > 1 {
+				return nil
+			}
+			send(m)
+			return errors.New("the index is down")
+		})
+
+		send(copiesOf("rejected", 2)...)
+		expect("rejected/1 rejected/1", harness.RejectAll)
+		t.Redrive(q, 2)
+		expect("rejected/1", nil)
+
+		later := copiesOf("delayed", 2)
+		later[0].Delay = 2 * time.Second
+		send(append(later, copiesOf("delayed", 1)...)...)
+		expect("delayed/1 delayed/1", nil)
+
+		send(copiesOf("open", 1)...)
+		producer := t.Transactional("edits")
+		require.NoError(t, producer.Transact(t.Ctx, func(tx *mq.Transaction) error {
+			require.NoError(t, q.SendIn(tx, copiesOf("open", 2)...))
+			require.NoError(t, producer.Flush(t.Ctx))
+			expect("open/1", nil)
+			return nil
+		}))
+		expect("open/1", nil)
+	})
+}
+
+func TestCoalesceIsRefusedWhereItCannotWork(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		err := t.Queue(mq.QueueConfig{}).Send(t.Ctx, &mq.Message{Key: []byte{}, Coalesce: true})
+		require.ErrorIs(t, err, mq.ErrInvalidRecord)
+		require.ErrorContains(t, err, "Message.Coalesce needs a Key")
+
+		job := copiesOf("a", 1)[0]
+		_, err = t.Client.Request(t.Ctx, "orders", job)
+		require.ErrorContains(t, err, "Message.Coalesce")
+		relay, err := t.Client.OpenRelay(t.Ctx, "orders")
+		require.NoError(t, err)
+		require.ErrorContains(t, relay.Publish(t.Ctx, job), "Message.Coalesce")
+	})
+}
+
+func TestCoalesceIsRefusedOnApacheKafka(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		c.Inject(kmsg.DescribeConfigs, mqtest.Fault{Times: mqtest.Always, Handle: func(r *mqtest.Request) kmsg.Response {
+			resp := r.Serve()
+			if described, ok := resp.(*kmsg.DescribeConfigsResponse); ok {
+				described.Resources[0].Configs = nil // the client knows vivarium by the settings of groups
+			}
+			return resp
+		}})
+		q, err := c.Connect().NewQueue(mq.QueueConfig{Name: "index", Topic: "index"})
+		require.NoError(t, err)
+
+		err = q.Send(t.Context(), copiesOf("a", 1)...)
+		require.ErrorIs(t, err, errors.ErrUnsupported)
+		require.ErrorContains(t, err, "Message.Coalesce")
+		require.Empty(t, c.Records("index"))
+	})
+}
+
+// A save takes 2 ms here, for which the accepts of ordinary jobs may be held back for 50 ms.
+func TestAcceptOfACoalescingJobIsNotHeldBack(t *testing.T) {
+	network := zk.NewMemoryNetwork()
+	harness.WithQueuesOn(t, 2, network, func(t *harness.QueueTest) {
+		network.Delay(mqtest.Host(1), mqtest.Host(2), time.Millisecond)
+		worker := t.Start(mq.QueueConfig{}, nil)
+		defer worker.Stop()
+		q := t.Queue(mq.QueueConfig{})
+		for i := range 50 {
+			require.NoError(t, q.Send(t.Ctx, copiesOf("a", 1)...))
+			t.Elapse(15 * time.Millisecond)
+			require.Len(t, worker.Take(), 1, "job %d", i)
+		}
+	})
+}
+
+// Each document is edited for a few seconds and then never again, so that no later run hides a wrong skip.
+func TestQueueCoalescesUnderFaults(t *testing.T) {
+	for _, seed := range sim.Seeds(t, "1", "1") {
+		harness.WithLoggedQueues(t, 3, func(t *harness.QueueTest, _ *harness.Lines) {
+			const edits, editsPerDocument, documentsAtOnce = 400, 10, 4
+			var documents [edits/editsPerDocument + documentsAtOnce]struct{ edited, indexed atomic.Int32 }
+			cfg := mq.JobQueue("index")
+			cfg.Concurrency = 3
+			worker := t.Start(cfg, func(m *mq.Message) error {
+				document := &documents[m.Key[0]]
+				version := document.edited.Load()
+				if err := retry.Sleep(m.Context(), time.Second); err != nil {
+					return err
+				}
+				document.indexed.Store(version)
+				return nil
+			})
+			defer worker.Stop()
+
+			q, rng := t.Queue(cfg), rand.New(rand.NewPCG(seed, 0))
+			for i := range edits {
+				number := i/editsPerDocument + rng.IntN(documentsAtOnce)
+				documents[number].edited.Add(1)
+				require.NoError(t, q.Send(t.Ctx, &mq.Message{Key: []byte{byte(number)}, Coalesce: true}))
+				t.Pass(time.Duration(rng.IntN(100)) * time.Millisecond)
+				if i%70 == 69 {
+					leader := t.Cluster.Leader("index", 0)
+					require.NoError(t, t.Cluster.Kill(leader))
+					require.NoError(t, t.Cluster.Restart(t.Ctx, leader))
+					require.NoError(t, t.Cluster.Ready(t.Ctx))
+				}
+			}
+
+			require.NoError(t, t.Client.WaitIdle(t.Ctx))
+			for i := range documents {
+				require.Equal(t, documents[i].edited.Load(), documents[i].indexed.Load(), "document %d, seed %d", i, seed)
+			}
+			require.Less(t, len(worker.Take()), edits/2)
+		})
+	}
+}

@@ -1,0 +1,143 @@
+package share
+
+import "slices"
+
+// A record with HeaderCoalesce asks for one successful run that begins after the record became readable. Equal records
+// are called copies. They have the same key, and are ordered by it in every group, so only the oldest is delivered:
+//
+//  1. beginRun notes the log's last stable offset when the delivery begins.
+//  2. If the member accepts the record, endRun adds a cover (covers.go): the copies below that offset need no run.
+//  3. The group skips a covered copy when it next reads it from the log: as a new record, from a backlog, or when its
+//     entry is the first of its key (finishCopy).
+//
+// Neither runs nor covers are saved. A new leader delivers one more copy, which covers the others again.
+
+// CoalesceHost is what a Partition needs from its broker to skip copies.
+type CoalesceHost interface {
+	// StableEnd returns the log's last stable offset, or -1 if that is unknown.
+	StableEnd() int64
+	// ReserveCover reports whether the broker's memory allows one more cover, and if so counts that cover.
+	ReserveCover() bool
+}
+
+// coalescing is a Partition's state for skipping copies.
+type coalescing struct {
+	runs       map[int64]jobRun // by offset, for unfinished entries only
+	covers     Covers
+	skipChange int64 // the change that saves the last skip
+}
+
+// jobRun is the latest delivery of a record with HeaderCoalesce.
+//
+// A verdict names an offset, and not a delivery. If a member loses a lock and gets the record again, its accept may
+// still come from the earlier run. So the earliest start counts, unless the member cannot have had the record before.
+type jobRun struct {
+	job      jobHash
+	holder   Holder
+	claimant Claimant
+	end      int64 // an accept covers the copies below this offset
+	firstEnd int64 // the end of the earliest delivery that may still be running
+	overlaps bool  // an earlier delivery has ended without a verdict
+}
+
+// beginRun is step 1.
+func (p *Partition) beginRun(e *entry, r *Record, headers queueHeaders) {
+	end := p.Host.StableEnd()
+	run := jobRun{job: hashJob(r, headers), holder: e.holder, claimant: e.claimant, end: end, firstEnd: end}
+	if lost, found := p.coalescing.runs[e.offset]; found {
+		run.overlaps = true
+		run.firstEnd = lost.firstEnd
+		sameMember := lost.holder == run.holder || (lost.claimant != 0 && lost.claimant == run.claimant)
+		if sameMember || lost.overlaps {
+			run.end = lost.firstEnd
+		}
+	}
+	p.coalescing.setRun(e.offset, run)
+}
+
+// resumeRun notes a reclaimed lock. A run that this leader has not begun has an unknown start, and covers nothing.
+func (p *Partition) resumeRun(e *entry, lock Lock) {
+	_, known := p.coalescing.runs[e.offset]
+	beganHere := known && lock.LeaderEpoch == p.LeaderEpoch
+	if !beganHere {
+		p.coalescing.setRun(e.offset, jobRun{overlaps: true})
+	}
+}
+
+func (c *coalescing) setRun(offset int64, run jobRun) {
+	if c.runs == nil {
+		c.runs = map[int64]jobRun{}
+	}
+	c.runs[offset] = run
+}
+
+// endRun is step 2. It is called for every verdict that ends a delivery.
+func (p *Partition) endRun(e *entry, verdict int8) {
+	c := &p.coalescing
+	run, found := c.runs[e.offset]
+	if !found {
+		return
+	}
+
+	mayHaveCopies := run.end > e.offset+1
+	if verdict == Accept && mayHaveCopies {
+		c.covers.add(run.job, cover{key: e.key, end: run.end}, p.Host)
+	}
+	if !run.overlaps {
+		delete(c.runs, e.offset)
+	}
+}
+
+// skipIfCovered is step 3. It reports whether a record is a covered copy, which the caller must then pass over.
+func (p *Partition) skipIfCovered(r *Record, headers queueHeaders) bool {
+	if !p.coalescing.covers.includes(r, headers) {
+		return false
+	}
+	p.stats.coalesced++
+	p.coalescing.skipChange = p.ForceChange()
+	return true
+}
+
+// finishCopy finishes the entry of a covered copy. listed has the ascending offsets that a fetch has yet to look at,
+// beginning with this entry's. If the result is true, the key's next entry has replaced this one in that list.
+//
+// A key normally passes to its next record after a save, which here would cost a write for each copy. So it passes at
+// once, and the next delivery waits for the save instead (changeForSkips).
+func (p *Partition) finishCopy(e *entry, listed []int64) (replaced bool) {
+	next := e.nextOfKey
+	passesKey := e.phase == free && (next == 0 || p.waitsOnlyForKey(p.entryAt(next)))
+	if !passesKey {
+		p.setFate(e, Done, noDue)
+		return false
+	}
+
+	p.leaveKey(e)
+	e.key = 0
+	e.nextOfKey = 0
+	e.phase = saving // so that setFate does not widen the window of suspects for a record that no member gets
+	p.setFate(e, Done, noDue)
+	if next == 0 {
+		return false
+	}
+
+	p.entryAt(next).phase = free
+	lower, _ := slices.BinarySearch(listed[1:], next)
+	copy(listed, listed[1:1+lower])
+	listed[lower] = next
+	return true
+}
+
+// waitsOnlyForKey reports whether enterPhase would make a blocked entry free.
+func (p *Partition) waitsOnlyForKey(e *entry) bool {
+	neverDelivered := e.deliveries == 0 && e.due == noDue
+	return neverDelivered && e.deferredFate == Open && e.awaitsDelivery() && p.backlogAfter(e) == nil
+}
+
+// changeForSkips returns the change that a delivery has to wait for because copies were skipped, or 0. Without that
+// change, the next leader would deliver a skipped copy while a later record of its key is running.
+func (p *Partition) changeForSkips() int64 {
+	if p.IsSaved(p.coalescing.skipChange) {
+		return 0
+	}
+	return p.ForceChange()
+}
