@@ -31,6 +31,7 @@ var (
 // comparisons are the pages that list other projects' names throughout. Only their files and tests are checked.
 var comparisons = []string{
 	"internal/interop/README.md",
+	"mq/docs/guides/asynq-and-river.md",
 	"mq/docs/reference/differences.md",
 	"zk/docs/reference/differences.md",
 }

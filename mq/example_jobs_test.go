@@ -1,0 +1,194 @@
+package mq_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// Several kinds of job share one pool of handlers. Middleware is a function that wraps a handler.
+func ExampleJobQueue_kinds() {
+	ctx := context.Background()
+	client, stop := startOne(ctx)
+	defer stop()
+	jobs, err := client.NewQueue(mq.JobQueue("jobs"))
+	check(err)
+
+	type handler = func(context.Context, *mq.Message) error
+	logged := func(next handler) handler {
+		return func(ctx context.Context, m *mq.Message) error {
+			err := next(ctx, m)
+			fmt.Printf("%s for %s: %v\n", m.Subject, m.Value, err)
+			return err
+		}
+	}
+	kinds := map[string]handler{
+		"mail":   func(context.Context, *mq.Message) error { return nil },
+		"resize": func(context.Context, *mq.Message) error { return mq.Reject(errors.New("not an image")) },
+	}
+	go jobs.Receive(ctx, logged(func(ctx context.Context, m *mq.Message) error {
+		if handle, known := kinds[m.Subject]; known {
+			return handle(ctx, m)
+		}
+		return fmt.Errorf("unknown kind %q", m.Subject) // is retried, perhaps by a newer worker
+	}))
+
+	check(jobs.Send(ctx, &mq.Message{Subject: "mail", Value: []byte("Ann")}, &mq.Message{Subject: "resize", Value: []byte("Bob")}))
+	check(client.WaitIdle(ctx))
+	// Output:
+	// mail for Ann: <nil>
+	// resize for Bob: not an image
+}
+
+// A wrapper gives one kind of job its own number of attempts, and its own timeout.
+func ExampleJobQueue_attempts() {
+	ctx := context.Background()
+	client, stop := startOne(ctx)
+	defer stop()
+	cfg := mq.JobQueue("jobs")
+	cfg.RetryBackoff = time.Millisecond
+	jobs, err := client.NewQueue(cfg)
+	check(err)
+
+	type handler = func(context.Context, *mq.Message) error
+	limited := func(attempts int, timeout time.Duration, next handler) handler {
+		return func(ctx context.Context, m *mq.Message) error {
+			attempt, cancel := context.WithTimeout(ctx, timeout)
+			defer cancel()
+			err := next(attempt, m)
+			if err == nil || ctx.Err() != nil { // a job that a deploy interrupts must not be rejected
+				return err
+			}
+			if verdict, _ := mq.VerdictOf(err); m.Deliveries >= attempts && !verdict.Postpone {
+				return mq.Reject(err)
+			}
+			return err
+		}
+	}
+
+	check(jobs.Send(ctx, &mq.Message{Subject: "webhook"}))
+	untilDeploy, deploy := context.WithCancel(ctx)
+	defer deploy()
+	webhook := limited(2, time.Millisecond, func(ctx context.Context, m *mq.Message) error {
+		fmt.Println("attempt", m.Deliveries)
+		if m.Deliveries == 2 {
+			deploy()
+		}
+		<-ctx.Done()
+		return errors.New("no response")
+	})
+	check(jobs.Receive(untilDeploy, webhook))
+
+	fmt.Println("the next worker starts")
+	go jobs.Receive(ctx, webhook)
+	check(client.WaitIdle(ctx))
+	info, err := jobs.Info(ctx)
+	check(err)
+	fmt.Println("dead letters:", info.Dead)
+	// Output:
+	// attempt 1
+	// attempt 2
+	// the next worker starts
+	// attempt 2
+	// dead letters: 1
+}
+
+// Three busy queues divide ten handlers by their Concurrency.
+func ExampleJobQueue_weights() {
+	ctx, done := context.WithCancel(context.Background())
+	client, stop := startOne(ctx)
+	defer stop()
+	var receivers sync.WaitGroup
+	defer receivers.Wait()
+	defer done()
+
+	started := make(chan string, 30)
+	for name, weight := range map[string]int{"critical": 6, "default": 3, "low": 1} {
+		cfg := mq.JobQueue(name)
+		cfg.Concurrency = weight
+		jobs, err := client.NewQueue(cfg)
+		check(err)
+		for range 10 {
+			check(jobs.Send(ctx, &mq.Message{}))
+		}
+		receivers.Go(func() {
+			check(jobs.Receive(ctx, func(ctx context.Context, _ *mq.Message) error {
+				started <- name
+				<-ctx.Done() // a long job
+				return nil
+			}))
+		})
+	}
+
+	running := map[string]int{}
+	for range 10 {
+		running[<-started]++
+	}
+	fmt.Println(running)
+	// Output: map[critical:6 default:3 low:1]
+}
+
+// Four edits of two documents need two runs.
+func ExampleJobQueue_unique() {
+	ctx := context.Background()
+	client, stop := startOne(ctx)
+	defer stop()
+	jobs, err := client.NewQueue(mq.JobQueue("index"))
+	check(err)
+
+	for _, edited := range []string{"menu", "menu", "prices", "menu"} {
+		check(jobs.Send(ctx, &mq.Message{Subject: "reindex", Key: []byte(edited), Coalesce: true}))
+	}
+	go jobs.Receive(ctx, func(_ context.Context, m *mq.Message) error {
+		fmt.Printf("%s %s\n", m.Subject, m.Key)
+		return nil
+	})
+	check(client.WaitIdle(ctx))
+	// Output:
+	// reindex menu
+	// reindex prices
+}
+
+// A job that fails, or that a crash or a deploy interrupts, becomes a dead letter instead of starting again.
+func ExampleJobQueue_atMostOnce() {
+	ctx := context.Background()
+	client, stop := startOne(ctx)
+	defer stop()
+	cfg := mq.JobQueue("payouts")
+	cfg.DurableLocks = true // counts each delivery before it begins
+	jobs, err := client.NewQueue(cfg)
+	check(err)
+
+	untilDeploy, deploy := context.WithCancel(ctx)
+	defer deploy()
+	pay := func(ctx context.Context, m *mq.Message) error {
+		fmt.Println("paying", m.ID)
+		deploy()
+		<-ctx.Done()
+		return ctx.Err()
+	}
+	payOnce := func(ctx context.Context, m *mq.Message) error {
+		if m.Deliveries > 1 {
+			return mq.Reject(errors.New("the job may have run before"))
+		}
+		if err := pay(ctx, m); err != nil {
+			return mq.Reject(errors.New(err.Error())) // a stop undoes a Reject that wraps the context's error
+		}
+		return nil
+	}
+
+	check(jobs.Send(ctx, &mq.Message{ID: "payout-17"}))
+	check(jobs.Receive(untilDeploy, payOnce))
+	go jobs.Receive(ctx, payOnce)
+	check(client.WaitIdle(ctx))
+	info, err := jobs.Info(ctx)
+	check(err)
+	fmt.Println("dead letters:", info.Dead)
+	// Output:
+	// paying payout-17
+	// dead letters: 1
+}
