@@ -1,6 +1,10 @@
 package wal
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
 
 // An append must not hold Log.mu during I/O, and readers must never see a part of an append that then fails.
 //  1. appendLocked sets Log.writing, which excludes other appends, and releases the mutex.
@@ -82,9 +86,12 @@ func (l *Log) appendLocked(recs []Record, keys keySource) error {
 		rolledBack, err = l.rollBack(w, err)
 	}
 
+	inJournal := l.redoName != "" && changesInOrder(w.f)
+
 	l.mu.Lock()
 	switch {
 	case err == nil:
+		l.inJournal = inJournal
 		l.rollbackErr = nil
 		l.publishLocked(w, recs, payloadBytes)
 	case rolledBack:
@@ -99,6 +106,12 @@ func (l *Log) appendLocked(recs []Record, keys keySource) error {
 		l.idleCond.Broadcast()
 	}
 	return err
+}
+
+// changesInOrder reports whether a file is part of a journal, which stores the changes of many files in order.
+func changesInOrder(f vfs.File) bool {
+	ordered, ok := f.(interface{ ChangesInOrder() bool })
+	return ok && ordered.ChangesInOrder()
 }
 
 // noteRollbackLocked records that the append that began at firstKey was rolled back.

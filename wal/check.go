@@ -213,7 +213,7 @@ func (c *checker) run() error {
 
 // checkManifest reads the manifest. If that is missing or damaged, it adds a finding and returns an empty manifest.
 func (c *checker) checkManifest(names []string) (*manifest, error) {
-	m, err := c.l.readManifest()
+	m, err := readManifest(c.l.fs, c.l.dir)
 	if err == nil {
 		return m, nil
 	}

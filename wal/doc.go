@@ -96,7 +96,8 @@
 //
 // An idle Log holds no goroutine and no buffer, and its files are closed when descriptors are needed elsewhere.
 // Thousands of logs can share one [Flusher], which syncs for all of them with bounded parallelism and bounds their open
-// files. A search after Open reads little, however long a segment is.
+// files. A search after Open reads little, however long a segment is. With [Flusher.OpenRedo], logs that are written at
+// the same time also share their syncs.
 //
 // [The design] describes the file format, the handling of each failure, and the reasons for them.
 //

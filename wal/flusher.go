@@ -16,6 +16,7 @@ type Flusher struct {
 	parallelism int // of the common queue
 	files       fileCache
 	wg          sync.WaitGroup
+	redo        *redo // nil without OpenRedo
 
 	mu struct {
 		sync.Mutex
@@ -80,6 +81,10 @@ func (f *Flusher) SetNewLogsMax(n int) {
 
 // enqueue queues a log for a worker, and returns false if the Flusher is closed. The caller holds the log's mutex.
 func (f *Flusher) enqueue(l *Log) bool {
+	if l.choosesRoundLocked() && f.redo.enqueue(l) {
+		return true
+	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.mu.closed {
@@ -176,12 +181,15 @@ func (q *logQueue) pop() *Log {
 }
 
 // Close flushes the queued logs and stops the workers. Further calls do nothing. A SyncAsync callback must not call
-// Close.
-func (f *Flusher) Close() error {
+// Close. Close also empties and removes the redo log, and fails only if that does; the next OpenRedo then replays it.
+func (f *Flusher) Close() (err error) {
+	if f.redo != nil {
+		err = f.redo.close()
+	}
 	f.mu.Lock()
 	f.mu.closed = true
 	f.mu.work.Broadcast()
 	f.mu.Unlock()
 	f.wg.Wait()
-	return nil
+	return err
 }

@@ -32,6 +32,7 @@ type Log struct {
 	parentDurable   bool           // Config.ParentDurable
 	inMemory        bool           // unneeded files are freed at once, not recycled
 	progress        func(Progress) // nil after Open
+	redoName        string         // the log's name in the Flusher's redo log; "": it shares no syncs
 
 	// generation changes whenever a reader's position may have become invalid.
 	generation  atomic.Uint64
@@ -108,6 +109,12 @@ type logState struct {
 	flushTarget    uint64 // changes that the flush under way covers
 	syncedKey      uint64 // key of the last durable record, if hasSynced
 	hasSynced      bool
+
+	// A flush may copy the records to the Flusher's redo log, instead of syncing their file (redo.go).
+	ownFileChanges uint64 // changes that are durable without the redo log
+	everCopied     bool
+	inOwnSync      bool // the log counts among redo.mu.ownSyncs
+	inJournal      bool // the file system keeps the log's files in a journal, whose syncs are shared already
 
 	syncCallbacks      callbackQueue
 	scheduled          bool  // in the flusher's queue or being served
@@ -223,6 +230,9 @@ func (l *Log) poisonLocked(cause error) {
 		return
 	}
 	l.poisonErr = &poisonError{cause}
+	if l.everCopied {
+		l.flusher.redo.noteFailed(l.redoName)
+	}
 	l.log.Error("wal: poisoned until reopened", "dir", l.dir, "err", cause,
 		"cure", "check the free space and the health of the disk, then close the log and open it again")
 	l.wakeLocked()

@@ -64,6 +64,7 @@ func newLog(dir string, cfg Config) (*Log, error) {
 		l.flusher = NewFlusher(1)
 		l.ownFlusher = true
 	}
+	l.redoName = l.flusher.redo.nameOf(l.dir)
 	if l.log == nil {
 		l.log = slog.New(slog.DiscardHandler)
 	}
@@ -82,6 +83,10 @@ func (l *Log) open(noLock bool) error {
 		if err := l.takeLock(); err != nil {
 			return err
 		}
+	}
+
+	if err := l.flusher.RestoreLog(l.dir); err != nil {
+		return err
 	}
 
 	names, err := l.fs.ReadDir(l.dir)
@@ -130,7 +135,7 @@ func (l *Log) noteFiles(names []string) segmentFiles {
 
 // recoverManifest reads the manifest, and makes sure that it is durable. A log that never had one gets an empty one.
 func (l *Log) recoverManifest(names []string) (*manifest, error) {
-	m, err := l.readManifest()
+	m, err := readManifest(l.fs, l.dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return &manifest{}, l.checkOrphans(names)
 	}
@@ -199,9 +204,9 @@ func (l *Log) takeLock() error {
 	return nil
 }
 
-func (l *Log) readManifest() (*manifest, error) {
-	name := filepath.Join(l.dir, manifestName)
-	b, err := vfs.ReadFile(l.fs, name, manifestBytesMax)
+func readManifest(fsys vfs.FS, dir string) (*manifest, error) {
+	name := filepath.Join(dir, manifestName)
+	b, err := vfs.ReadFile(fsys, name, manifestBytesMax)
 	if err != nil {
 		return nil, err
 	}

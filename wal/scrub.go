@@ -139,7 +139,7 @@ func (l *Log) repairManifest() error {
 		return nil
 	}
 
-	_, damage := l.readManifest()
+	_, damage := readManifest(l.fs, l.dir)
 	if !errors.Is(damage, ErrCorrupt) && !errors.Is(damage, fs.ErrNotExist) {
 		return damage
 	}

@@ -25,7 +25,8 @@ type segment struct {
 	firstKey    uint64
 	lastKey     uint64
 	end         int64 // file offset at which the visible records end
-	syncedEnd   int64 // file offset up to which the records are durable; 0: not in the manifest yet
+	syncedEnd   int64 // file offset up to which the file is synced; 0: not in the manifest yet
+	copiedEnd   int64 // file offset up to which the redo log has the records after syncedEnd
 	firstAppend int64 // in Unix milliseconds, like lastAppend
 	lastAppend  int64
 	sealed      bool
@@ -87,6 +88,9 @@ func randomID() uint64 {
 		}
 	}
 }
+
+// durableEnd returns the file offset up to which an active segment's records are durable, here or in the redo log.
+func (s *segment) durableEnd() int64 { return max(s.syncedEnd, s.copiedEnd) }
 
 func (s *segment) info() SegmentInfo {
 	return SegmentInfo{

@@ -19,6 +19,10 @@ func (l *Log) Sync() error {
 		return err
 	}
 	l.everAskedToSync = true
+	if l.choosesRoundLocked() {
+		return l.syncInRoundLocked()
+	}
+	defer l.endOwnSyncLocked()
 	return l.waitDurableLocked(l.changeCount)
 }
 
@@ -78,11 +82,17 @@ func (l *Log) flushLocked() error {
 	l.flushing = true
 	l.flushTarget = l.changeCount
 	err := l.runFlushLocked()
-	l.flushing = false
 	if err != nil {
 		l.poisonLocked(err)
 	}
+	l.endOwnSyncLocked()
+	l.endFlushLocked()
+	return err
+}
 
+// endFlushLocked clears l.flushing, and wakes those that waited for that.
+func (l *Log) endFlushLocked() {
+	l.flushing = false
 	l.wakeFlushWaitersLocked()
 
 	l.flushNumber++
@@ -90,7 +100,6 @@ func (l *Log) flushLocked() error {
 		l.idleCond.Broadcast()
 	}
 	l.scheduleFlushLocked() // hands SyncAsync's callbacks, or a due background flush, to the Flusher
-	return err
 }
 
 // wakeFlushWaitersLocked wakes all callers that waited for the flush that has just ended, and one of those that wait
@@ -111,7 +120,7 @@ func (l *Log) flushExclusiveLocked() error {
 	if l.poisonErr != nil {
 		return l.poisonErr
 	}
-	if l.durableChanges == l.changeCount && !l.manifestDirty {
+	if l.durableChanges == l.changeCount && !l.manifestDirty && !l.owesSyncLocked() {
 		return nil
 	}
 	if err := l.runFlushLocked(); err != nil {
@@ -165,6 +174,7 @@ func (l *Log) runFlushLocked() error {
 		l.manifestWrittenLocked(drops)
 	}
 	l.durableChanges = max(l.durableChanges, target)
+	l.ownFileChanges = l.durableChanges
 	l.syncedKey = last
 	l.hasSynced = hasLast
 	l.stats.Flushes++

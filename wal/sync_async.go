@@ -68,12 +68,18 @@ func (l *Log) runScheduledFlush() {
 	}
 
 	l.saveIndexesLocked()
+	l.endOwnSyncLocked()
+	l.unscheduleLocked()
+	l.mu.Unlock()
+}
+
+// unscheduleLocked ends the log's turn with the Flusher, and queues it again if more work has arrived.
+func (l *Log) unscheduleLocked() {
 	l.scheduled = false
 	l.scheduleFlushLocked()
 	if !l.scheduled {
 		l.closeCond.Broadcast() // Close waits until the log is no longer scheduled
 	}
-	l.mu.Unlock()
 }
 
 // runCallbacksLocked calls the SyncAsync callbacks whose outcome is known, releasing the lock around each.

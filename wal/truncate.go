@@ -155,6 +155,7 @@ func (l *Log) Reset(next uint64) error {
 	l.nextKey = next
 	l.rollbackErr = nil              // an earlier failed append no longer restricts the next key
 	l.durableChanges = l.changeCount // nothing is left to flush
+	l.ownFileChanges = l.changeCount
 	l.backgroundFlushDue = false
 	l.hasSynced = false
 	l.syncedKey = 0
