@@ -120,12 +120,14 @@ type DataDirRepair struct {
 	Lost   []string // what the repair loses: topics, partitions and offsets
 	Left   []string // damage that a repair cannot fix, with the reason
 	Aside  string   // after a repair, the directory with the original files; with several brokers, that of the first
+	Notes  []string // findings that are no damage, such as a redo log that a crash has left
 }
 
 // RepairDataDir lists the damage in the DataDir of a stopped cluster, node or broker on the operating system's disk,
 // ZooKeeper's files included. Without apply it changes nothing. With apply it keeps every intact record at its offset,
 // and drops the others; the next start succeeds if Left is empty. It fails if the directory is in use. If it is
-// interrupted, a second call finishes the repair. See [the page on repairs].
+// interrupted, a second call finishes the repair. With apply it first replays the redo log that a crash has left, even
+// if nothing is damaged. See [the page on repairs].
 //
 // [the page on repairs]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/repair.md
 func RepairDataDir(ctx context.Context, dir string, apply bool) (DataDirRepair, error) {

@@ -18,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/escape"
+	"github.com/vivarium-go/vivarium/internal/cli/walcli"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/wal"
 )
@@ -120,6 +121,9 @@ func (d *dump) beginSegment(name string, start, size int64) {
 
 // printSegments prints the segments of the wal.Log in dir. If onlyFile is not empty, it prints just that segment.
 func (d *dump) printSegments(dir, onlyFile string) error {
+	if err := walcli.NotePendingReplay(d.c.ctx, dir, d.c.env.stderr); err != nil {
+		return err
+	}
 	l, err := wal.Open(dir, wal.Config{ReadOnly: true})
 	if err != nil {
 		return fmt.Errorf("%w; vivarium wal check tells more", err)

@@ -60,6 +60,9 @@ func Dirs(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	var replicas []mq.StoredReplica
 	for _, dir := range r.dataDirs {
 		if isBrokerDir(dir) {
+			if err := NotePendingReplay(ctx, dir, stderr); err != nil {
+				return err
+			}
 			found, err := mq.ListDataDir(dir)
 			if err != nil {
 				return err

@@ -43,6 +43,8 @@ type shape struct {
 	name             string
 	brokers, servers int // 0: a node
 	packed, killed   bool
+	// cut says that power fails in the last run, whose records are then only in the redo log.
+	cut bool
 	// stride says that a run without -full tries one case of so many.
 	stride int
 }
@@ -52,6 +54,9 @@ func (s shape) start(ctx context.Context, dir string) (process, error) {
 	broker := mq.Config{OffsetsTopicNumPartitions: 2, TxnTopicNumPartitions: 1}
 	if s.packed {
 		broker.Properties = map[string]string{"log.pack.min.replicas": "0"}
+	}
+	if s.cut {
+		broker.Properties = map[string]string{"log.shared.syncs": "always"}
 	}
 	if s.brokers == 0 {
 		return mq.StartNode(ctx, mq.NodeConfig{ID: 1, Hosts: []string{"node"}, Network: zk.NewMemoryNetwork().Host("node"), DataDir: dir, Broker: broker, Logger: quiet})
@@ -69,6 +74,7 @@ func (s shape) write(t *testing.T) (stored files) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		for run := range storedRuns {
+			before := readFiles(t, dir)
 			p, err := s.start(t.Context(), dir)
 			require.NoError(t, err)
 			client, err := p.Connect(t.Context())
@@ -83,13 +89,29 @@ func (s shape) write(t *testing.T) (stored files) {
 			require.NoError(t, client.Close())
 			if s.killed {
 				testwait.Sleep(6 * time.Second) // the broker saves its high watermarks
+				synctest.Wait()
+				stored = readFiles(t, dir).afterPowerCut(before)
 				require.NoError(t, p.Close())
 			} else {
 				require.NoError(t, p.Shutdown(t.Context()))
 			}
 		}
 	})
+	if s.cut {
+		return stored
+	}
 	return readFiles(t, dir)
+}
+
+// afterPowerCut puts back the partitions' segments as they were at their last own sync.
+func (f files) afterPowerCut(synced files) files {
+	for name, content := range synced {
+		if strings.Contains(name, "/topics/") && strings.HasSuffix(name, ".seg") {
+			f[name] = content
+		}
+	}
+	delete(f, "mq-1/boot")
+	return f
 }
 
 func send(t *testing.T, client *mq.Client, topic string, records int) {
@@ -226,7 +248,7 @@ func (u *user) mend(s shape, dir string, repairFirst bool) process {
 }
 
 // holdsRecords matches the paths whose damage may cost records of a single broker.
-var holdsRecords = regexp.MustCompile(`^mq-1(/topics(/[^/]+(/\d+(/log)?)?)?|/.*\.seg)?$`)
+var holdsRecords = regexp.MustCompile(`^mq-1(/topics(/[^/]+(/\d+(/log)?)?)?|/redo(/\w+(/[ab])?)?|/.*\.seg)?$`)
 
 func (s shape) try(t *testing.T, dir, damaged string, repairFirst bool) {
 	u := &user{t: t}
@@ -246,12 +268,12 @@ func (s shape) try(t *testing.T, dir, damaged string, repairFirst bool) {
 	require.NoError(t, p.Health())
 }
 
-// topicID matches the random part of a path.
-var topicID = regexp.MustCompile(`topics/[\w-]{22}`)
+// randomID matches the random part of a path.
+var randomID = regexp.MustCompile(`(topics|redo)/[\w-]{16,22}`)
 
 // alwaysTried matches the cases in which the files and the znodes disagree.
 var alwaysTried = regexp.MustCompile(`^(closed|node)/(mq-1|zk-1|zk-1:epochs|mq-1:broker.json)/removed/|` +
-	`^closed/(mq-1:broker.json/zeroed|zk-1:log:.*seg/cut.*|mq-1:topics/removed)/start`)
+	`^closed/(mq-1:broker.json/zeroed|zk-1:log:.*seg/cut.*|mq-1:topics/removed)/start|^cut/mq-1:(redo|broker.json)/removed/`)
 
 // Each file and directory of a stopped process is damaged in each way. The user then starts it or repairs it, and does
 // as told. In the end every topic takes records, and has all its old ones unless a report has named the loss.
@@ -260,6 +282,7 @@ func TestDamageMatrix(t *testing.T) {
 		{name: "closed", brokers: 1, servers: 1, stride: 41},
 		{name: "killed", brokers: 1, servers: 1, killed: true, stride: 71},
 		{name: "packed", brokers: 1, servers: 1, packed: true, stride: 53},
+		{name: "cut", brokers: 1, servers: 1, killed: true, cut: true, stride: 67},
 		{name: "node", stride: 151},
 		{name: "three", brokers: 3, servers: 3, stride: 401},
 	} {
@@ -273,7 +296,7 @@ func TestDamageMatrix(t *testing.T) {
 							continue
 						}
 						cases++
-						title := strings.ReplaceAll(topicID.ReplaceAllString(name, "topics/ID"), "/", ":") + "/" + how + "/" + first
+						title := strings.ReplaceAll(randomID.ReplaceAllString(name, "$1/ID"), "/", ":") + "/" + how + "/" + first
 						if !*full && cases%s.stride != 0 && !alwaysTried.MatchString(s.name+"/"+title) {
 							continue
 						}

@@ -132,6 +132,7 @@ type repairRow struct {
 	Lost      []string `json:"lost,omitempty"`
 	Left      []string `json:"unrepairable,omitempty"`
 	Aside     string   `json:"aside,omitempty"`
+	Notes     []string `json:"notes,omitempty"`
 	Advice    string   `json:"advice,omitempty"`
 }
 
@@ -208,13 +209,16 @@ func (r *dataRepair) print(dir string, report mq.DataDirRepair, failed error) {
 		state, lostTitle = "repaired", "lost"
 	}
 
-	r.rows = append(r.rows, repairRow{Directory: dir, State: state, Damage: report.Damage, Lost: report.Lost, Left: report.Left, Aside: report.Aside})
+	r.rows = append(r.rows, repairRow{
+		Directory: dir, State: state, Damage: report.Damage, Lost: report.Lost, Left: report.Left, Aside: report.Aside, Notes: report.Notes,
+	})
 	fmt.Fprintf(r.out, "%s: %s\n", dir, state)
 	list := func(title string, lines []string) {
 		for _, line := range lines {
 			fmt.Fprintf(r.out, "  %s: %s\n", title, line)
 		}
 	}
+	list("note", report.Notes)
 	list("damage", report.Damage)
 	list(lostTitle, report.Lost)
 	list("cannot be repaired", report.Left)

@@ -44,6 +44,9 @@ func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if len(args) != 2 || args[0] != "dump" {
 		return fmt.Errorf("%w: wal check DIR… | wal dump DIR", cmdline.ErrUsage)
 	}
+	if err := NotePendingReplay(ctx, args[1], stderr); err != nil {
+		return err
+	}
 	return dumpLog(ctx, args[1], stdout)
 }
 
@@ -125,6 +128,12 @@ func (c *dataCheck) recordResult(path, summary string, err error) {
 // checkPath checks a path that the user has named.
 func (c *dataCheck) checkPath(path string) {
 	const inBrokerDir = false
+	if isWALDir(path) || isWALDir(filepath.Dir(path)) { // a single log is read as it is
+		if err := NotePendingReplay(c.ctx, path, c.out); err != nil {
+			c.recordResult(path, "", err)
+			return
+		}
+	}
 	info, statErr := os.Stat(path)
 	switch {
 	case statErr == nil && info.IsDir():

@@ -27,6 +27,7 @@ var (
 	usualDisk   = diskSpeed{perSync: 2 * time.Millisecond, bytesPerSecond: 500e6}
 	smallDisk   = diskSpeed{perSync: 2 * time.Millisecond, bytesPerSecond: 25e6}
 	inOrderDisk = diskSpeed{perSync: 2 * time.Millisecond, bytesPerSecond: 25e6, inOrder: true}
+	fewOpsDisk  = diskSpeed{perOperation: time.Second / 500, bytesPerSecond: 60e6}
 	slowDisk    = diskSpeed{perSync: 20 * time.Millisecond, bytesPerSecond: 500e6}
 )
 
@@ -40,6 +41,9 @@ var (
 	slowSyncs       = condition{name: "syncs of 20 ms", start: startNode, machines: 3, disk: slowDisk}
 	distantMachines = condition{name: "1 ms between machines", start: startNode, machines: 3, disk: usualDisk, latency: time.Millisecond}
 	rollingDeploy   = condition{name: "a rolling deploy", start: startNode, machines: 3, disk: usualDisk, event: deployOneByOne}
+
+	oneFewOpsVolume = condition{name: "500 operations a second", start: startAlone, machines: 1, disk: fewOpsDisk}
+	fewOpsVolumes   = condition{name: "three times 500 operations", start: startNode, machines: 3, disk: fewOpsDisk}
 
 	fullStop = condition{
 		name: "a full stop and a start", start: startNode, machines: 3, disk: usualDisk, event: stopAndStartAll,

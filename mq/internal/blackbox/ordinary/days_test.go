@@ -46,6 +46,9 @@ var rows = []row{
 	{fiftyQueues, distantMachines, costs{send: 30 * usualDisk.perSync}},
 	{fiftyQueues, rollingDeploy, costs{send: 75 * usualDisk.perSync}},
 
+	{aDozenBusyQueues, oneFewOpsVolume, costs{send: 100 * time.Millisecond}},
+	{thirtyBusyPartitions, fewOpsVolumes, costs{send: 150 * time.Millisecond}},
+
 	{eventsWithASlowGroup, oneProcess, costs{network: 14_000, wait: 10 * time.Millisecond}},
 	{eventsWithASlowGroup, threeReplicas, costs{network: 24_000}},
 	{anHourOfEventsAndJobs, inMemory, costs{wait: 10 * time.Millisecond}},

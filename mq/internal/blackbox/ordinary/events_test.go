@@ -145,3 +145,29 @@ func bulkLoad(name string, topic mq.TopicSpec, offer func(*day)) load {
 		offer: offer,
 	}
 }
+
+func thirtyBusyPartitions() load {
+	const partitions = 30
+	return load{
+		name: "30 busy partitions",
+		prepare: func(d *day, client *mq.Client) {
+			require.NoError(d, client.CreateTopic(d.Context(), mq.TopicSpec{Name: "clicks", Partitions: partitions}))
+			producer := must(client.NewProducer(mq.ProducerConfig{Partitioner: mq.ManualPartitioner}))(d)
+			defer producer.Close()
+			for i := range int32(partitions) { // creates the files, which is no part of a steady day
+				require.NoError(d, producer.SendSync(d.Context(), &mq.Record{Topic: "clicks", Partition: i}))
+			}
+		},
+		serve: func(d *day, p *process) func(unit) error {
+			producer := must(p.client.NewProducer(mq.ProducerConfig{}))(d)
+			return func(u unit) error {
+				if err := producer.SendSync(d.Context(), keyed("clicks", u)); err != nil {
+					return err
+				}
+				d.done(u)
+				return nil
+			}
+		},
+		offer: func(d *day) { d.offerSteadily(2000, 2*time.Second, 200) },
+	}
+}

@@ -65,7 +65,8 @@ func (c countedConn) Write(p []byte) (int, error) {
 type diskSpeed struct {
 	perSync        time.Duration
 	bytesPerSecond int64
-	inOrder        bool // a sync waits for all bytes of the earlier ones
+	inOrder        bool          // a sync waits for all bytes of the earlier ones
+	perOperation   time.Duration // for how long each sync occupies the volume, whatever its bytes
 }
 
 // volume is a disk of some speed. A write goes to the cache at once, and the file's next sync waits for those bytes.
@@ -129,6 +130,11 @@ func (v *volume) sync(bytes int64) {
 	for ; bytes > 0; bytes -= piece {
 		v.writing <- struct{}{}
 		testwait.Sleep(time.Duration(min(bytes, piece) * int64(time.Second) / v.speed.bytesPerSecond))
+		<-v.writing
+	}
+	if v.speed.perOperation > 0 {
+		v.writing <- struct{}{}
+		testwait.Sleep(v.speed.perOperation)
 		<-v.writing
 	}
 	testwait.Sleep(v.speed.perSync)

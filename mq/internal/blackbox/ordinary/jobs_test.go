@@ -56,6 +56,14 @@ func longJobs() load {
 	}
 }
 
+func aDozenBusyQueues() load {
+	return load{
+		name:  "a dozen busy queues",
+		serve: serveQueues(12, 0),
+		offer: func(d *day) { d.offerSteadily(3000, 2*time.Second, jobBytes) },
+	}
+}
+
 func fiftyQueues() load {
 	return load{
 		name:  "fifty queues",

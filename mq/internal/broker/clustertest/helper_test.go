@@ -256,6 +256,7 @@ func startTestCluster(ctx context.Context, t *testing.T, cfg localcluster.Config
 	t.Helper()
 	cfg.Logger = cmp.Or(cfg.Logger, testLogger())
 	packBySeed(&cfg)
+	shareSyncsBySeed(t, &cfg)
 	c, err := localcluster.Start(ctx, cfg)
 	require.NoError(t, err)
 	t.Cleanup(func() {

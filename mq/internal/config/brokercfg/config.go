@@ -132,6 +132,7 @@ type Settings struct {
 	LogScrubInterval                  time.Duration
 	LogSetAsideBytes                  int64
 	LogSetAsideRetention              time.Duration
+	LogSharedSyncs                    string
 	MaxConnectionsPerIP               int
 	MaxConnectionsPerIPOverrides      string
 	NodeID                            int32
@@ -234,7 +235,7 @@ func (c *Config) ResolveDirs(disk vfs.FS) {
 // LogDirs returns the configuration of the broker's data directories.
 func (c *Config) LogDirs() *logdir.Config {
 	cfg := &logdir.Config{
-		BrokerID: c.BrokerID, Logger: c.Logger,
+		BrokerID: c.BrokerID, Logger: c.Logger, SharedSyncs: logdir.SharedSyncs(c.LogSharedSyncs),
 		PackPartitionBytes: c.LogPackPartitionBytes, PackMinReplicas: c.LogPackMinReplicas,
 		SetAsideBytes: c.LogSetAsideBytes, SetAsideRetention: c.LogSetAsideRetention,
 	}

@@ -12,7 +12,7 @@ import (
 // A broker reports a bad disk to the cluster, so that other brokers take over its partitions. At each tick of the
 // Watchdog, this file decides what to report. It knows these facts about each data directory:
 //
-//	Dir.Hung       a call to the disk has lasted for stallTicks, and no sync has finished meanwhile
+//	Dir.Hung       a call to the disk has lasted for stallTicks, and the disk's load does not explain that
 //	Dir.Condition  full, failing, stalled, or ""; a directory that has hung stays stalled until a test write is quick
 //	disk.fault     what the broker reports: the condition, prolonged for a while after it has ended
 //	Dir.Failure    the directory is offline, and its condition is ignored

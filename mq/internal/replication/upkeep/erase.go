@@ -55,6 +55,10 @@ func (e *eraser) lowerJournalWait(s *brokercfg.TopicSettings) {
 	}
 }
 
+func (e *eraser) journalPause() time.Duration {
+	return max(time.Duration(e.journalWait.Load()), journalPauseMin)
+}
+
 // run erases one log after the other, and then the journals, until the context ends.
 func (e *eraser) run() {
 	tick := e.pace.New(erasePeriod)
@@ -71,7 +75,7 @@ func (e *eraser) run() {
 			}
 		}
 
-		if time.Since(journalsErased) >= max(time.Duration(e.journalWait.Load()), journalPauseMin) {
+		if time.Since(journalsErased) >= e.journalPause() {
 			e.eraseJournals(budget)
 			journalsErased = time.Now()
 		}

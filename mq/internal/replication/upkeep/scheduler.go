@@ -145,6 +145,11 @@ func (s *Scheduler) Configure(p *Replica, settings *brokercfg.TopicSettings) {
 // EraseLater queues a replica whose files may hold records that its log no longer has.
 func (s *Scheduler) EraseLater(p *Replica) { s.eraser.replicas.Add(p) }
 
+// EraseDelay returns how long deleted records may stay in a file that all topics share.
+func (s *Scheduler) EraseDelay() time.Duration {
+	return partition.ErasePlaces * s.eraser.journalPause()
+}
+
 // CompactionStats returns the progress of compaction.
 func (s *Scheduler) CompactionStats() (stats CompactionStats) {
 	s.compactor.progress.with(func(now *CompactionStats) { stats = *now })

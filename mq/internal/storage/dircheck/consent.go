@@ -31,6 +31,8 @@ import (
 // Each finding also goes into the report: Damage has what the repair mends, Lost what that costs, and Left what it
 // cannot mend. A repair is applied only if it has found Damage.
 
+const lostTailText = "the records behind the end of the files, if there were any"
+
 // refuseMode returns an error if the mode does not suit p, the brokers and servers that share a parent directory.
 func (p process) refuseMode(mode Mode) error {
 	if mode == RecoverTopics && len(p.brokers) > 1 {
@@ -127,7 +129,7 @@ func (r *repair) planTrust(z *znodes, broker int32, dirRegistered bool, stored m
 			r.Lost = append(r.Lost, partitionsLabel(name, mayLoseAll)+": all records, if there were any and no other broker has them")
 		}
 		if len(mayLoseTail) > 0 {
-			r.Lost = append(r.Lost, partitionsLabel(name, mayLoseTail)+": the records behind the end of the files, if there were any")
+			r.Lost = append(r.Lost, partitionsLabel(name, mayLoseTail)+": "+lostTailText)
 		}
 	}
 }

@@ -19,6 +19,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/wal"
@@ -46,6 +47,7 @@ const (
 // checker is one call of Check.
 type checker struct {
 	ctx     context.Context
+	disk    vfs.FS // shows the logs as they are after a replay of the redo log
 	root    string // the data directory
 	scope   string // what was asked for: root, or a path below it
 	checked func(path, summary string, err error)
@@ -61,7 +63,7 @@ func Check(ctx context.Context, path string, checked func(path, summary string, 
 	}
 
 	// The checker works with absolute paths, but reports them in the form that the caller has used.
-	c := &checker{ctx: ctx, root: scope, scope: scope, checked: func(name, summary string, err error) {
+	c := &checker{ctx: ctx, disk: vfs.OS, root: scope, scope: scope, checked: func(name, summary string, err error) {
 		rel, _ := filepath.Rel(scope, name) // both are absolute
 		given := filepath.Join(path, rel)
 		checked(given, strings.Replace(summary, name, given, 1), err)
@@ -73,7 +75,7 @@ func Check(ctx context.Context, path string, checked func(path, summary string, 
 		}
 		c.root = filepath.Dir(c.root)
 	}
-	checkable := c.inScope(c.root) || c.overlapsScope(filepath.Join(c.root, topicsDir)) || c.overlapsScope(filepath.Join(c.root, setAsideDir))
+	checkable := c.inScope(filepath.Join(c.root, logdir.RedoDir)) || c.overlapsScope(filepath.Join(c.root, topicsDir)) || c.overlapsScope(filepath.Join(c.root, setAsideDir))
 	if !checkable {
 		return false
 	}
@@ -84,6 +86,15 @@ func Check(ctx context.Context, path string, checked func(path, summary string, 
 		return true
 	}
 	defer unlock()
+
+	pending, err := logdir.FindReplay(vfs.OS, c.root)
+	if err = cmp.Or(logdir.CheckVersion(vfs.OS, c.root), err); err != nil {
+		c.checked(c.scope, "", err)
+		return true
+	}
+	if readable := c.checkRedo(pending); !readable {
+		return true
+	}
 
 	c.checkJSON(identityFile)
 	if exists(filepath.Join(c.root, movesFile)) {
@@ -168,9 +179,9 @@ func (c *checker) watermarks() map[string]int64 {
 func (c *checker) openJournal(topics string) (disk vfs.FS, done func() error) {
 	dir := filepath.Join(topics, packfs.JournalDir)
 	if !exists(dir) {
-		return vfs.OS, func() error { return nil }
+		return c.disk, func() error { return nil }
 	}
-	packed := packfs.Open(packfs.Config{Disk: vfs.OS, Root: topics, MarkerFile: partition.MarkerFile, ReadOnly: true})
+	packed := packfs.Open(packfs.Config{Disk: c.disk, Root: topics, MarkerFile: partition.MarkerFile, ReadOnly: true})
 	scopeIsUnpackedPartition := !c.inScope(dir) && exists(filepath.Join(c.scope, partition.MarkerFile))
 	if !scopeIsUnpackedPartition {
 		if report, err := wal.Check(vfs.OS, dir); err != nil {
@@ -180,7 +191,7 @@ func (c *checker) openJournal(topics string) (disk vfs.FS, done func() error) {
 		}
 	}
 	if packed.Err() != nil {
-		return vfs.OS, packed.Close
+		return c.disk, packed.Close
 	}
 	return packed, packed.Close
 }

@@ -35,6 +35,9 @@ func List(disk vfs.FS, dir string) (all []Replica, err error) {
 		return nil, fmt.Errorf("%s: the broker must not run: %w", dir, err)
 	}
 	defer unlock()
+	if err := logdir.CheckVersion(disk, dir); err != nil {
+		return nil, err
+	}
 
 	names := logdir.TopicNames(disk, dir)
 	topics := filepath.Join(dir, topicsDir)

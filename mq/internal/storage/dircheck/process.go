@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -90,6 +91,11 @@ func RepairAll(ctx context.Context, dir string, mode Mode) (all Report, _ error)
 		return all, err
 	}
 
+	for _, broker := range p.brokers { // before a server's files are changed
+		if err := logdir.CheckVersion(vfs.OS, broker); err != nil {
+			return all, err
+		}
+	}
 	for _, server := range p.servers {
 		report, err := p.repairServer(server, mode)
 		all.add(report)
@@ -112,6 +118,7 @@ func (r *Report) add(other Report) {
 	r.Damage = append(r.Damage, other.Damage...)
 	r.Lost = append(r.Lost, other.Lost...)
 	r.Left = append(r.Left, other.Left...)
+	r.Notes = append(r.Notes, other.Notes...)
 	r.Aside = cmp.Or(r.Aside, other.Aside)
 }
 

@@ -41,6 +41,7 @@ type Report struct {
 	Lost   []string // the records that it gives up
 	Left   []string // what it cannot mend
 	Aside  string   // the directory with the report and the original files
+	Notes  []string // what is no damage
 }
 
 // repair is one call of Repair.
@@ -54,6 +55,7 @@ type repair struct {
 	// earlierConsent is the consent of an earlier repair, and consent the one that this repair leaves.
 	earlierConsent, consent logdir.Consent
 	endedCleanly            bool // the broker ended gracefully
+	redoDamage              error
 	// partitionsMayHaveMoved says that the saved high watermarks may name a partition that is in another directory now.
 	partitionsMayHaveMoved bool
 	topicNames             map[zklayout.ID]string
@@ -81,6 +83,9 @@ func repairBroker(ctx context.Context, disk vfs.FS, dir string, mode Mode, p pro
 		return Report{}, err
 	}
 
+	if err := logdir.CheckVersion(disk, dir); err != nil {
+		return Report{}, err
+	}
 	names, err := r.listRoot(dir)
 	if err != nil {
 		return Report{}, err
@@ -108,6 +113,9 @@ func repairBroker(ctx context.Context, disk vfs.FS, dir string, mode Mode, p pro
 	r.earlierConsent = logdir.ReadConsent(disk, dir)
 	r.consent = r.earlierConsent
 	r.partitionsMayHaveMoved = !r.endedCleanly && slices.Contains(names, movesFile)
+	if err := r.replay(); err != nil {
+		return r.Report, err
+	}
 	if err := r.plan(); err != nil {
 		return r.Report, err
 	}
@@ -193,6 +201,7 @@ func (r *repair) plan() error {
 		}
 		r.describe(key, s)
 	}
+	r.planLostRedo(found)
 	return r.planConsent(found)
 }
 

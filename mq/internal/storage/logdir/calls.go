@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -36,12 +37,15 @@ type watchedDisk struct {
 	shared bool
 }
 
-// detectorFor returns the detector for calls on a path. Within the data directory, only the topics and probeFile are
-// vital.
+// vitalNames are the prefixes of the vital paths within a data directory.
+var vitalNames = []string{topicsDir, RedoDir, identityFile, probeFile}
+
+// detectorFor returns the detector for calls on a path.
 func (d watchedDisk) detectorFor(name string) *stall.Detector {
 	c := d.condition
 	rest, inside := strings.CutPrefix(filepath.ToSlash(name), c.root)
-	if inside && !strings.HasPrefix(rest, topicsDir) && !strings.HasPrefix(rest, probeFile) {
+	vital := slices.ContainsFunc(vitalNames, func(prefix string) bool { return strings.HasPrefix(rest, prefix) })
+	if inside && !vital {
 		return &c.nonVital
 	}
 	return &c.vital
@@ -62,9 +66,7 @@ func (d watchedDisk) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File
 		return nil, err
 	}
 	watched := &watchedFile{file: f, detector: d.detectorFor(name), condition: d.condition, isSegment: reserve.IsSegment(name)}
-	if d.shared {
-		watched.unsynced.Store(bulkBytes) // so that the first sync does not count as vital
-	}
+	watched.firstShared.Store(d.shared)
 	return watched, nil
 }
 
@@ -106,16 +108,19 @@ func (d watchedDisk) SyncDir(name string) error {
 	if d.condition.fenced.Load() {
 		return ErrOffline
 	}
+	d.condition.backlog.Add(syncWork)
+	defer d.condition.backlog.Add(-syncWork)
 	return d.disk.SyncDir(name)
 }
 
 // watchedFile is a file of a watchedDisk.
 type watchedFile struct {
-	file      vfs.File
-	detector  *stall.Detector // the result of detectorFor
-	condition *condition
-	isSegment bool
-	unsynced  atomic.Int64 // bytes that the next sync may have to write
+	file        vfs.File
+	detector    *stall.Detector // the result of detectorFor
+	condition   *condition
+	isSegment   bool
+	unsynced    atomic.Int64 // bytes that the next sync may have to write
+	firstShared atomic.Bool  // the next sync is the first one on a shared disk
 }
 
 func (f *watchedFile) ReadAt(p []byte, off int64) (int, error) {
@@ -133,11 +138,14 @@ func (f *watchedFile) Sync() error {
 	c := f.condition
 	bytes := f.unsynced.Swap(0)
 	detector := f.detector
-	if bytes >= bulkBytes {
+	firstShared := f.firstShared.Swap(false)
+	if bytes >= bulkBytes || firstShared {
 		detector = &c.nonVital
 	}
 	defer detector.Begin().End()
 
+	c.backlog.Add(bytes + syncWork)
+	defer c.backlog.Add(-bytes - syncWork)
 	began := time.Now()
 	if err := f.file.Sync(); err != nil {
 		if f.isSegment && c.segmentSyncFailed != nil {
@@ -148,7 +156,7 @@ func (f *watchedFile) Sync() error {
 	if bytes == 0 { // such a sync may return even on a frozen file system
 		return nil
 	}
-	c.work.Add(bytes + syncWork)
+	c.syncEnded.Store(true)
 	if detector == &c.vital {
 		c.syncTimes.add(time.Since(began))
 	}

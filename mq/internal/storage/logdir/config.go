@@ -23,6 +23,8 @@ type Config struct {
 	// PackMinReplicas is the number of replicas from which a broker packs logs. If FS is in memory, the broker begins
 	// to pack only if this is 0.
 	PackMinReplicas int64
+	// SharedSyncs says when logs share their syncs. A redo log from an earlier run is replayed in any case.
+	SharedSyncs SharedSyncs
 	// A follower that must truncate records which may have been acknowledged saves them in separate files (package
 	// setaside). SetAsideBytes bounds the size of those files, and SetAsideRetention their age.
 	SetAsideBytes     int64

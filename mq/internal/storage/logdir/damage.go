@@ -193,6 +193,10 @@ func logBytes(fsys vfs.FS, partitionDir string) (total int64) {
 // what the leader has sent, and a disk that damages every copy would otherwise fill up with them.
 func (d *Dir) Quarantine(key Key) error {
 	from := d.PartitionDir(key)
+	if err := d.flusher.RestoreLog(path.Join(from, partition.LogDir)); err != nil { // a replay would not find the new name
+		return err
+	}
+
 	to := d.DamagedDir(key)
 	_, err := d.unpackedFS.ReadDir(to)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

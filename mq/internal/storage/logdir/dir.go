@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/internal/storage/opendir"
 	"github.com/vivarium-go/vivarium/internal/storage/reserve"
 	"github.com/vivarium-go/vivarium/internal/storage/sweep"
@@ -50,6 +51,9 @@ const (
 	privateDir = "vivarium-broker" // holds all the others if the directory is world-writable
 )
 
+// RedoDir is the subdirectory with the redo log, through which the partitions share their syncs.
+const RedoDir = "redo"
+
 // Dir is one of a broker's data directories.
 //
 // It reaches its disk through layers of file systems. From the bottom up:
@@ -66,6 +70,7 @@ type Dir struct {
 	lock           io.Closer // nil unless the directory is open
 	lockID         string    // identifies the lock file; empty unless the disk is the operating system's
 	id             identity
+	identityLock   wake.Mutex // held while a running broker writes the identity file; appends may wait for that
 	// damagedIdentity is set while the identity file is damaged. id is only provisional meanwhile.
 	damagedIdentity atomic.Pointer[identityDamage]
 
@@ -84,6 +89,9 @@ type Dir struct {
 	topicsDurable bool        // open has seen to the durability of topicsDir, so logs need not sync its ancestors
 	shouldPack    func() bool // reports whether new partitions are to be packed
 	markedPacked  atomic.Bool // the identity file has packedVersion
+	sharing       Sharing
+	markedRedo    atomic.Bool // the identity file may have redoVersion
+	replayed      bool        // open has replayed the redo log
 	// salvagedJournal is what is intact in a damaged journal, once a repair has asked for it. salvageLock guards it.
 	salvagedJournal *vfs.Mem
 	salvageLock     chan struct{}
@@ -110,7 +118,7 @@ type Dir struct {
 		quarantined map[Key]bool // the replicas whose damaged files are quarantined
 	}
 	stages     stages        // the moves of replicas between directories
-	saveLock   chan struct{} // held while the high watermarks, the names, the identity or the barrier are written
+	saveLock   chan struct{} // held while the high watermarks, the names or the barrier are written
 	savedNames string        // the content of namesFile; guarded by saveLock
 
 	// Failures (probe.go).
@@ -220,6 +228,9 @@ func (d *Dir) prepare(cfg *Config, newID zklayout.ID) (err error) {
 		d.fs = d.reserve.guard(d.condition.watchShared(d.bulkFS))
 		d.flusher.SetNewLogsMax(descriptors.Burst())
 	}
+	if err := d.openRedo(d.reserve.Guard(d.condition.watch(plain), redoReserveToLeave), cfg.SharedSyncs); err != nil {
+		return err
+	}
 	d.unpackedFS = d.fs
 	d.openPack(cfg) // adds the last layer to d.fs
 	return nil
@@ -272,7 +283,7 @@ func (d *Dir) makeDir(cfg *Config) error {
 func isOwnName(name string) bool {
 	return slices.Contains([]string{
 		lockFile, identityFile, cleanFile, bootFile, mountFile, relaxedFile, offsetsFile, probeFile, barrierFile, consentFile,
-		namesFile, restoringFile, scrubFile, stagesFile, topicsDir, privateDir, reserve.FileName, setaside.DirName,
+		namesFile, restoringFile, scrubFile, stagesFile, topicsDir, RedoDir, privateDir, reserve.FileName, setaside.DirName,
 	}, sweep.WithoutTemp(name))
 }
 
@@ -291,7 +302,7 @@ func ignoreNotExist(err error) error {
 
 // load reads the directory's own files. It removes the file clean at once, so that only a graceful end leaves one.
 func (d *Dir) load(broker int32, newID zklayout.ID) error {
-	isNew, err := d.loadIdentity(identity{Version: 1, Broker: broker, Directory: newID})
+	isNew, err := d.loadIdentity(identity{Broker: broker, Directory: newID})
 	if err != nil {
 		return err
 	}
@@ -306,9 +317,7 @@ func (d *Dir) load(broker int32, newID zklayout.ID) error {
 	d.endedCleanly = hadCleanFile || isNew // a new directory has lost nothing
 
 	d.loadBoot()
-	d.relaxed.fs = d.fs
-	d.relaxed.name = d.name(relaxedFile)
-	if err := d.relaxed.load(d.endedCleanly); err != nil {
+	if err := d.relaxed.load(d.fs, d.name(relaxedFile), d.endedCleanly); err != nil {
 		return err
 	}
 
@@ -332,17 +341,17 @@ func (d *Dir) LogConfig(key Key) partition.Config {
 	return partition.Config{Dir: d.PartitionDir(key), FS: d.logs(), Pack: d.pack, Flusher: d.flusher, TopicID: key.Topic}
 }
 
-// close unlocks the directory, and leaves it as a crash would.
+// close unlocks the directory, and leaves it as a crash would. But it empties the redo log if it can, so that an
+// earlier release can open the directory.
 func (d *Dir) close() error {
-	d.flusher.Close()
-	_ = d.pack.Close() // the next start recovers the journal
+	_ = d.flusher.Close() // the next start replays the redo log
+	_ = d.pack.Close()    // the next start recovers the journal
 	return d.release()
 }
 
 // closeCleanly records a graceful end, and unlocks the directory. Every log must be closed.
 func (d *Dir) closeCleanly() error {
-	d.flusher.Close()
-	if err := d.pack.Close(); err != nil {
+	if err := errors.Join(d.flusher.Close(), d.pack.Close()); err != nil {
 		return errors.Join(err, d.release())
 	}
 	err := vfs.WriteFile(d.fs, d.name(cleanFile), nil)

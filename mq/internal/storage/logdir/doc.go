@@ -5,11 +5,12 @@
 // A [Set] is all directories of a broker, and assigns the replicas to them. A [Dir] is one directory. It owns the lock
 // file, the flusher that syncs its logs, and the small files beside the topics, among them:
 //
-//	broker.json  the identity: the ids of the directory, its broker and its cluster
+//	broker.json  the identity: the ids of the directory, its broker, its cluster and its redo log
 //	clean        exists only between a graceful end and the next start
 //	boot, mount  tell whether the page cache, and so unsynced records, have survived since the last process
 //	relaxed      the topics that acknowledge records before they are synced
 //	offsets      the high watermarks
+//	redo         the redo log, through which the partitions share their syncs (redo.go)
 //
 // # Trust after a start
 //

@@ -33,18 +33,25 @@ var ErrIdentityDamaged = errors.New(identityFile + " is damaged")
 // identity says which broker and cluster a data directory belongs to. The cluster's id is added once it is known.
 type identity struct {
 	// Version is 1, or packedVersion (1.1) once small partitions share a journal. The fraction keeps out the releases
-	// that cannot read the journal: they never compare the version, but fail to decode it as an integer.
+	// that cannot read the journal: they never compare the version, but fail to decode it as an integer. While Redo is
+	// set, the file has redoVersion (1.2) instead.
 	Version   float64     `json:"version"`
 	Broker    int32       `json:"broker"`
 	Directory zklayout.ID `json:"directory"`
 	Cluster   string      `json:"cluster,omitempty"`
 	// Checksum covers the fields above. Earlier releases ignore it, and write none.
 	Checksum uint32 `json:"checksum,omitempty"`
+	// Redo is the mark: the id of the redo log on which the logs may depend. It has a checksum of its own, because
+	// earlier releases would take a file with another Checksum for damaged, and replace it.
+	Redo         string `json:"redo,omitempty"`
+	RedoChecksum uint32 `json:"redoChecksum,omitempty"`
 }
 
 func (id identity) checksum() uint32 {
 	return crc32.ChecksumIEEE(fmt.Appendf(nil, "%v %d %s %s", id.Version, id.Broker, id.Directory, id.Cluster))
 }
+
+func (id identity) redoChecksum() uint32 { return crc32.ChecksumIEEE([]byte(id.Redo)) }
 
 // decodeIdentity returns ErrIdentityDamaged for anything but a complete identity.
 func decodeIdentity(data []byte) (identity, error) {
@@ -66,6 +73,8 @@ func decodeOwner(data []byte) (id identity, err error) {
 		return identity{}, fmt.Errorf("%w: %v", ErrIdentityDamaged, err)
 	case id.Checksum != 0 && id.Checksum != id.checksum():
 		return identity{}, fmt.Errorf("%w: its checksum is wrong", ErrIdentityDamaged)
+	case id.Version == redoVersion && (id.Redo == "" || id.RedoChecksum != id.redoChecksum()):
+		return identity{}, fmt.Errorf("%w: the id of the redo log is wrong", ErrIdentityDamaged)
 	case id.Broker < 0:
 		return identity{}, fmt.Errorf("%w: it names no broker", ErrIdentityDamaged)
 	}
@@ -92,14 +101,16 @@ func (d *Dir) readIdentity() (id identity, text []byte, err error) {
 // directory is new. If the file is damaged, it uses fresh in memory only, until MendIdentities has asked the cluster.
 func (d *Dir) loadIdentity(fresh identity) (isNew bool, err error) {
 	stored, text, readErr := d.readIdentity()
-	d.id = stored
-	if d.hasJournal() { // a new identity file must still keep out releases that cannot read the journal
-		fresh.Version = packedVersion
+	if readErr == nil {
+		d.adoptIdentity(stored)
+		return false, stored.checkUsableBy(fresh.Broker)
 	}
 
+	fresh.Version = d.versionWithoutRedo()
+	if fresh.Redo, err = d.findRedo(); err != nil {
+		return false, err
+	}
 	switch {
-	case readErr == nil:
-		return false, stored.checkUsableBy(fresh.Broker)
 	case fresh.Directory.IsZero(): // the caller allows no new identity
 		return false, readErr
 	case errors.Is(readErr, fs.ErrNotExist):
@@ -113,15 +124,35 @@ func (d *Dir) loadIdentity(fresh identity) (isNew bool, err error) {
 	return false, readErr
 }
 
-func (d *Dir) hasJournal() bool {
-	_, err := d.fs.ReadDir(d.name(topicsDir, packfs.JournalDir))
-	return err == nil
+// adoptIdentity sets d.id, whose version is the one that the file has without a mark.
+func (d *Dir) adoptIdentity(stored identity) {
+	d.id = stored
+	if stored.Version == redoVersion {
+		d.id.Version = d.versionWithoutRedo()
+	}
 }
+
+// versionWithoutRedo returns the version that keeps out the releases that cannot read the journal, if there may be one.
+func (d *Dir) versionWithoutRedo() float64 {
+	if _, err := d.fs.ReadDir(d.name(topicsDir, packfs.JournalDir)); errors.Is(err, fs.ErrNotExist) {
+		return 1
+	}
+	return packedVersion
+}
+
+// laterVersionError is the error for the version of a directory that a later release has written.
+type laterVersionError float64
+
+func (e laterVersionError) Error() string {
+	return fmt.Sprintf("%s is of version %v, and this release knows %v: use the release that wrote it", identityFile, float64(e), redoVersion)
+}
+
+func (laterVersionError) Unwrap() error { return errors.ErrUnsupported }
 
 func (id identity) checkUsableBy(broker int32) error {
 	switch {
-	case id.Version > packedVersion:
-		return fmt.Errorf("%s is of version %v, and this release knows %v", identityFile, id.Version, packedVersion)
+	case id.Version > redoVersion:
+		return laterVersionError(id.Version)
 	case id.Broker != broker:
 		return fmt.Errorf("%w %d, not %d", errForeign, id.Broker, broker)
 	}
@@ -138,7 +169,11 @@ func (d *Dir) writeIdentityUnlessDamaged() error {
 
 func (d *Dir) writeIdentity() error {
 	id := d.id
+	if id.Redo != "" {
+		id.Version = redoVersion
+	}
 	id.Checksum = id.checksum()
+	id.RedoChecksum = id.redoChecksum()
 	data, err := json.Marshal(id)
 	if err != nil {
 		return err
@@ -232,8 +267,8 @@ func (d *Dir) rewriteIdentity(damage error) error {
 	if names, _ := d.fs.ReadDir(d.dir); !slices.Contains(names, lockFile) || !slices.Contains(names, topicsDir) {
 		return ErrVanished
 	}
-	d.saveLock <- struct{}{}
-	defer func() { <-d.saveLock }()
+	d.identityLock.Lock()
+	defer d.identityLock.Unlock()
 	d.log.Warn(mendedMessage, "file", d.name(identityFile), "err", damage)
 	return d.writeIdentity()
 }

@@ -60,8 +60,8 @@ func (d *Dir) markPacked() bool {
 	if d.markedPacked.Load() {
 		return true
 	}
-	d.saveLock <- struct{}{}
-	defer func() { <-d.saveLock }()
+	d.identityLock.Lock()
+	defer d.identityLock.Unlock()
 	if !d.markedPacked.Load() {
 		d.id.Version = packedVersion
 		err := d.writeIdentityUnlessDamaged()

@@ -76,7 +76,9 @@ func decodeIDs(text []byte) (ids []zklayout.ID, _ error) {
 }
 
 // load reads the file, which earlier releases do not write. After a clean end nothing is relaxed: every log was synced.
-func (r *relaxedTopics) load(clean bool) error {
+func (r *relaxedTopics) load(disk vfs.FS, name string, clean bool) error {
+	r.fs = disk
+	r.name = name
 	r.ids.Store(new(idSet))
 	r.lock = make(chan struct{}, 1)
 	if clean {

@@ -10,12 +10,13 @@ import (
 )
 
 func TestRelaxedListIsSortedAndCheapToExtend(t *testing.T) {
-	r := &relaxedTopics{fs: vfs.NewMem(), name: relaxedFile}
-	require.NoError(t, r.load(false))
+	disk := vfs.NewMem()
+	r := &relaxedTopics{}
+	require.NoError(t, r.load(disk, relaxedFile, false))
 	require.NoError(t, r.add([]zklayout.ID{{5}, {1}, {5}, {3}}))
 	require.NoError(t, r.add([]zklayout.ID{{4}, {3}, {9}}))
 	require.NoError(t, r.forget([]zklayout.ID{{7}, {5}}))
-	require.NoError(t, r.load(false))
+	require.NoError(t, r.load(disk, relaxedFile, false))
 	require.Equal(t, idSet{{1}, {3}, {4}, {9}}, *r.ids.Load())
 
 	var many []zklayout.ID

@@ -19,23 +19,19 @@ import (
 //
 //  1. A call that takes long, or an error, makes Tick ask for a test write.
 //  2. The directory has stalled once a vital call is overdue, and no sync has finished for as long. While syncs do
-//     finish, it stalls only by a test write that takes too long (testOverdue), or by a vital call of callLimits.
+//     finish, the call gets as much more time as the disk needs for its backlog.
 //  3. Test writes then repeat, and the stall ends with one during which no vital call was slow. So a slow disk does not
 //     count as recovered merely because its partitions have moved away.
 
-// These bounds, in multiples of the limit, hold even while syncs finish.
+// A disk's backlog is the bytes of its outstanding syncs, and syncWork for each of them. A healthy disk works off at
+// least workPerTick, which is 2 MB or 13 small syncs a second.
 const (
-	sickTestLimits = 2  // a test write, while the disk does too little work to explain that
-	busyTestLimits = 4  // any test write
-	callLimits     = 15 // a single call that never returns
+	syncWork    = 150_000
+	workPerTick = 200_000
 )
 
-// A disk's work is the bytes of its finished syncs, and syncWork for each of them. A disk that does less than
-// busyWorkMin in a tick, which is 4 MB or 16 small syncs a second, is not slow because of its load.
-const (
-	syncWork    = 250_000
-	busyWorkMin = 400_000
-)
+// callLimits bounds a vital call whatever the backlog is, in multiples of the limit.
+const callLimits = 15
 
 // The pauses between two test writes, in ticks: after a sign of a fault, and for Dir.TestSoon.
 const (
@@ -48,9 +44,10 @@ type condition struct {
 	root            string         // the directory's path, with slashes and one at the end
 	vital, nonVital stall.Detector // each one's Tick returns the age of its oldest outstanding call, in ticks
 
-	segmentSyncFailed func()       // called before the failed sync returns
-	work              atomic.Int64 // of the syncs that have stored bytes since the last tick
-	syncTimes         syncTimes    // of the vital syncs
+	segmentSyncFailed func() // called before the failed sync returns
+	backlog           atomic.Int64
+	syncEnded         atomic.Bool // a sync has stored bytes since the last tick
+	syncTimes         syncTimes   // of the vital syncs
 
 	// Tick derives these from the age of the oldest vital call.
 	callSlow atomic.Bool // that call has reached half the limit
@@ -69,8 +66,8 @@ type condition struct {
 	// Tick owns the rest.
 	ticksSinceSync int   // since a sync has finished
 	ticksSinceTest int   // since the last test write began
-	workSinceTest  int64 // the disk's work since then
 	fastSinceTest  bool  // no vital call has been slow since then
+	backlogMax     int64 // while the oldest vital call has been outstanding
 }
 
 // idle reports whether no call is outstanding.
@@ -94,16 +91,19 @@ func (d *Dir) Tick(limit int) (test bool) {
 	nonVitalAge := c.nonVital.Tick()
 	c.ticksSinceTest++
 	c.ticksSinceSync++
-	work := c.work.Swap(0)
-	c.workSinceTest += work
-	if work > 0 {
+	if c.syncEnded.Swap(false) {
 		c.ticksSinceSync = 0
 	}
+	if vitalAge == 0 {
+		c.backlogMax = 0
+	}
+	c.backlogMax = max(c.backlogMax, c.backlog.Load())
 	c.fastSinceTest = c.fastSinceTest && vitalAge < slowAge
 	c.callSlow.Store(vitalAge >= slowAge)
 
 	silence := min(vitalAge, c.ticksSinceSync) // for how long a vital call has waited without any progress of the disk
-	hung := silence >= limit || c.testOverdue(limit) || vitalAge >= callLimits*limit
+	allowedAge := min(limit+int(c.backlogMax/workPerTick), callLimits*limit)
+	hung := silence >= limit || vitalAge >= allowedAge
 	c.callHung.Store(hung)
 	if hung { // step 2
 		c.stalled.Store(true)
@@ -116,22 +116,12 @@ func (d *Dir) Tick(limit int) (test bool) {
 		c.stalled.Store(false)
 	}
 	// The test write begins early enough to finish a sync on a busy disk before the silence reaches the limit.
-	callTakesLong := silence > limit/4 || vitalAge >= limit || nonVitalAge >= slowAge
+	callTakesLong := silence > limit/4 || nonVitalAge >= slowAge
 	if !c.testDue(callTakesLong) {
 		return false
 	}
 	c.beginTest()
 	return true
-}
-
-// testOverdue reports whether a running test write has taken too long, and some vital call has been slow meanwhile. A
-// busy disk gets more time: if it serves syncs in order, the test write waits for all that came before.
-func (c *condition) testOverdue(limit int) bool {
-	limits := sickTestLimits
-	if c.workSinceTest >= int64(c.ticksSinceTest)*busyWorkMin {
-		limits = busyTestLimits
-	}
-	return c.testRunning.Load() && !c.fastSinceTest && c.ticksSinceTest >= limits*limit
 }
 
 func (c *condition) testDue(callTakesLong bool) bool {
@@ -146,7 +136,6 @@ func (c *condition) beginTest() {
 	c.idleTestWanted.Store(false)
 	c.testRunning.Store(true)
 	c.ticksSinceTest = 0
-	c.workSinceTest = 0
 	c.fastSinceTest = true
 }
 

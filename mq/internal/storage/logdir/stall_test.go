@@ -74,9 +74,10 @@ func TestStallEndsWithAQuickTestWrite(t *testing.T) {
 	})
 }
 
-// The disk finishes the test writes, and so is only busy at first.
+// The disk finishes the test writes and has much to do, and so is only busy at first.
 func TestSingleCallThatHangsIsNoticedInTheEnd(t *testing.T) {
 	withSlowDir(t, "log", func(t *testing.T, d *slowDir) {
+		d.condition.backlog.Add(1 << 30)
 		go d.sync()
 		for range callLimits * stallTicks {
 			require.Empty(t, d.run(1))
@@ -90,18 +91,19 @@ func TestSingleCallThatHangsIsNoticedInTheEnd(t *testing.T) {
 
 // Syncs overlap, so one of them finishes at every tick.
 func TestDiskWhoseSmallestSyncsAreOverdueStalls(t *testing.T) {
-	for workPerTick, limits := range map[int64]int{syncWork: sickTestLimits, 2 * busyWorkMin: busyTestLimits} {
+	for _, backlogTicks := range []int{0, 3 * stallTicks} {
 		withSlowDir(t, "", func(t *testing.T, d *slowDir) {
 			runBusily := func(ticks int) zklayout.DiskFault {
 				for range ticks {
-					d.condition.work.Add(workPerTick)
+					d.condition.syncEnded.Store(true)
 					d.run(1)
 				}
 				return d.Condition()
 			}
 			go d.sync()
-			require.Empty(t, runBusily(limits*stallTicks))
-			require.Equal(t, zklayout.DiskStalled, runBusily(stallTicks+2))
+			d.condition.backlog.Add(int64(backlogTicks) * workPerTick)
+			require.Empty(t, runBusily(stallTicks+backlogTicks))
+			require.Equal(t, zklayout.DiskStalled, runBusily(2))
 			for range 200 {
 				require.Equal(t, zklayout.DiskStalled, runBusily(1))
 			}
@@ -134,6 +136,16 @@ func TestLongFirstSyncIsJudgedByATestWrite(t *testing.T) {
 			require.Equal(t, zklayout.DiskStalled, d.run(callLimits*stallTicks+2), "later syncs are the file's own")
 		})
 	}
+}
+
+func TestFirstSyncOfASmallFileExplainsNoStuckCall(t *testing.T) {
+	withSlowDir(t, "log", func(t *testing.T, d *slowDir) {
+		f, err := d.condition.watchShared(d.plain).OpenFile(d.name(topicsDir, "newlog"), os.O_RDWR|os.O_CREATE, 0o600)
+		require.NoError(t, err)
+		go func() { _ = f.Sync() }()
+		go d.sync()
+		require.Equal(t, zklayout.DiskStalled, d.run(stallTicks+5))
+	})
 }
 
 func TestLongSyncOfManyBytesIsJudgedByATestWrite(t *testing.T) {

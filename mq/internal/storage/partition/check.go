@@ -39,6 +39,10 @@ func Check(fsys vfs.FS, dir string, replicated int64, checked func(path, summary
 		checked(name, "", err)
 	}
 
+	if err := checkLostTail(fsys, dir); err != nil {
+		checked(filepath.Join(dir, DamagedFile), "", err)
+	}
+
 	if !m.dirty { // the log has not changed since m.end was saved, so it must reach that too
 		replicated = max(replicated, m.end)
 	}

@@ -17,6 +17,27 @@ import (
 // DamagedFile exists in a partition's directory while the partition is known to be damaged. It holds the cause as text.
 const DamagedFile = "damaged"
 
+// lostTailText is in the DamagedFile of a log that may be intact, but shorter than it was. Open refuses such a log,
+// because new records would take the offsets of acknowledged ones.
+const lostTailText = "the last records could not be restored from the redo log"
+
+// RecordLostTail records durably that the log of the partition in dir may have lost records that were synced.
+func RecordLostTail(fsys vfs.FS, dir string) error {
+	return vfs.WriteFile(fsys, filepath.Join(dir, DamagedFile), []byte(lostTailText))
+}
+
+// checkLostTail returns ErrCorrupt after RecordLostTail.
+func checkLostTail(fsys vfs.FS, dir string) error {
+	text, err := vfs.ReadFile(fsys, filepath.Join(dir, DamagedFile), smallFileMax)
+	switch {
+	case string(text) == lostTailText:
+		return fmt.Errorf("%w: %s", ErrCorrupt, lostTailText)
+	case errors.Is(err, fs.ErrNotExist), IsDamage(err): // Integrity.Damage reports the latter
+		return nil
+	}
+	return err
+}
+
 // IsDamage reports whether an error says that stored bytes are wrong or cannot be read back. Trying again does not
 // help; another copy may.
 func IsDamage(err error) bool { return errors.Is(err, ErrCorrupt) || packfs.IsDamage(err) }
@@ -65,6 +86,9 @@ func (ig *Integrity) RecordDamage(cause error) error {
 	return ig.withDamageFile(func(fsys vfs.FS, name string) error {
 		if err := vfs.MakeDir(fsys, filepath.Dir(name)); err != nil {
 			return err
+		}
+		if errors.Is(checkLostTail(fsys, filepath.Dir(name)), ErrCorrupt) { // that record must stay
+			return nil
 		}
 		text := cause.Error()
 		return vfs.WriteFile(fsys, name, []byte(text[:min(len(text), smallFileMax)]))

@@ -22,11 +22,13 @@ import (
 // eraseWaitMax keeps EraseWait within the range of a time.Duration.
 const eraseWaitMax = 100 * 365 * 24 * time.Hour
 
-// EraseWait returns how long dead records are left in one place. It is a third of the delay, because they may pass
-// through three places: the segment that holds the log start, the file that the wal keeps for reuse, and the journal
-// that small partitions share.
+// ErasePlaces is the number of places that dead records may pass through: the segment that holds the log start, the
+// file that the wal keeps for reuse, and the journal that small partitions share.
+const ErasePlaces = 3
+
+// EraseWait returns how long dead records are left in one of those places.
 func (s *Settings) EraseWait() time.Duration {
-	return time.Duration(min(s.DeleteDelay/3, eraseWaitMax.Milliseconds())) * time.Millisecond
+	return time.Duration(min(s.DeleteDelay/ErasePlaces, eraseWaitMax.Milliseconds())) * time.Millisecond
 }
 
 // Eraser removes dead records from the files of one log.

@@ -25,16 +25,22 @@ import (
 //  3. recover removes what the other files say about higher offsets.
 
 // recover opens the log and rebuilds the state from it. Only Open calls it.
-func (p *Partition) recover() (err error) {
+func (p *Partition) recover() error {
+	l, err := p.store.wal() // first, since this may record a lost tail
+	if err != nil {
+		return err
+	}
+
 	// The steps below share one listing of the directory.
 	if p.store.dir.listing, err = p.store.cfg.FS.ReadDir(p.store.cfg.Dir); err != nil {
 		return err
 	}
 	defer func() { p.store.dir.listing = nil }()
 
-	l, err := p.store.wal()
-	if err != nil {
-		return err
+	if !p.store.dir.lacks(DamagedFile) {
+		if err := checkLostTail(p.store.cfg.FS, p.store.cfg.Dir); err != nil {
+			return err
+		}
 	}
 	// What the wal recovered may have been in the page cache only.
 	if err := l.Sync(); err != nil {

@@ -224,6 +224,10 @@ func (s *Salvage) readSideFiles() (checkpoint *state, _ error) {
 		s.noteDamage(DamagedFile, fmt.Sprintf("the broker has found damage: %q", cause))
 		s.filesToRemove = append(s.filesToRemove, DamagedFile)
 	}
+	if string(cause) == lostTailText {
+		s.rewritesLogAndMeta = true
+		s.Unbounded = true
+	}
 	return checkpoint, err
 }
 

@@ -45,10 +45,15 @@ func TestSyncsOfTheFirstJob(t *testing.T) {
 }
 
 func TestSyncsOfPartitions(t *testing.T) {
+	requireSyncsOfPartitions(t, "never", 5)
+	requireSyncsOfPartitions(t, "auto", 6) // the last write has left each segment's sync to the stop
+}
+
+func requireSyncsOfPartitions(t *testing.T, sharedSyncs string, syncsToClose int) {
 	const partitions, shared = 50, 25
 	synctest.Test(t, func(t *testing.T) {
 		var syncs atomic.Int64
-		b := startBus(t, slowDisk(&syncs), "data")
+		b := startBusWith(t, slowDisk(&syncs), "data", mq.Config{Properties: map[string]string{"log.shared.syncs": sharedSyncs}})
 		syncs.Store(0)
 		b.fill("events", partitions)
 		first := syncs.Load()
@@ -58,6 +63,6 @@ func TestSyncsOfPartitions(t *testing.T) {
 		b.stop()
 		t.Log(first, "syncs for the first records, and", syncs.Load(), "for the stop")
 		require.LessOrEqual(t, first, int64(5*partitions+shared))
-		require.LessOrEqual(t, syncs.Load(), int64(5*partitions+shared))
+		require.LessOrEqual(t, syncs.Load(), int64(syncsToClose*partitions+shared))
 	})
 }
