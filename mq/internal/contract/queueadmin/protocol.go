@@ -336,9 +336,20 @@ type Counts struct {
 	AtLimit    bool  `json:"atLimit,omitempty"`
 	// LeaderLimits are the limits that hold the queue up at the leaders of its partitions.
 	LeaderLimits Limits `json:"limits,omitempty"`
+	// Releases up to 8a06a971 leave these out. Of the Delayed messages whose time has come, Due ones are on their way
+	// to the queue, and DueUnstable ones wait for the end of a transaction. Repeated counts the Ready and Locked
+	// messages that a handler has had before. RetryMillis is the time until the first Retrying message is due.
+	Due         int64 `json:"due,omitempty"`
+	DueUnstable int64 `json:"dueUnstable,omitempty"`
+	Repeated    int64 `json:"repeated,omitempty"`
+	RetryMillis int64 `json:"retryMs,omitempty"`
 }
 
 func (c *Counts) add(d *Counts) {
+	if d.Retrying > 0 && (c.Retrying == 0 || d.RetryMillis < c.RetryMillis) {
+		c.RetryMillis = d.RetryMillis
+	}
+
 	c.Ready += d.Ready
 	c.Locked += d.Locked
 	c.Retrying += d.Retrying
@@ -349,6 +360,9 @@ func (c *Counts) add(d *Counts) {
 	c.Dropped += d.Dropped
 	c.Handled += d.Handled
 	c.Failed += d.Failed
+	c.Due += d.Due
+	c.DueUnstable += d.DueUnstable
+	c.Repeated += d.Repeated
 
 	c.OldestMillis = max(c.OldestMillis, d.OldestMillis)
 	c.LockMillis = max(c.LockMillis, d.LockMillis)

@@ -9,7 +9,11 @@ type Tally struct {
 	// Ready records could be delivered now, Retrying ones wait for their next delivery, and Blocked ones wait behind a
 	// record of the same key. Dying ones are given up, but their dead letter is not written yet.
 	Ready, Locked, Retrying, Blocked, Dying int64
-	// First is the offset of the first of them that is not given up, or -1. The group has not read from Next on.
+	// Repeated counts the Ready and Locked records that a handler has had before.
+	Repeated int64
+	// RetryMillis is the time until the first Retrying record is due.
+	RetryMillis int64
+	// First is the offset of the first record that is not given up, or -1. The group has not read from Next on.
 	First, Next int64
 	// LockMillis is the age of the oldest lock.
 	LockMillis int64
@@ -30,6 +34,7 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 	t.Dropped = p.stats.dropped
 	for i := range p.entries {
 		e := &p.entries[i]
+		active := t.Ready + t.Locked
 		switch {
 		case e.phase == gone, e.cancelled && e.phase != locked: // finished, or not held and never to be delivered again
 			continue
@@ -47,14 +52,27 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 			t.Blocked++
 		case e.phase == waiting && p.dueOf(e) > now, p.waitsForCrashes(e):
 			t.Retrying++
+			if left := max(p.waitEnd(e)-now, 0); t.Retrying == 1 || left < t.RetryMillis {
+				t.RetryMillis = left
+			}
 		default:
 			t.Ready++
+		}
+		if t.Ready+t.Locked > active && e.wasTried() {
+			t.Repeated++
 		}
 		if t.First < 0 && e.offset >= logStart {
 			t.First = e.offset
 		}
 	}
 	return t
+}
+
+// wasTried reports whether a handler has had the record. A postponed delivery is not counted, so it shows only in how
+// the record comes back.
+func (e *entry) wasTried() bool {
+	hasWaited := e.phase == waiting || e.phase == retryable || e.retry
+	return e.deliveries > 0 || hasWaited || e.requeued
 }
 
 // AtLockLimit reports whether the group's members hold as many locks as they may.

@@ -224,7 +224,7 @@ func (t *task) count(ctx context.Context) {
 			Ready: tally.Ready + unread, Locked: tally.Locked, Retrying: tally.Retrying, Blocked: tally.Blocked + t.countUnstable(), Dying: tally.Dying,
 			OldestMillis: t.ageOf(oldest), Estimated: x.next < t.end,
 			Dropped: tally.Dropped, Handled: tally.Handled, Failed: tally.Failed, LockMillis: tally.LockMillis, AtLimit: tally.AtLimit,
-			LeaderLimits: t.s.LimitsOf(t.q.name),
+			LeaderLimits: t.s.LimitsOf(t.q.name), Repeated: tally.Repeated, RetryMillis: tally.RetryMillis,
 		}
 	})
 }

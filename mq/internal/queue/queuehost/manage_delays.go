@@ -50,20 +50,37 @@ func (s *Service) eachDelayIndex(img *metadata.Image, queues []*managedQueue, us
 // countDelayed adds each partition's number of wanted messages to the queues' results.
 func (s *Service) countDelayed(img *metadata.Image, queues []*managedQueue, deadline time.Time) {
 	s.eachDelayIndex(img, queues, func(l *ledPartition, x *delayIndex) {
+		stable := readableEnd(l.log, l.epoch, readCommitted).Offset // first, so that update drops all aborted messages below it
 		if x.update(l, queues, deadline) != kerr.None {
 			return
 		}
 		for _, q := range queues {
 			list := x.queues[q.name]
-			counts := queueadmin.Counts{Estimated: list.next < l.end}
-			for i := range list.entries {
-				if list.entries[i].wanted {
-					counts.Delayed++
-				}
-			}
+			counts := list.count(s.now(), stable)
+			counts.Estimated = list.next < l.end
 			q.result.Parts = append(q.result.Parts, queueadmin.Part{Place: queueadmin.Place{Topic: delay.Topic, Index: l.Index}, Epoch: l.epoch, Counts: counts})
 		}
 	})
+}
+
+// count counts the list's wanted messages. stable is the log's last stable offset.
+func (list *delayList) count(now, stable int64) (counts queueadmin.Counts) {
+	for i := range list.entries {
+		e := &list.entries[i]
+		if !e.wanted {
+			continue
+		}
+		counts.Delayed++
+		if e.Due > now {
+			continue
+		}
+		if e.Staged && e.Offset >= stable {
+			counts.DueUnstable++
+		} else {
+			counts.Due++
+		}
+	}
+	return counts
 }
 
 // manageDelayed lists, cancels or purges a queue's delayed messages.
