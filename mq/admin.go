@@ -33,8 +33,16 @@ func (c *Client) CreateTopic(ctx context.Context, spec TopicSpec) error {
 func (c *Client) CreateTopics(ctx context.Context, specs ...TopicSpec) error {
 	req := kmsg.NewPtrCreateTopicsRequest()
 	req.TimeoutMillis = c.adminTimeoutMillis()
+	var refused error
 	for _, spec := range specs {
+		if err := spec.checkCounts("create topic"); err != nil {
+			refused = errors.Join(refused, err)
+			continue
+		}
 		req.Topics = append(req.Topics, spec.requestTopic())
+	}
+	if refused != nil && len(req.Topics) == 0 {
+		return refused
 	}
 
 	var created []string
@@ -47,7 +55,18 @@ func (c *Client) CreateTopics(ctx context.Context, specs ...TopicSpec) error {
 		}
 		return errs
 	})
-	return errors.Join(err, c.awaitTopics(ctx, created))
+	return errors.Join(refused, err, c.awaitTopics(ctx, created))
+}
+
+// checkCounts refuses numbers that would wrap in a request. The brokers check all others.
+func (s TopicSpec) checkCounts(op string) error {
+	if int(int32(s.Partitions)) != s.Partitions {
+		return &OpError{Op: op, Subject: s.Name, Detail: fmt.Sprintf("%d partitions are out of range", s.Partitions), Err: ErrInvalidPartitions}
+	}
+	if int(int16(s.Replicas)) != s.Replicas {
+		return &OpError{Op: op, Subject: s.Name, Detail: fmt.Sprintf("%d replicas are out of range", s.Replicas), Err: ErrInvalidReplicationFactor}
+	}
+	return nil
 }
 
 // requestTopic returns the topic as an entry of a CreateTopics request.
@@ -205,6 +224,11 @@ func (c *Client) awaitDeletionAt(ctx context.Context, broker int32, deleted []st
 // CreatePartitions raises a topic's number of partitions to count. It returns when the cluster shows the new partitions
 // with leaders, and this client's producers can use them.
 func (c *Client) CreatePartitions(ctx context.Context, topic string, count int) error {
+	grown := TopicSpec{Name: topic, Partitions: count}
+	if err := grown.checkCounts("create partitions of"); err != nil {
+		return err
+	}
+
 	req := kmsg.NewPtrCreatePartitionsRequest()
 	req.TimeoutMillis = c.adminTimeoutMillis()
 	t := kmsg.NewCreatePartitionsRequestTopic()

@@ -163,9 +163,19 @@ func (c *Client) CommittedOffsets(ctx context.Context, group string) (map[TopicP
 	return offsets, nil
 }
 
-// CommitOffsets sets the committed offsets of an empty group. Errors: ErrUnknownMemberID if the group has members;
-// ErrUnknownTopicOrPartition if a partition does not exist, in which case the others are still committed.
+// CommitOffsets sets the committed offsets of an empty group, which then continues exactly there. OffsetEarliest stands
+// for the partition's first offset at the call. LeaderEpoch is stored as unknown, since an epoch that does not belong
+// to the offset would make consumers go back.
+//
+// Errors: ErrOffsetOutOfRange for any other negative offset, in which case nothing is committed; ErrUnknownMemberID if
+// the group has members; ErrUnknownTopicOrPartition if a partition does not exist, in which case the others are still
+// committed.
 func (c *Client) CommitOffsets(ctx context.Context, group string, offsets map[TopicPartition]CommittedOffset) error {
+	offsets, err := c.resolveCommits(ctx, offsets)
+	if err != nil {
+		return &OpError{Op: "commit", Subject: "group " + group, Err: err}
+	}
+
 	// The program commits by this call, so the group's consumers need not warn that nothing is committed.
 	c.dismissCommitReminders(group)
 
@@ -180,7 +190,7 @@ func (c *Client) CommitOffsets(ctx context.Context, group string, offsets map[To
 			part := kmsg.NewOffsetCommitRequestTopicPartition()
 			part.Partition = n
 			part.Offset = o.Offset
-			part.LeaderEpoch = o.LeaderEpoch
+			part.LeaderEpoch = -1
 			part.Metadata = new(o.Metadata)
 			t.Partitions = append(t.Partitions, part)
 		}
@@ -188,13 +198,42 @@ func (c *Client) CommitOffsets(ctx context.Context, group string, offsets map[To
 	}
 
 	k := &groupClient{c: c, group: group, class: transport.QuickClass}
-	err := k.do(ctx, req, func(resp kmsg.Response) error {
+	err = k.do(ctx, req, func(resp kmsg.Response) error {
 		return commitError(resp.(*kmsg.OffsetCommitResponse))
 	})
 	if err != nil {
 		return &OpError{Op: "commit", Subject: "group " + group, Err: err}
 	}
 	return nil
+}
+
+// resolveCommits returns the offsets with OffsetEarliest looked up. It refuses other negative ones: a coordinator would
+// erase the group's position, and taking the log's end instead could skip records that the caller has not seen.
+func (c *Client) resolveCommits(ctx context.Context, offsets map[TopicPartition]CommittedOffset) (map[TopicPartition]CommittedOffset, error) {
+	var fromStart []TopicPartition
+	for tp, o := range offsets {
+		if o.Offset == OffsetEarliest {
+			fromStart = append(fromStart, tp)
+		} else if o.Offset < 0 {
+			const remedy = "for a partition's end, or if it has no record since a time, commit what ListOffsets returns for OffsetLatest"
+			return nil, fmt.Errorf("%s: %w: %d is negative; %s", tp, ErrOffsetOutOfRange, o.Offset, remedy)
+		}
+	}
+	slices.SortFunc(fromStart, compareTopicPartitions)
+
+	resolved := maps.Clone(offsets)
+	for topic, partitions := range byTopic(fromStart) {
+		starts, err := c.ListOffsets(ctx, topic, OffsetEarliest)
+		for _, index := range partitions {
+			start, listed := starts[index]
+			if !listed && err != nil && !errors.Is(err, ErrUnknownTopicOrPartition) { // the coordinator reports missing partitions
+				return nil, err
+			}
+			tp := TopicPartition{topic, index}
+			resolved[tp] = CommittedOffset{Offset: start.Offset, Metadata: offsets[tp].Metadata}
+		}
+	}
+	return resolved, nil
 }
 
 // describeNonClassic describes a group that DescribeGroups calls dead, if ListGroups shows that it is not a classic
@@ -213,10 +252,14 @@ func (k *groupClient) describeNonClassic(ctx context.Context, info *GroupInfo) e
 	if err != nil || info.Type != "consumer" {
 		return err
 	}
+	return k.describeConsumerGroup(ctx, info)
+}
 
+// describeConsumerGroup fills in the state and the members of a group of the consumer protocol (KIP-848).
+func (k *groupClient) describeConsumerGroup(ctx context.Context, info *GroupInfo) error {
 	req := kmsg.NewPtrConsumerGroupDescribeRequest()
 	req.Groups = []string{k.group}
-	err = k.do(ctx, req, func(resp kmsg.Response) error {
+	err := k.do(ctx, req, func(resp kmsg.Response) error {
 		for _, g := range resp.(*kmsg.ConsumerGroupDescribeResponse).Groups {
 			if err := codeError(g.ErrorCode); err != nil {
 				return err

@@ -113,7 +113,7 @@ type ListedOffset struct {
 // CommittedOffset is a position that a group committed.
 type CommittedOffset struct {
 	Offset      int64 // the next record to consume
-	LeaderEpoch int32 // of the last consumed record; -1: unknown
+	LeaderEpoch int32 // of the last consumed record; -1: unknown, which Client.CommitOffsets always stores
 	Metadata    string
 }
 

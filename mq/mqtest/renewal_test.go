@@ -16,7 +16,7 @@ import (
 // An administrator deletes or resets a group while a consumer's renewal of its offsets is on the way.
 func TestRenewalUndoesNothing(t *testing.T) {
 	tp := mq.TopicPartition{Topic: "t"}
-	for name, want := range map[string]map[mq.TopicPartition]mq.CommittedOffset{"deletion": {}, "reset": {tp: {Offset: 7}}} {
+	for name, want := range map[string]map[mq.TopicPartition]mq.CommittedOffset{"deletion": {}, "reset": {tp: {Offset: 7, LeaderEpoch: -1}}} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1, Broker: mq.Config{OffsetsRetention: time.Minute}})

@@ -78,7 +78,7 @@ func TestNodeProcesses(t *testing.T) {
 	require.NoError(t, err)
 	defer client.Close()
 	require.NoError(t, client.CreateTopic(ctx, mq.TopicSpec{Name: "t", Partitions: 1}))
-	committed := map[mq.TopicPartition]mq.CommittedOffset{{Topic: "t"}: {Offset: 1, Metadata: "from the first day"}}
+	committed := map[mq.TopicPartition]mq.CommittedOffset{{Topic: "t"}: {Offset: 1, LeaderEpoch: -1, Metadata: "from the first day"}}
 	require.NoError(t, client.CommitOffsets(ctx, "g", committed))
 	producer, err := client.NewProducer(mq.ProducerConfig{})
 	require.NoError(t, err)
