@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"maps"
+	"math"
 	"reflect"
 	"slices"
 	"sync"
@@ -111,6 +112,7 @@ type Client struct {
 	loops         loopSet               // the running calls that Shutdown waits for
 	embedded      embeddedCluster       // nil unless Open has started a cluster
 	inMemory      bool                  // embedded is in memory, so no work outlasts the client
+	stoppedIdle   atomic.Bool           // ShutdownWhenIdle has found no work left
 	sessions      sessionSource         // nil unless ConnectZookeeper works
 	checkServers  func() error          // Serving of the servers in this process; nil without any
 	lacksMajority func() bool           // whether the server of the client's node is outside a quorum; nil without a node
@@ -276,6 +278,9 @@ func (cfg ClientConfig) withDefaults() (ClientConfig, error) {
 	if err := checkNotNegative(reflect.ValueOf(cfg)); err != nil {
 		return cfg, err
 	}
+	if err := checkAtMost("ClientConfig.RequestTimeout", cfg.RequestTimeout, wireDurationMax); err != nil {
+		return cfg, err
+	}
 	if err := wire.CheckString("mq: ClientConfig.ClientID", cfg.ClientID); err != nil {
 		return cfg, err
 	}
@@ -300,6 +305,17 @@ func checkNotNegative(cfg reflect.Value) error {
 		if (v.Kind() == reflect.Int || v.Kind() == reflect.Int64) && v.Int() < 0 {
 			return fmt.Errorf("mq: %s.%s is negative", cfg.Type().Name(), field.Name)
 		}
+	}
+	return nil
+}
+
+// wireDurationMax is the longest duration that a request can carry, about 24 days.
+const wireDurationMax = math.MaxInt32 * time.Millisecond
+
+// checkAtMost returns an error for a setting that would wrap in a request.
+func checkAtMost[T int | time.Duration](field string, value, limit T) error {
+	if value > limit {
+		return fmt.Errorf("mq: %s is %v, want %v at most", field, value, limit)
 	}
 	return nil
 }

@@ -64,14 +64,11 @@ func (s *loopSet) end(l *loop) {
 	delete(s.running, l)
 }
 
-// stop ends the intake of all loops, and returns those that are running.
+// stop keeps later loops from taking work, and returns those that are running.
 func (s *loopSet) stop() []*loop {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.stopped = true
-	for l := range s.running {
-		l.stopIntake()
-	}
 	return slices.Collect(maps.Keys(s.running))
 }
 
@@ -100,6 +97,13 @@ func (s *loopSet) hasCaller() bool {
 		}
 	}
 	return false
+}
+
+// calledFromHandler reports whether the caller is one of the client's handlers, loop bodies or callbacks.
+func (c *Client) calledFromHandler() bool {
+	current := currentCallback()
+	isCurrent := func(child clientChild) bool { return child.awaitedCallback() == current }
+	return c.loops.hasCaller() || (current != nil && slices.ContainsFunc(childrenOf[clientChild](c), isCurrent))
 }
 
 // awaitClosed waits until done is closed or ctx ends, and reports whether done is closed.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math"
 	"reflect"
 	"slices"
 	"sync"
@@ -36,7 +37,8 @@ import (
 type ConsumerConfig struct {
 	// Group is the group's name.
 	Group string
-	// Topics are the topics to consume. They need not exist yet; the log names those that do not.
+	// Topics are the topics to consume, by name and not by pattern. They need not exist yet; the log names those that
+	// do not.
 	Topics []string
 	// Partitions maps each partition to its start: an offset, OffsetEarliest, OffsetLatest or OffsetCommitted.
 	Partitions map[TopicPartition]int64
@@ -126,7 +128,7 @@ func (cfg ConsumerConfig) withDefaults() (ConsumerConfig, error) {
 			return cfg, fmt.Errorf("mq: ConsumerConfig.Partitions: %s cannot start at offset %d", tp, offset)
 		}
 	}
-	if err := cmp.Or(cfg.checkNames(), cfg.checkProtocol()); err != nil {
+	if err := cmp.Or(cfg.checkNames(), cfg.checkRanges(), cfg.checkProtocol()); err != nil {
 		return cfg, err
 	}
 
@@ -170,7 +172,7 @@ type Consumer struct {
 	// consumer commits before it gives up partitions, as with AutoCommitInterval.
 	handleCalls atomic.Int32
 
-	iterating           atomic.Bool                       // a loop over the records is running
+	syncedByHandler     atomic.Bool                       // another handler has called Sync, so Client.Shutdown stops this consumer last
 	warnedOfUncommitted atomic.Bool                       // the log has said that a transaction reads uncommitted records
 	yieldingPartition   atomic.Pointer[consumerPartition] // whose records are being yielded
 	yieldingTopicID     [16]byte                          // of those records; only the iterating goroutine uses it
@@ -185,6 +187,7 @@ type Consumer struct {
 		sync.Mutex
 		closed            bool
 		revoking          bool // partitions are being revoked: transactions get no records
+		loop              recordsLoop
 		partitions        map[TopicPartition]*consumerPartition
 		revokedWithReset  map[TopicPartition]*consumerPartition // revoked before their start offset was committed
 		firstSeenTopics   map[string]firstSeenTopic             // the configured topics that the consumer has seen
@@ -209,8 +212,8 @@ type Consumer struct {
 	closing        closeState
 }
 
-// NewConsumer returns a consumer, which starts to join and fetch at once. It fails if cfg is invalid, or with
-// ErrClosed.
+// NewConsumer returns a consumer, which starts to join and fetch in the background; [Consumer.Sync] waits until it has
+// found its start. NewConsumer fails if cfg is invalid, or with ErrClosed.
 func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 	c.warnOfUnits(reflect.ValueOf(cfg)) // before the defaults, some of which derive from other fields
 	cfg, err := cfg.withDefaults()
@@ -246,6 +249,7 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 	}
 
 	topics := cfg.allTopics()
+	consumer.warnOfImpossibleTopics(topics)
 	const createMissing = false
 	c.cluster.Track(consumer.ctx, createMissing, consumer.metadataChanged, topics...)
 	if view := c.cluster.View(); slices.ContainsFunc(topics, func(name string) bool { return view.Topics.Get(name) == nil }) {
@@ -281,15 +285,20 @@ func (c *Consumer) Position(tp TopicPartition) (int64, error) {
 }
 
 // Seek makes a partition continue at an offset, which may be OffsetEarliest or OffsetLatest. For Commit, exactly the
-// records before it count as consumed. In the loop's body, Seek takes effect with the next record. It returns
-// ErrNotAssigned if the consumer does not have the partition.
+// records before it count as consumed. In the loop's body, Seek takes effect with the next record. A Seek away from a
+// record that has failed ends the wait for its retry. Seek returns ErrNotAssigned if the consumer does not have the
+// partition.
 func (c *Consumer) Seek(tp TopicPartition, offset int64) error {
 	if offset < 0 && offset != OffsetEarliest && offset != OffsetLatest {
 		return &OpError{Op: "seek", Subject: tp.String(), Err: fmt.Errorf("mq: invalid offset %d", offset)}
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.seekLocked(tp, offset)
+	if err := c.seekLocked(tp, offset); err != nil {
+		return err
+	}
+	c.mu.partitions[tp].noteCallerSeekLocked(offset)
+	return nil
 }
 
 // Rewind seeks back to a record that could not be processed, so that it does not count as consumed and is yielded
@@ -407,6 +416,18 @@ func (cfg *ConsumerConfig) checkNames() error {
 		return fmt.Errorf("mq: ConsumerConfig: %w", err)
 	}
 	return nil
+}
+
+// checkRanges rejects numbers that requests cannot carry.
+func (cfg *ConsumerConfig) checkRanges() error {
+	return cmp.Or(
+		checkAtMost("ConsumerConfig.SessionTimeout", cfg.SessionTimeout, wireDurationMax),
+		checkAtMost("ConsumerConfig.RebalanceTimeout", cfg.RebalanceTimeout, wireDurationMax),
+		checkAtMost("ConsumerConfig.FetchWaitMax", cfg.FetchWaitMax, wireDurationMax),
+		checkAtMost("ConsumerConfig.FetchBytesMin", cfg.FetchBytesMin, math.MaxInt32),
+		checkAtMost("ConsumerConfig.FetchBytesMax", cfg.FetchBytesMax, math.MaxInt32),
+		checkAtMost("ConsumerConfig.PartitionBytesMax", cfg.PartitionBytesMax, math.MaxInt32),
+	)
 }
 
 // awaitHandler lets a running handler of Handle finish, so that the commit of Shutdown covers its record. It leaves

@@ -391,6 +391,7 @@ func (f *consumerFetcher) handlePartitionLocked(pp *consumerPartition, part *kms
 		return !brokerKnown
 	}
 
+	pp.knownEnd = part.HighWatermark
 	c.renewFollowerLeaseLocked(pp, len(part.RecordBatches) > 0)
 	if part.DivergingEpoch.EndOffset >= 0 {
 		c.handleTruncationLocked(pp, part.DivergingEpoch.EndOffset)

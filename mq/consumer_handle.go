@@ -276,6 +276,9 @@ func (h *recordHandler) scheduleRetry(state retryState) {
 	if c.mu.partitions[state.tp] != c.yieldingPartition.Load() {
 		return // the partition was lost; if it has come back, another member may have committed the record meanwhile
 	}
+	if c.mu.partitions[state.tp].soughtPastLocked(state.offset) {
+		return
+	}
 	if err := c.seekBackLocked(state.tp, state.offset); err != nil {
 		return // the partition is being revoked, and its next owner gets the record
 	}

@@ -9,7 +9,8 @@ import (
 
 // Lag returns, for each of the consumer's partitions, the number of offsets from its Position to the high watermark, or
 // under ReadCommitted to the last stable offset. It asks the leaders, so it is also right for a stalled consumer.
-// Prefetched records count, as do transaction markers and gaps left by compaction.
+// Prefetched records count, as do transaction markers and gaps left by compaction. A record whose handler is running
+// does not, so use [Consumer.Sync] to wait until the consumer has caught up.
 //
 // A partition that the consumer has yet to begin counts from where it would start. A member without partitions, such as
 // one that is still joining, reports the partitions that a stable group has not given to others, and counts from the
@@ -104,6 +105,7 @@ func (c *Consumer) candidatePartitions(ctx context.Context) ([]TopicPartition, e
 		if err != nil && !errors.Is(err, ErrUnknownTopicOrPartition) {
 			return nil, err
 		}
+		c.notePartitionCount(topic, len(info.Partitions))
 		for _, p := range info.Partitions {
 			partitions = append(partitions, TopicPartition{topic, p.Partition})
 		}
@@ -129,4 +131,17 @@ func (c *Consumer) candidatePartitions(ctx context.Context) ([]TopicPartition, e
 		}
 	}
 	return slices.DeleteFunc(partitions, func(tp TopicPartition) bool { return ownedByOthers[tp] }), nil
+}
+
+// notePartitionCount tells the consumer what a broker has just said of one of its Topics; 0 means that it is missing.
+// Otherwise the consumer might learn of new partitions only minutes later, or take a new topic for an old one.
+func (c *Consumer) notePartitionCount(topic string, count int) {
+	if tv := c.client.cluster.View().Topics.Get(topic); tv != nil && len(tv.Partitions) < count {
+		c.client.cluster.RefreshSoon(topic)
+	}
+	if count == 0 {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.noteMissingTopicLocked(topic)
+	}
 }

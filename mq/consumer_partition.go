@@ -41,6 +41,9 @@ type consumerPartition struct {
 
 	handlers partitionContext
 
+	callerSeekCount int   // seekCount after the last call of Consumer.Seek
+	knownEnd        int64 // a broker has confirmed that the log reaches this offset
+
 	// Fetching (consumer_fetch.go).
 	fetchOffset    int64 // OffsetEarliest or OffsetLatest until the leader has resolved it
 	fetchedEpoch   int32 // leader epoch of the record before fetchOffset, or unknownEpoch
@@ -79,6 +82,7 @@ type consumerPartition struct {
 
 // pendingRetry is the last record that the program has failed to handle, and when it is due again.
 type pendingRetry struct {
+	failed bool // false: there is no such record
 	offset int64
 	at     time.Time
 }
@@ -86,7 +90,23 @@ type pendingRetry struct {
 // pauseForRetryLocked delays the fetch of a record that the program has failed to handle.
 func (pp *consumerPartition) pauseForRetryLocked(offset int64, until time.Time) {
 	pp.backoffUntil = until
-	pp.retry = pendingRetry{offset, until}
+	pp.retry = pendingRetry{failed: true, offset: offset, at: until}
+}
+
+// noteCallerSeekLocked is called after Consumer.Seek. It ends a pause that was meant for another record.
+func (pp *consumerPartition) noteCallerSeekLocked(offset int64) {
+	pp.callerSeekCount = pp.seekCount
+	if pp.retry.failed && offset != pp.retry.offset {
+		pp.retry = pendingRetry{}
+		pp.backoffUntil = time.Time{}
+	}
+}
+
+// soughtPastLocked reports whether Consumer.Seek has skipped the record that is being yielded, which is at offset.
+func (pp *consumerPartition) soughtPastLocked(offset int64) bool {
+	sought := pp.repositioned.Load() && pp.callerSeekCount == pp.seekCount
+	position := pp.position.Load()
+	return sought && (position > offset || position == OffsetLatest)
 }
 
 // seekLocked implements Seek. A partition that is being revoked still moves back, although the result is

@@ -45,13 +45,16 @@ type firstSeenTopic struct {
 func (c *Consumer) noteMissingTopicsLocked(v *transport.View) {
 	for _, topic := range c.cfg.Topics {
 		tv := v.Topics.Get(topic)
-		if tv == nil || Error(tv.ErrorCode) != ErrUnknownTopicOrPartition {
-			continue
+		if tv != nil && Error(tv.ErrorCode) == ErrUnknownTopicOrPartition {
+			c.noteMissingTopicLocked(topic)
 		}
-		if _, known := c.mu.firstSeenTopics[topic]; !known {
-			loglimit.IfSet(c.client.cfg.Logger).Warn(unknownTopicText, "topic", topic, "cure", cureOfCode(ErrUnknownTopicOrPartition))
-		}
-		c.noteTopicLocked(topic, tv)
+	}
+}
+
+func (c *Consumer) noteMissingTopicLocked(topic string) {
+	if _, known := c.mu.firstSeenTopics[topic]; !known {
+		loglimit.IfSet(c.client.cfg.Logger).Warn(unknownTopicText, "topic", topic, "cure", cureOfCode(ErrUnknownTopicOrPartition))
+		c.mu.firstSeenTopics[topic] = firstSeenTopic{}
 	}
 }
 
@@ -220,6 +223,7 @@ func (f *consumerFetcher) listOffsets(items []fetchItem) error {
 	for _, t := range resp.(*kmsg.ListOffsetsResponse).Topics {
 		for _, part := range t.Partitions {
 			if pp := f.acceptLookupLocked(items, t.Topic, part.Partition, part.ErrorCode); pp != nil {
+				pp.knownEnd = part.Offset
 				c.setResolvedOffsetLocked(pp, CommittedOffset{Offset: part.Offset, LeaderEpoch: part.LeaderEpoch})
 			}
 		}

@@ -8,6 +8,7 @@ import (
 	"iter"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/goid"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
@@ -88,15 +89,12 @@ func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 
 // records is the loop behind Records, Handle and Transaction.Records. yield gets either a record or an error.
 func (c *Consumer) records(ctx context.Context, end loopEnd, yield func(*Record, error) bool) {
-	if !c.iterating.CompareAndSwap(false, true) {
+	if !c.enterLoop() {
 		yield(nil, errors.New("mq: Records is in use by another loop"))
 		return
 	}
-	defer c.iterating.Store(false)
+	defer c.leaveLoop()
 
-	c.mu.Lock()
-	c.consumeLoopExitLocked() // the record at which the previous loop was left
-	c.mu.Unlock()
 	for {
 		chunk, err := c.nextChunk(ctx, end)
 		switch {
@@ -113,6 +111,39 @@ func (c *Consumer) records(ctx context.Context, end loopEnd, yield func(*Record,
 			return
 		}
 	}
+}
+
+// recordsLoop describes a consumer's latest loop over its records.
+type recordsLoop struct {
+	running   bool
+	number    int64  // counts the loops
+	goroutine uint64 // a Sync from there would wait for itself
+}
+
+// enterLoop begins a loop on the calling goroutine. It returns false if another loop is running.
+func (c *Consumer) enterLoop() bool {
+	id := goid.Current()
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.loop.running {
+		return false
+	}
+	c.mu.loop = recordsLoop{running: true, number: c.mu.loop.number + 1, goroutine: id}
+	c.consumeLoopExitLocked() // the record at which the previous loop was left
+	return true
+}
+
+func (c *Consumer) leaveLoop() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.loop.running = false
+}
+
+func (c *Consumer) latestLoop() recordsLoop {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.loop
 }
 
 // nextChunk waits for the next chunk or error to yield. It returns neither when a loop of untilDrained must end.

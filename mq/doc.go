@@ -19,8 +19,8 @@
 //	consumer, err := client.NewConsumer(mq.ConsumerConfig{Group: "billing", Topics: []string{"orders"}})
 //	err = consumer.Handle(ctx, mq.HandleConfig{}, bill)
 //
-// [Client.WaitIdle] returns when all jobs and events that are ready have been handled. Under "mem:" nothing outlasts
-// Shutdown, so call WaitIdle first.
+// [Consumer.Sync] returns when a consumer has caught up, and [Client.WaitIdle] when all jobs and events that are ready
+// have been handled. Under "mem:" nothing outlasts the client, so stop it with [Client.ShutdownWhenIdle].
 //
 // A test opens "mem:", or gets three brokers from [github.com/vivarium-go/vivarium/mq/mqtest]:
 //
@@ -194,7 +194,7 @@ package mq
 //
 //	opening     open*.go
 //	servers     broker.go cluster.go node.go fronts.go config*.go
-//	shutdown    shutdown.go idle*.go
+//	shutdown    shutdown*.go idle*.go
 //	relays      relay*.go
 //	queues      queue*.go
 //	records     producer*.go consumer*.go transaction*.go dead_letters.go

@@ -103,6 +103,16 @@ func (e *OpError) Error() string {
 // Unwrap returns Err.
 func (e *OpError) Unwrap() error { return e.Err }
 
+// joinFirst sorts parts and joins the first few, since a client may have thousands of queues or partitions.
+func joinFirst(parts []string) string {
+	const shownMax = 10
+	slices.Sort(parts)
+	if len(parts) > shownMax {
+		parts = append(parts[:shownMax], fmt.Sprintf("and %d more", len(parts)-shownMax))
+	}
+	return strings.Join(parts, "; ")
+}
+
 // UnreadableError is what Consumer.Records yields, within an *OpError, for records that cannot be read: they are
 // corrupt, have message format 0 or 1 from before Kafka 0.11, or exceed ConsumerConfig.BatchBytesMax. The consumer
 // keeps retrying unless the program skips them:

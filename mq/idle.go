@@ -20,7 +20,8 @@ import (
 //  3. The second finds no work, and shows that nothing has arrived or been delivered since the first.
 
 const (
-	// receiverStartWait is how long WaitIdle expects a call of Receive on a Queue that has no receiver.
+	// receiverStartWait is how long a wait expects a call of Receive on a Queue that has no receiver, or of Handle on a
+	// Consumer without a group.
 	receiverStartWait = time.Second
 	// WaitIdle pauses between counts for a tenth of the time that it has waited, within these bounds.
 	idlePollMin, idlePollMax = time.Millisecond, time.Second
@@ -29,51 +30,76 @@ const (
 )
 
 // WaitIdle returns when the client's queues and group consumers have handled all that is ready for them, including what
-// their handlers send meanwhile. It flushes the client's producers, and stops nothing. Call it before [Client.Shutdown]
-// if no work may be left, as under mem:, or in a test before the assertions.
+// their handlers send meanwhile. It flushes the client's producers, and stops nothing. Call it in a test before the
+// assertions. To stop a program when its work is done, use [Client.ShutdownWhenIdle].
 //
 // WaitIdle looks at the open Queues and the open Consumers with a Group, so `go q.Receive(…)` or `go c.Handle(…)`
 // directly before the call counts:
 //
 //   - A queue is idle when none of its messages is ready or being handled, by this client or another. A Queue that only
 //     sends is left out: if it has such messages, WaitIdle first waits up to a second for a receiver to start on it.
-//   - A consumer is idle when it has handled its partitions to their ends. It counts even if no loop reads it, so close
-//     a consumer that you no longer read.
+//   - A consumer is idle when it has found its start, and has handled its partitions to their ends. It counts even if
+//     no loop reads it, so close a consumer that you no longer read.
 //   - Table.Process opens its consumer itself, a few requests after it is called, and counts only from then on.
 //
-// WaitIdle does not wait for delayed messages, for retries that are not due, for a paused queue, for the records and
+// WaitIdle does not wait for delayed messages and retries that are not due, for a paused queue, for the records and
 // messages behind any of those, or for other clients' open transactions. Nor does it wait for relays, or for consumers
 // without a Group. Under AcksLeader or AcksNone it can miss a record that is not replicated yet.
 //
 // So after one failure of a handler of Consumer.Handle, WaitIdle can return nil while the rest of that partition is
-// unhandled. Under mem:, where Shutdown discards those records, retry inside the handler and set DeliveriesMax to 1.
+// unhandled. ShutdownWhenIdle and [Consumer.Sync] wait through retries.
 //
 // If ctx ends first, as it may while other clients keep sending, the error wraps ctx's error and says what is left.
-// Give Shutdown a later deadline than ctx's, so that running handlers can still finish. From one of the client's
-// handlers or callbacks WaitIdle fails at once. Other errors: ErrClosed once Shutdown or Close has begun;
-// errors.ErrUnsupported if the client receives from a queue on Apache Kafka; an ACL's refusal.
+// From one of the client's handlers or callbacks WaitIdle fails at once. Other errors: ErrClosed once Shutdown or Close
+// has begun; errors.ErrUnsupported if the client receives from a queue on Apache Kafka; an ACL's refusal.
 func (c *Client) WaitIdle(ctx context.Context) error {
-	const op = "wait until idle"
 	if c.calledFromHandler() {
-		return &OpError{Op: op, Err: errors.New("called from a handler, for which it would wait")}
+		return &OpError{Op: "wait until idle", Err: errors.New("called from a handler, for which it would wait")}
 	}
+	return c.awaitIdle(ctx, readyWork{})
+}
 
+// idleGoal says what a wait is for.
+type idleGoal interface {
+	// includes reports whether a consumer's work counts. hasLoop says that Shutdown would wait for a loop on it.
+	includes(consumer *Consumer, hasLoop, loopsMayStart bool) bool
+	// check judges each count. If the wait is over, the error says whether work is left. previous may be nil.
+	check(current, previous *backlog, loopsMayStart bool) (over bool, _ error)
+}
+
+// readyWork is the goal of WaitIdle.
+type readyWork struct{}
+
+func (readyWork) includes(consumer *Consumer, _, _ bool) bool { return consumer.group != nil }
+
+func (readyWork) check(current, previous *backlog, _ bool) (bool, error) {
+	return current.idleSince(previous), nil
+}
+
+// awaitIdle counts the client's work until the goal ends the wait.
+func (c *Client) awaitIdle(ctx context.Context, goal idleGoal) error {
+	const op = "wait until idle"
 	began := c.running().Now()
 	var previous *backlog
 	left := "" // what has kept the client from being idle, at the latest count
 	for {
 		waited := c.running().Since(began)
 		receiversMayStart := waited < receiverStartWait
-		current, err := c.flushAndCount(ctx, receiversMayStart)
+		current, err := c.flushAndCount(ctx, goal, receiversMayStart)
 		if c.stopping() || c.isClosed() {
 			return &OpError{Op: op, Detail: left, Err: ErrClosed}
 		}
 
 		switch {
-		case err == nil && current.idleSince(previous):
-			return nil
 		case err == nil:
 			left = current.describeLeft()
+			over, err := goal.check(current, previous, receiversMayStart)
+			if err != nil {
+				return &OpError{Op: op, Detail: left, Err: err}
+			}
+			if over {
+				return nil
+			}
 		case ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded): // a request may get only a part of ctx's time
 			setDefault(&left, err.Error())
 		case transport.Temporary(err) || receiversMayStart: // the error may be that of a Queue that only sends
@@ -82,16 +108,19 @@ func (c *Client) WaitIdle(ctx context.Context) error {
 			return &OpError{Op: op, Err: err}
 		}
 
-		pause := min(max(waited/10, idlePollMin), idlePollMax)
-		if err := c.sleep(ctx, pause); err != nil {
+		pause := min(waited/10, idlePollMax)
+		if deadline, ok := ctx.Deadline(); ok { // work that ends shortly before the deadline still needs two counts
+			pause = min(pause, time.Until(deadline)/4)
+		}
+		if err := c.sleep(ctx, max(pause, idlePollMin)); err != nil {
 			return &OpError{Op: op, Detail: left, Err: err}
 		}
 		previous = current
 	}
 }
 
-// flushAndCount is one round of WaitIdle. It returns nil with an error.
-func (c *Client) flushAndCount(ctx context.Context, receiversMayStart bool) (*backlog, error) {
+// flushAndCount is one round of awaitIdle. It returns nil with an error.
+func (c *Client) flushAndCount(ctx context.Context, goal idleGoal, receiversMayStart bool) (*backlog, error) {
 	for _, p := range childrenOf[*Producer](c) {
 		err := p.Flush(ctx)
 		if err != nil && !errors.Is(err, ErrClosed) {
@@ -101,7 +130,9 @@ func (c *Client) flushAndCount(ctx context.Context, receiversMayStart bool) (*ba
 
 	running := c.runningSources()
 	queues := slices.DeleteFunc(childrenOf[*Queue](c), func(q *Queue) bool { return !running[q] && !receiversMayStart })
-	consumers := slices.DeleteFunc(childrenOf[*Consumer](c), func(consumer *Consumer) bool { return consumer.group == nil })
+	consumers := slices.DeleteFunc(childrenOf[*Consumer](c), func(consumer *Consumer) bool {
+		return !goal.includes(consumer, running[consumer], receiversMayStart)
+	})
 	b, err := c.countBacklog(ctx, queues, consumers, running)
 	if err != nil {
 		return nil, err
@@ -136,7 +167,7 @@ func (c *Client) transactionsAreEnding(ctx context.Context) (bool, error) {
 	return false, nil
 }
 
-// runningSources returns the queues and the groups' consumers on which a loop is running.
+// runningSources returns the queues and consumers on which a loop is running that Shutdown waits for.
 func (c *Client) runningSources() map[clientChild]bool {
 	running := c.loops.sources()
 	for _, consumer := range childrenOf[*Consumer](c) {
@@ -159,7 +190,7 @@ func (c *Client) warnOfDiscardedWork(ctx context.Context, sources map[clientChil
 		case *Queue:
 			queues = append(queues, source)
 		case *Consumer:
-			if source != nil && source.group != nil { // Producer.Process may have been given anything
+			if source != nil { // Producer.Process may have been given anything
 				consumers = append(consumers, source)
 			}
 		}
@@ -178,10 +209,7 @@ func (c *Client) warnOfDiscardedWork(ctx context.Context, sources map[clientChil
 		return
 	}
 
-	cure := "call Client.WaitIdle before Shutdown, with enough time; to keep delayed, retrying or paused work, open a file: address"
-	if !b.hasWork() {
-		cure = "Client.WaitIdle does not wait for delayed, retrying or paused work, nor for what is behind it; " +
-			"retry inside the handler, or open a file: address"
-	}
+	cure := "stop with Client.ShutdownWhenIdle, and give it enough time for the backlog and its retries; " +
+		"to keep delayed or paused work, open a file: address"
 	c.cfg.Logger.Warn("Shutdown discards unfinished work, because the broker is in memory", "count", count, "left", left, "cure", cure)
 }

@@ -5,15 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 )
 
-// This file counts the work that a client's queues and group consumers have yet to do, for WaitIdle and Shutdown. It
-// reads the brokers' counts and offsets, and the consumers' positions.
+// This file counts the work that a client's queues and consumers have yet to do, for WaitIdle and Shutdown. It reads
+// the brokers' counts and offsets, and the consumers' positions.
 
 // backlog is the result of one count.
 type backlog struct {
@@ -31,14 +31,36 @@ type sourceBacklog struct {
 	later          int64 // delayed, paused, waiting for a retry or a transaction, or behind such work
 	dying          int64 // handled, but their dead letters are not written yet
 	noLoop         bool  // nothing in this client reads the source
+	starting       bool  // a consumer has not fixed its start, and might skip a record that is sent now
+
+	repeated int64         // the part of ready and running that has failed before, or is behind such a record
+	retrying int64         // the part of later that waits for a retry, or behind one
+	retryIn  time.Duration // until the first of those retries is due
 }
 
-func (s sourceBacklog) hasWork() bool { return s.ready+s.running+s.dying > 0 }
+func (s sourceBacklog) hasWork() bool { return s.starting || s.ready+s.running+s.dying > 0 }
 
-// progressKey names a queue, or a partition of a group.
+// addRetrying counts n messages or records that wait for a retry.
+func (s *sourceBacklog) addRetrying(n int64, dueIn time.Duration) {
+	if n > 0 && (s.retrying == 0 || dueIn < s.retryIn) {
+		s.retryIn = dueIn
+	}
+	s.retrying += n
+}
+
+// progressKey names a queue, or a partition of a consumer.
 type progressKey struct {
-	name string
-	tp   TopicPartition // zero for a queue
+	name     string
+	tp       TopicPartition // zero for a queue
+	consumer *Consumer      // only without a group
+}
+
+// progressKey returns a key that the members of a group share.
+func (c *Consumer) progressKey(tp TopicPartition) progressKey {
+	if c.group == nil {
+		return progressKey{tp: tp, consumer: c}
+	}
+	return progressKey{name: c.cfg.Group, tp: tp}
 }
 
 // progress is equal in two counts that find no work only if no handler has run between them.
@@ -69,10 +91,16 @@ func (b *backlog) idleSince(earlier *backlog) bool {
 func (b *backlog) describeLeft() string {
 	var parts []string
 	for name, s := range b.sources {
-		if !s.hasWork() {
+		if !s.hasWork() && s.retrying == 0 {
 			continue
 		}
 		part := fmt.Sprintf("%s has %d ready and %d running", name, s.ready, s.running+s.dying)
+		if s.retrying > 0 {
+			part += fmt.Sprintf(", and %d waiting for a retry in %v", s.retrying, s.retryIn.Round(time.Millisecond))
+		}
+		if s.starting {
+			part += ", and has not found its start"
+		}
 		if s.noLoop {
 			part += ", and nothing in this client reads it"
 		}
@@ -102,30 +130,21 @@ func (b *backlog) unfinished() (total int64, where string) {
 	return total, joinFirst(parts)
 }
 
-// joinFirst sorts parts and joins the first few, since a client may have thousands of queues.
-func joinFirst(parts []string) string {
-	const shownMax = 10
-	slices.Sort(parts)
-	if len(parts) > shownMax {
-		parts = append(parts[:shownMax], fmt.Sprintf("and %d more", len(parts)-shownMax))
-	}
-	return strings.Join(parts, "; ")
-}
-
-// countBacklog counts the work of some queues, and of some consumers that have a group. running has those on which a
-// loop runs. With an error it returns what it has counted so far.
+// countBacklog counts the work of some queues and consumers. running has those on which a loop runs. With an error it
+// returns what it has counted so far.
 func (c *Client) countBacklog(ctx context.Context, queues []*Queue, consumers []*Consumer, running map[clientChild]bool) (*backlog, error) {
 	b := &backlog{sources: map[string]sourceBacklog{}, progress: map[progressKey]progress{}}
 	if err := c.countQueueBacklogs(ctx, b, queues, running); err != nil {
 		return b, err
 	}
 
-	groups := map[string][]*Consumer{}
+	groups := map[progressKey][]*Consumer{}
 	for _, consumer := range consumers {
-		groups[consumer.cfg.Group] = append(groups[consumer.cfg.Group], consumer)
+		key := consumer.progressKey(TopicPartition{})
+		groups[key] = append(groups[key], consumer)
 	}
-	for group, members := range groups {
-		g := groupCount{client: c, group: group, members: members, running: running}
+	for key, members := range groups {
+		g := groupCount{client: c, group: key.name, members: members, running: running}
 		if err := g.addTo(ctx, b); err != nil {
 			return b, err
 		}
@@ -170,16 +189,24 @@ func (b *backlog) addQueue(info *queueadmin.Info, hasLoop bool) {
 	if info.Paused {
 		s.later += info.Ready
 	} else {
-		s.ready = info.Ready
+		s.ready = info.Ready + info.Due
+		s.later -= info.Due
+		s.repeated = info.Repeated
+		if info.Retrying > 0 {
+			const millisMax = math.MaxInt64 / int64(time.Millisecond)
+			s.addRetrying(info.Retrying+info.Blocked, time.Duration(min(info.RetryMillis, millisMax))*time.Millisecond)
+		}
 	}
 	b.sources["queue "+info.Name] = s
-	b.progress[progressKey{name: info.Name}] = progress{deliveries: info.Handled + info.Failed, retrying: info.Retrying, blocked: info.Blocked}
-	b.mayAwaitMarkers = b.mayAwaitMarkers || info.Blocked > 0
+
+	blocked := info.Blocked + info.DueUnstable
+	b.progress[progressKey{name: info.Name}] = progress{deliveries: info.Handled + info.Failed, retrying: info.Retrying, blocked: blocked}
+	b.mayAwaitMarkers = b.mayAwaitMarkers || blocked > 0
 	b.estimated = b.estimated || (info.Estimated && !info.Paused)
 }
 
 // groupCount counts the work of a client's consumers in one group. It takes them together, because a rebalance may be
-// moving a partition from one to another.
+// moving a partition from one to another. A consumer without a group is counted alone.
 type groupCount struct {
 	client    *Client
 	group     string
@@ -193,6 +220,8 @@ type partitionReader struct {
 	consumer *Consumer
 	position int64 // may be OffsetEarliest or OffsetLatest
 	running  int64 // records before position whose loop body or transaction has not ended
+	starting bool  // OnAssigned runs, and may seek
+	failed   bool  // the first unhandled record has failed before
 	retryAt  time.Time
 }
 
@@ -217,6 +246,9 @@ func (g *groupCount) addTo(ctx context.Context, b *backlog) error {
 			return err
 		}
 		for _, index := range partitions {
+			if _, exists := logs.highWatermarks[index]; !exists {
+				continue
+			}
 			tp := TopicPartition{topic, index}
 			reader, err := g.readerOf(ctx, tp, logs.topicID, candidates[tp])
 			if err != nil {
@@ -239,17 +271,22 @@ func (g *groupCount) addPartition(b *backlog, tp TopicPartition, logs logBounds,
 		unread = 0
 	}
 
-	name := fmt.Sprintf("group %s on topic %s", g.group, tp.Topic)
+	name := r.consumer.name() + " on topic " + tp.Topic
 	s := b.sources[name]
 	s.running += r.running
 	s.noLoop = !slices.ContainsFunc(g.members, func(member *Consumer) bool { return g.running[member] })
-	if time.Now().Before(r.retryAt) {
+	s.starting = s.starting || r.starting || r.position == OffsetLatest
+	if dueIn := time.Until(r.retryAt); dueIn > 0 {
 		s.later += unread
+		s.addRetrying(unread, dueIn)
 	} else {
 		s.ready += unread
+		if r.failed {
+			s.repeated += unread + r.running
+		}
 	}
 	b.sources[name] = s
-	b.progress[progressKey{g.group, tp}] = progress{position: r.position, end: end, highWatermark: highWatermark, retryAt: r.retryAt}
+	b.progress[r.consumer.progressKey(tp)] = progress{position: r.position, end: end, highWatermark: highWatermark, retryAt: r.retryAt}
 	b.mayAwaitMarkers = b.mayAwaitMarkers || lastStable < highWatermark
 }
 
@@ -265,7 +302,7 @@ func (g *groupCount) readerOf(ctx context.Context, tp TopicPartition, topicID [1
 		return partitionReader{consumer: candidate, position: start}, nil
 	}
 
-	if g.committed == nil {
+	if g.committed == nil && g.group != "" {
 		committed, err := g.client.CommittedOffsets(ctx, g.group)
 		if err != nil {
 			return partitionReader{}, err
@@ -292,7 +329,7 @@ func (c *Consumer) readerState(tp TopicPartition, topicID [16]byte) (partitionRe
 		return partitionReader{}, false
 	}
 
-	r := partitionReader{consumer: c, position: pp.position.Load()}
+	r := partitionReader{consumer: c, position: pp.position.Load(), starting: pp.paused}
 	if c.txn.enlisted && pp.yieldedSinceCommit() {
 		r.running = max(r.position-pp.txnRewindOffset, 1)
 	} else if c.yieldingPartition.Load() == pp { // the position moves before the loop body runs
@@ -301,6 +338,7 @@ func (c *Consumer) readerState(tp TopicPartition, topicID [16]byte) (partitionRe
 	if r.position == pp.retry.offset {
 		r.retryAt = pp.retry.at
 	}
+	r.failed = pp.retry.failed && r.position-r.running == pp.retry.offset
 	return r, true
 }
 

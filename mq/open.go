@@ -28,7 +28,8 @@ import (
 //
 //	retention=10m     how long a topic keeps its records, unless it has its own retention.ms; a second or more
 //
-// A [JobQueue] keeps its unfinished jobs whatever the retention. Nothing outlasts Shutdown; see [Client.WaitIdle].
+// A [JobQueue] keeps its unfinished jobs whatever the retention. Nothing outlasts the client, so stop it with
+// [Client.ShutdownWhenIdle].
 //
 // A shared secret secures a node's ports, and a client that has it may do everything; "vivarium secret" makes one.
 // Without hosts the node runs alone on loopback, and keeps a secret in DIR/secret unless it is given one. To move from

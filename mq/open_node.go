@@ -85,6 +85,9 @@ func (c *Client) closeAfterNode(cause error) {
 	c.nodeErr.Store(new(fmt.Errorf("%w: its node has stopped: %w", ErrClosed, cause)))
 	c.closing.background.Store(true) // the program's Close then waits for this one
 	c.stopAccepting()
+	for _, q := range childrenOf[*Queue](c) {
+		q.beginDrain()
+	}
 	c.cancel()
 	_ = c.Close()
 }

@@ -204,7 +204,7 @@ type Queue struct {
 	producer        *Producer
 	ctx             context.Context // ends with the queue
 	cancel          context.CancelFunc
-	untilDrain      context.Context // ends when Close, or the Shutdown of the queue or its client, begins
+	untilDrain      context.Context // ends when Close or Shutdown begins, or when the client's Shutdown stops the queue
 	beginDrain      context.CancelFunc
 	abandonHandlers chan struct{}  // closed when receivers must stop waiting for their handlers
 	wg              sync.WaitGroup // receivers
@@ -254,7 +254,7 @@ func (c *Client) NewQueue(cfg QueueConfig) (*Queue, error) {
 		return nil, err
 	}
 	q.ctx, q.cancel = context.WithCancel(context.Background())
-	q.untilDrain, q.beginDrain = context.WithCancel(c.untilShutdown)
+	q.untilDrain, q.beginDrain = context.WithCancel(context.Background())
 	q.grantedTotal.Store(math.MaxInt64)
 	if err := c.addChild(q); err != nil {
 		q.cancel()

@@ -224,7 +224,7 @@ type receiver struct {
 func (q *Queue) startReceiver(ctx context.Context, handlers int) (*receiver, error) {
 	q.c.senderChecks.receiversBegun.Add(1) // averts a false warning that the queue has no receiver
 	q.mu.Lock()
-	if q.untilDrain.Err() != nil {
+	if q.untilDrain.Err() != nil || q.c.stopping() {
 		q.mu.Unlock()
 		return nil, cmp.Or(q.c.Err(), ErrClosed)
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 )
 
@@ -25,7 +24,11 @@ const closingTimeMax = 2 * time.Second
 //  4. The client closes, and then the cluster that [Open] has started. A node hands its partitions over, and then
 //     stops its ZooKeeper server.
 //
-// Shutdown does not work off a backlog: call [Client.WaitIdle] first for that. Under mem: the backlog is lost with the
+// In step 1, some loops keep serving the other handlers until those have ended, for half of ctx's time at most: the
+// queues on a topic to which this client has sent a [Client.Request], and after them the consumers whose
+// [Consumer.Sync] a handler has called.
+//
+// Shutdown does not work off a backlog, as [Client.ShutdownWhenIdle] does. Under mem: the backlog is lost with the
 // broker, so Shutdown logs a warning that counts what the loops which were running have left undone. If ctx has
 // ended by then, that count may take up to 100 ms more.
 //
@@ -55,8 +58,8 @@ func (c *Client) Shutdown(ctx context.Context) error {
 	if c.inMemory {
 		sources = c.runningSources() // before the loops are told to stop
 	}
-	if c.beginShutdown() {
-		s.finishHandlers(ctx, c.loops.stop(), childrenOf[*Relay](c))
+	if order := c.beginShutdown(); order != nil {
+		s.finishHandlers(ctx, order, childrenOf[*Relay](c))
 		s.releaseSessions(ctx, c.sessions)
 		flushed := s.flush(ctx, childrenOf[*Producer](c))
 		if !flushed { // no commit may cover a record whose output is lost
@@ -84,16 +87,21 @@ func (c *Client) Shutdown(ctx context.Context) error {
 	return nil
 }
 
-// beginShutdown returns false if another call of Shutdown or Close came first.
-func (c *Client) beginShutdown() bool {
+// beginShutdown stops the loops that no handler needs. It returns nil if another call of Shutdown or Close came first.
+func (c *Client) beginShutdown() *stopOrder {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.closed || c.stopping() {
-		return false
+		return nil
 	}
+
+	order := c.stopOrderLocked()
 	c.stopAccepting()
+	order.drainQueues(stopAtOnce)
+	order.loops = c.loops.stop()
+	order.stopLoops(stopAtOnce)
 	c.closing.background.Store(true) // a repeated Close then waits for the closing to complete
-	return true
+	return order
 }
 
 // closeWithin is Close with an orderly end of the embedded cluster. That cluster ends with ctx at the latest, so that a
@@ -107,12 +115,6 @@ func (c *Client) closeWithin(ctx context.Context) (err error) {
 	}
 	c.close(func(cluster embeddedCluster) { err = cluster.Shutdown(ctx) })
 	return err
-}
-
-func (c *Client) calledFromHandler() bool {
-	current := currentCallback()
-	isCurrent := func(child clientChild) bool { return child.awaitedCallback() == current }
-	return c.loops.hasCaller() || slices.ContainsFunc(childrenOf[clientChild](c), isCurrent)
 }
 
 // shutdown has the steps of Client.Shutdown, and collects their errors.
@@ -164,7 +166,7 @@ func (s *shutdown) run(ctx context.Context, tasks ...shutdownTask) bool {
 //
 // If ctx has a deadline, the last part of its time, closingTime, is reserved for the later steps of Shutdown. Handlers
 // that still run when that part begins are cancelled, and get half of closingTime as a grace period to return.
-func (s *shutdown) finishHandlers(ctx context.Context, loops []*loop, relays []*Relay) {
+func (s *shutdown) finishHandlers(ctx context.Context, order *stopOrder, relays []*Relay) {
 	loopsCtx := ctx
 	closingTime := time.Duration(0)
 	if deadline, ok := ctx.Deadline(); ok {
@@ -174,6 +176,7 @@ func (s *shutdown) finishHandlers(ctx context.Context, loops []*loop, relays []*
 		defer cancel()
 	}
 
+	loops := s.stopLaterStages(ctx, order)
 	for _, l := range loops {
 		if !s.await(loopsCtx, l.name, l.done) {
 			s.noteCutShort(l.name, loopsCtx.Err())

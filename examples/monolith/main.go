@@ -101,7 +101,7 @@ func (b *Bus) Publish(ctx context.Context, e Event) error {
 	return b.producer.SendSync(ctx, record)
 }
 
-// Subscribe calls handle for one event of type E at a time, until Stop. If handle panics or fails four times, the event
+// Subscribe calls handle for one event of type E at a time, until Stop. If handle fails or panics four times, the event
 // is logged and dead-lettered. Each subscriber of a type needs its own module name.
 func Subscribe[E Event](ctx context.Context, b *Bus, module string, handle func(context.Context, E) error) error {
 	var event E
@@ -115,20 +115,8 @@ func Subscribe[E Event](ctx context.Context, b *Bus, module string, handle func(
 		return err
 	}
 
-	// The handler does its own retries. WaitIdle would not wait for those of Handle, nor for the events behind them.
-	cfg := mq.HandleConfig{DeliveriesMax: 1, DeadLetters: "dlq." + group}
-	handler := typed.Adapter[E]{}.RecordHandler(func(ctx context.Context, e E, _ *mq.Record) error {
-		err := handle(ctx, e)
-		for wait := time.Second; err != nil && wait <= 4*time.Second; wait *= 2 {
-			select {
-			case <-ctx.Done():
-				return err
-			case <-time.After(wait):
-			}
-			err = handle(ctx, e)
-		}
-		return err
-	})
+	cfg := mq.HandleConfig{DeliveriesMax: 4, DeadLetters: "dlq." + group} // retries after 1 s, 2 s and 4 s
+	handler := typed.Adapter[E]{}.RecordHandler(func(ctx context.Context, e E, _ *mq.Record) error { return handle(ctx, e) })
 	b.subscribers.Go(func() error {
 		defer consumer.Close()
 		return consumer.Handle(context.Background(), cfg, handler) // not ctx: the backlog is handled after the signal
@@ -139,9 +127,7 @@ func Subscribe[E Event](ctx context.Context, b *Bus, module string, handle func(
 // Stop waits until the subscribers have handled all events, including those that they publish meanwhile, and then stops
 // the bus. Stop all other publishers first.
 func (b *Bus) Stop() error {
-	draining, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), 25*time.Second)
 	defer cancel()
-	stopping, cancel := context.WithTimeout(context.Background(), 25*time.Second) // leaves 5 s for running handlers
-	defer cancel()
-	return errors.Join(b.client.WaitIdle(draining), b.client.Shutdown(stopping), b.subscribers.Wait())
+	return errors.Join(b.client.ShutdownWhenIdle(ctx), b.subscribers.Wait())
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -34,6 +35,7 @@ var kafkaClientFlows = []kafkaFlow{
 	{name: "commit", run: flowCommit},
 	{name: "group", run: flowGroup},
 	{name: "static leader", run: flowStaticLeader},
+	{name: "sync", run: flowSync},
 	{name: "many", run: flowMany},
 }
 
@@ -370,4 +372,56 @@ func flowMany(t *testing.T, tg *harness.KafkaTarget) {
 		last[string(r.Key)] = string(r.Value[:8])
 	}
 	require.Len(t, last, 1000)
+}
+
+// flowSync waits for a live subscriber, and for a group that a second member joins. The log ends in an aborted record.
+func flowSync(t *testing.T, tg *harness.KafkaTarget) {
+	ctx := harness.Context(t)
+	cl := tg.Connect(t)
+	topic := tg.Topic(t, cl, 3)
+	p, err := cl.NewProducer(mq.ProducerConfig{TransactionalID: topic})
+	require.NoError(t, err)
+	write := func(outcome error) {
+		require.ErrorIs(t, p.Transact(ctx, func(tx *mq.Transaction) error {
+			for i := range 10 {
+				require.NoError(t, tx.Send(&mq.Record{Topic: topic, Key: fmt.Append(nil, i)}))
+			}
+			require.NoError(t, p.Flush(ctx))
+			return outcome
+		}), outcome)
+	}
+	subscribe := func(cfg mq.ConsumerConfig, handled *atomic.Int32) *mq.Consumer {
+		cfg.Topics = []string{topic, topic + "-missing"}
+		cfg.Isolation = mq.ReadCommitted
+		c, err := cl.NewConsumer(cfg)
+		require.NoError(t, err)
+		go c.Handle(ctx, mq.HandleConfig{}, func(context.Context, *mq.Record) error {
+			handled.Add(1)
+			return nil
+		})
+		require.NoError(t, c.Sync(ctx))
+		return c
+	}
+
+	var billed, shown atomic.Int32
+	write(nil)
+	first := subscribe(mq.ConsumerConfig{Group: topic}, &billed)
+	require.EqualValues(t, 10, billed.Load())
+	require.NoError(t, first.Commit(ctx))
+	second := subscribe(mq.ConsumerConfig{Group: topic}, &billed)
+	require.NotEmpty(t, second.Assignment())
+	live := subscribe(mq.ConsumerConfig{AutoOffsetReset: mq.ResetLatest}, &shown)
+
+	write(nil)
+	write(context.Canceled)
+	for _, c := range []*mq.Consumer{first, second, live} {
+		require.NoError(t, c.Sync(ctx))
+	}
+	require.EqualValues(t, 20, billed.Load())
+	require.EqualValues(t, 10, shown.Load())
+
+	write(nil)
+	require.NoError(t, cl.ShutdownWhenIdle(ctx))
+	require.EqualValues(t, 30, billed.Load())
+	require.EqualValues(t, 20, shown.Load())
 }

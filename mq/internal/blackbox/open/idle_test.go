@@ -40,9 +40,9 @@ func inMemory(t *testing.T, address string, fn func(*idleTest)) {
 }
 
 // onThreeBrokers delays the brokers' messages to each other, so that markers and replication take time.
-func onThreeBrokers(t *testing.T, fn func(*idleTest, *mqtest.Cluster)) {
+func onThreeBrokers(t *testing.T, fn func(*idleTest, *mqtest.Cluster), cfg ...mq.ClusterConfig) {
 	harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
-		c := mqtest.Start(t)
+		c := mqtest.Start(t, cfg...)
 		for _, id := range c.IDs() {
 			c.Network.Delay(mqtest.Host(id), mqtest.Host(id%3+1), 20*time.Millisecond)
 		}
@@ -258,7 +258,7 @@ func TestWaitIdleLeavesWhatIsNotReady(t *testing.T) {
 		require.NoError(t, t.client.Shutdown(t.ctx))
 		require.Equal(t, 1, t.log.Count("Shutdown discards"))
 		require.Contains(t, t.log.String(), `count=15 left="group billing on topic orders has 7, of which 7 are not ready; queue ordered has 3, of which 3`)
-		require.Contains(t, t.log.String(), `cure="Client.WaitIdle does not wait for`)
+		require.Contains(t, t.log.String(), "to keep delayed or paused work, open a file: address")
 	})
 }
 
@@ -324,7 +324,7 @@ func TestShutdownInMemoryCountsWhatItDiscards(t *testing.T) {
 		run(t)
 		require.Equal(t, 1, t.log.Count("level=WARN"), t.log.String())
 		require.Contains(t, t.log.String(), fmt.Sprintf("count=%d ", 101-t.handled.Load()))
-		require.Contains(t, t.log.String(), `cure="call Client.WaitIdle`)
+		require.Contains(t, t.log.String(), `cure="stop with Client.ShutdownWhenIdle`)
 	})
 	inMemory(t, "file:"+t.TempDir(), func(t *idleTest) {
 		run(t)

@@ -1,0 +1,328 @@
+package mq
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/goid"
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+)
+
+// Consumer.Sync lists the ends of the logs (consumer_sync_ends.go), and then polls the partitions' positions, so that a
+// record costs nothing extra.
+//
+// A member cannot tell by itself whether its assignment is complete: in a rebalance it has no partitions, or only some
+// of them. So a member that has caught up, and does not have all partitions, asks the coordinator who has the others.
+
+const (
+	// loopStartWait is how long Sync waits for a loop to take the records that are left.
+	loopStartWait = 3 * time.Second
+	// Sync pauses between its checks for a tenth of the time that it has waited, within these bounds.
+	syncPollMin, syncPollMax = 200 * time.Microsecond, 100 * time.Millisecond
+)
+
+var errNoLoop = errors.New("no loop reads the consumer; run Handle or Records on another goroutine")
+
+// Sync returns when the consumer has fixed its start in each of its partitions, and has handled every record from there
+// on whose write had returned before the call. So a read model is complete after Sync, and a subscriber under
+// ResetLatest gets all records that are sent after it.
+//
+// Sync takes the high watermarks once, so it returns on a busy topic too, and covers the writes under AcksAll. Under
+// ReadCommitted it waits for the transactions that were open at the call. A missing topic counts as empty.
+//
+// A record is handled when the handler of Handle has succeeded or the record is dead-lettered, so Sync waits through
+// retries. In a loop over Records, it is handled when the body has ended, and in a transaction when that has committed.
+// Sync handles and commits nothing itself. If records are left and no loop runs for 3 s, it fails.
+//
+// A member of a group first waits for its assignment, and through any rebalance. It answers only for the partitions
+// that it owns when Sync returns.
+//
+// If ctx ends first, the error wraps ctx's error and says what is left. From the consumer's own handler, loop body or
+// callback Sync fails at once; other handlers may call it. Other errors: ErrClosed, and those of Client.ListOffsets and
+// Client.DescribeGroup.
+func (c *Consumer) Sync(ctx context.Context) error {
+	if c.calledFromOwnLoop() {
+		return &OpError{Op: "sync", Subject: c.name(), Err: errors.New("called from the consumer's own handler, for which it would wait")}
+	}
+	if !c.syncedByHandler.Load() && c.client.calledFromHandler() {
+		c.syncedByHandler.Store(true)
+	}
+
+	waiting, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(c.untilClose, cancel)()
+	s := consumerSync{consumer: c, left: []string{"the ends of the logs are not known yet"}}
+	err := s.run(waiting)
+	if c.untilClose.Err() != nil {
+		return &OpError{Op: "sync", Subject: c.name(), Err: cmp.Or(c.client.Err(), ErrClosed)}
+	}
+	if err == nil {
+		return nil
+	}
+	if ctx.Err() != nil && !errors.Is(err, ctx.Err()) {
+		err = oneLine(ctx.Err(), err)
+	}
+	return &OpError{Op: "sync", Subject: c.name(), Detail: joinFirst(s.left), Err: err}
+}
+
+// calledFromOwnLoop reports whether the consumer can make no progress until the caller returns.
+func (c *Consumer) calledFromOwnLoop() bool {
+	if currentCallback() == &c.callback {
+		return true
+	}
+	id := goid.Current()
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.loop.goroutine == id && (c.mu.loop.running || c.txn.enlisted)
+}
+
+// consumerSync is the state of one call of Sync.
+type consumerSync struct {
+	consumer *Consumer
+	topics   []topicEnds
+	left     []string // what the latest check has found undone
+
+	lastLoop     int64     // the number of the consumer's loop at that check
+	noLoopSince  time.Time // since when records wait for a loop; zero if they do not
+	unownedSince time.Time // since when a stable group has partitions without an owner; zero if it has none
+}
+
+func (s *consumerSync) run(ctx context.Context) (err error) {
+	client := s.consumer.client
+	s.topics, err = s.consumer.listAllEnds(ctx)
+	if err != nil {
+		return err
+	}
+
+	began := time.Now()
+	for {
+		if err := s.consumer.followTopicChanges(ctx, s.topics); err != nil {
+			return err
+		}
+		unassigned, err := s.checkPartitions()
+		if err != nil {
+			return err
+		}
+		if len(s.left) == 0 && len(unassigned) > 0 {
+			s.left = []string{"the consumer waits for its assignment"}
+			complete, err := s.assignmentIsComplete(ctx, unassigned)
+			if complete || err != nil {
+				return err
+			}
+		}
+		if len(s.left) == 0 {
+			return nil
+		}
+
+		if err := client.sleep(ctx, min(max(time.Since(began)/10, syncPollMin), syncPollMax)); err != nil {
+			return err
+		}
+	}
+}
+
+// checkPartitions sets s.left for the partitions that the consumer has, and returns those that it lacks.
+func (s *consumerSync) checkPartitions() (unassigned []TopicPartition, _ error) {
+	c := s.consumer
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	hasLoop := c.mu.loop.running || c.txn.enlisted || c.client.loops.sources()[c] // the last covers Process between transactions
+	if !hasLoop {
+		c.skipHiddenBatchesLocked()
+	}
+
+	s.left = s.left[:0]
+	recordsLeft := false
+	for _, t := range s.topics {
+		for _, index := range t.partitions {
+			tp := TopicPartition{t.name, index}
+			pp := c.mu.partitions[tp]
+			end, listed := t.ends[index]
+			switch {
+			case pp == nil || pp.revoked.Load() || differentTopics(pp.topicID, t.id):
+				unassigned = append(unassigned, tp)
+			case int(index) >= t.count:
+				c.startMissingPartitionLocked(pp)
+			case !listed:
+				return nil, t.err
+			case !pp.hasStartedLocked(end.Offset):
+				s.left = append(s.left, fmt.Sprintf("%s has not found its start", tp))
+			case c.handledOffsetLocked(pp) < end.Offset:
+				s.left = append(s.left, c.describeLeftLocked(pp, end.Offset))
+				recordsLeft = true
+			}
+		}
+	}
+
+	waits := len(s.left)+len(unassigned) > 0
+	needsLoop := recordsLeft || (waits && len(c.mu.errs) > 0) || c.needsSeekLocked()
+	return unassigned, s.checkLoopLocked(needsLoop && !hasLoop)
+}
+
+// checkLoopLocked returns an error if a loop has been missing for too long.
+func (s *consumerSync) checkLoopLocked(missing bool) error {
+	c := s.consumer
+	ranMeanwhile := c.mu.loop.number != s.lastLoop
+	s.lastLoop = c.mu.loop.number
+	if !missing || ranMeanwhile {
+		s.noLoopSince = time.Time{}
+		return nil
+	}
+	if c.client.stopping() {
+		return ErrClosed
+	}
+	if !c.client.lastsFor(&s.noLoopSince, loopStartWait) {
+		return nil
+	}
+
+	if n := len(c.mu.errs); n > 0 {
+		return oneLine(errNoLoop, c.mu.errs[n-1])
+	}
+	return errNoLoop
+}
+
+// needsSeekLocked reports whether ResetNone has left the start of a partition to the program.
+func (c *Consumer) needsSeekLocked() bool {
+	for _, pp := range c.mu.partitions {
+		if pp.needsSeek && !pp.paused {
+			return true
+		}
+	}
+	return false
+}
+
+// hasStartedLocked reports whether the partition has a position that will not be replaced. One beyond the log's end
+// would be, by AutoOffsetReset. end is an earlier end of the log.
+func (pp *consumerPartition) hasStartedLocked(end int64) bool {
+	position := pp.position.Load()
+	return !pp.suspendedLocked() && position >= 0 && position <= max(end, pp.knownEnd)
+}
+
+// startMissingPartitionLocked fixes the start of a configured partition that does not exist yet: its end is its start.
+func (c *Consumer) startMissingPartitionLocked(pp *consumerPartition) {
+	if pp.position.Load() != OffsetLatest {
+		return
+	}
+	commits := pp.commitNextReset
+	c.applySeekLocked(pp, OffsetEarliest)
+	pp.commitNextReset = commits
+}
+
+// handledOffsetLocked returns the offset below which the program has finished with all records of a partition.
+func (c *Consumer) handledOffsetLocked(pp *consumerPartition) int64 {
+	if c.txn.hasRecords && pp.yieldedSinceCommit() {
+		return pp.txnRewindOffset
+	}
+	if c.yieldingPartition.Load() == pp { // the position moves before the loop body runs
+		return max(pp.position.Load()-1, 0)
+	}
+	return pp.position.Load()
+}
+
+func (c *Consumer) describeLeftLocked(pp *consumerPartition, end int64) string {
+	handled := c.handledOffsetLocked(pp)
+	text := fmt.Sprintf("%s is at offset %d of %d", pp.tp, handled, end)
+	if pp.retry.failed && pp.retry.offset == handled {
+		return text + ", where a record has failed"
+	}
+	if c.cfg.Isolation == ReadCommitted && pp.bufferedChunks == 0 {
+		return text + ", perhaps behind an open transaction"
+	}
+	return text
+}
+
+// skipHiddenBatchesLocked moves each partition past the markers, aborted records and empty batches before its next
+// record, as a loop would. No loop may be running.
+func (c *Consumer) skipHiddenBatchesLocked() {
+	hasRecord := map[*consumerPartition]bool{}
+	c.mu.chunks = slices.DeleteFunc(c.mu.chunks, func(chunk *consumerChunk) bool {
+		if hasRecord[chunk.pp] || chunk.outOfDateLocked() {
+			return false
+		}
+		if !chunk.skipHiddenLocked() {
+			hasRecord[chunk.pp] = true
+			return false
+		}
+		c.releaseLocked(chunk)
+		return true
+	})
+}
+
+// skipHiddenLocked skips the chunk's batches up to the first that a loop must see, and reports whether there is none.
+func (chunk *consumerChunk) skipHiddenLocked() bool {
+	pp := chunk.pp
+	filter := abortFilter{aborted: chunk.aborted}
+	for rest := chunk.bytes; len(rest) > 0; {
+		h, b, after, err := batch.Cut(rest)
+		if err != nil {
+			return false
+		}
+		rest = after
+		filter.advance(&h, b)
+		position := pp.position.Load()
+		if h.LastOffset() < position {
+			continue
+		}
+		hidden := filter.hides(&h) || h.Count == 0
+		if !hidden || h.VerifyCRC(b) != nil {
+			return false
+		}
+
+		pp.position.Store(h.NextOffset())
+		pp.consumedOffset.CompareAndSwap(position, h.NextOffset())
+		if pp.txnRewindOffset == position {
+			pp.txnRewindOffset = h.NextOffset()
+		}
+	}
+	return true
+}
+
+// assignmentIsComplete reports whether the consumer is a member of a stable group that gives it none of the partitions.
+func (s *consumerSync) assignmentIsComplete(ctx context.Context, unassigned []TopicPartition) (bool, error) {
+	c := s.consumer
+	if c.group == nil {
+		return false, nil
+	}
+	generation, self := c.group.membership()
+	if generation == noGeneration {
+		return false, nil
+	}
+	group, err := c.group.describe(ctx)
+	if err != nil {
+		return false, err
+	}
+	if group.State != "Stable" || !slices.ContainsFunc(group.Members, func(m MemberInfo) bool { return m.ID == self }) {
+		s.unownedSince = time.Time{}
+		return false, nil
+	}
+
+	owners := map[TopicPartition]string{}
+	for _, m := range group.Members {
+		for _, tp := range m.Assigned {
+			owners[tp] = m.ID
+		}
+	}
+	if slices.ContainsFunc(unassigned, func(tp TopicPartition) bool { return owners[tp] == self }) {
+		return false, nil
+	}
+	// A partition without an owner is usually new, and a rebalance is about to begin. But an assignor may leave it out.
+	if slices.ContainsFunc(unassigned, func(tp TopicPartition) bool { return owners[tp] == "" }) {
+		return c.client.lastsFor(&s.unownedSince, c.cfg.SessionTimeout), nil
+	}
+	return true, nil
+}
+
+// describe describes the member's group. It avoids the member's own connection, where a join may be waiting.
+func (g *consumerGroup) describe(ctx context.Context) (info GroupInfo, err error) {
+	k := &groupClient{c: g.consumer.client, group: g.consumer.cfg.Group, class: transport.QuickClass}
+	if g.incremental.Load() == nil {
+		return k.describe(ctx)
+	}
+	err = k.describeConsumerGroup(ctx, &info)
+	return info, err
+}

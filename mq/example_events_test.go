@@ -1,0 +1,103 @@
+package mq_test
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// openWithTopic returns a broker in memory that has a topic, and a producer.
+func openWithTopic(ctx context.Context, topic string, partitions int) (*mq.Client, *mq.Producer) {
+	client, err := mq.Open(ctx, "mem:")
+	check(err)
+	check(client.CreateTopic(ctx, mq.TopicSpec{Name: topic, Partitions: partitions}))
+	producer, err := client.NewProducer(mq.ProducerConfig{})
+	check(err)
+	return client, producer
+}
+
+// A read model replays its topic before it serves.
+func ExampleConsumer_Sync_readModel() {
+	ctx := context.Background()
+	client, producer := openWithTopic(ctx, "prices", 3)
+	defer client.Close()
+	check(producer.SendSync(ctx, &mq.Record{Topic: "prices", Key: []byte("tea"), Value: []byte("250")}))
+
+	var prices sync.Map
+	model, err := client.NewConsumer(mq.ConsumerConfig{Topics: []string{"prices"}, Isolation: mq.ReadCommitted})
+	check(err)
+	go model.Handle(ctx, mq.HandleConfig{}, func(_ context.Context, r *mq.Record) error {
+		prices.Store(string(r.Key), string(r.Value))
+		return nil
+	})
+	check(model.Sync(ctx))
+	fmt.Println(prices.Load("tea"))
+
+	check(producer.SendSync(ctx, &mq.Record{Topic: "prices", Key: []byte("tea"), Value: []byte("300")}))
+	check(model.Sync(ctx)) // to read one's own write
+	fmt.Println(prices.Load("tea"))
+	// Output:
+	// 250 true
+	// 300 true
+}
+
+// Every replica of a service gets the events that are sent after it has subscribed.
+func ExampleConsumer_Sync_broadcast() {
+	ctx := context.Background()
+	client, producer := openWithTopic(ctx, "evictions", 1)
+	defer client.Close()
+	check(producer.SendSync(ctx, &mq.Record{Topic: "evictions", Key: []byte("coffee")}))
+
+	for _, replica := range []string{"a", "b"} {
+		live, err := client.NewConsumer(mq.ConsumerConfig{Topics: []string{"evictions"}, AutoOffsetReset: mq.ResetLatest})
+		check(err)
+		go live.Handle(ctx, mq.HandleConfig{}, func(_ context.Context, r *mq.Record) error {
+			fmt.Printf("%s evicts %s\n", replica, r.Key)
+			return nil
+		})
+		check(live.Sync(ctx))
+	}
+
+	check(producer.SendSync(ctx, &mq.Record{Topic: "evictions", Key: []byte("tea")}))
+	check(client.ShutdownWhenIdle(ctx))
+	// Unordered output:
+	// a evicts tea
+	// b evicts tea
+}
+
+// A group without members is set back to a time.
+func ExampleClient_CommitOffsets() {
+	ctx := context.Background()
+	client, producer := openWithTopic(ctx, "orders", 3)
+	defer client.Close()
+	since := time.Now().Add(-time.Hour)
+	for _, customer := range []string{"ann", "bob", "cy", "dee"} {
+		check(producer.SendSync(ctx, &mq.Record{Topic: "orders", Key: []byte(customer), Timestamp: since.Add(-time.Hour)}))
+	}
+	check(producer.SendSync(ctx, &mq.Record{Topic: "orders", Key: []byte("eve")}))
+
+	ends, err := client.ListOffsets(ctx, "orders", mq.OffsetLatest) // first, so that no new record is skipped
+	check(err)
+	found, err := client.ListOffsets(ctx, "orders", since.UnixMilli())
+	check(err)
+	offsets := map[mq.TopicPartition]mq.CommittedOffset{}
+	for partition, at := range found {
+		if at.Offset < 0 { // the partition has no record since then
+			at = ends[partition]
+		}
+		offsets[mq.TopicPartition{Topic: "orders", Partition: partition}] = mq.CommittedOffset{Offset: at.Offset}
+	}
+	check(client.CommitOffsets(ctx, "billing", offsets))
+
+	billing, err := client.NewConsumer(mq.ConsumerConfig{Group: "billing", Topics: []string{"orders"}})
+	check(err)
+	go billing.Handle(ctx, mq.HandleConfig{}, func(_ context.Context, r *mq.Record) error {
+		fmt.Printf("bills %s\n", r.Key)
+		return nil
+	})
+	check(client.ShutdownWhenIdle(ctx))
+	// Output: bills eve
+}
