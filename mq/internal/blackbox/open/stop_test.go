@@ -197,10 +197,11 @@ func TestShutdownStopsABusyResponderBesideALongJob(t *testing.T) {
 	for job, wantStarted := range map[time.Duration]int{0: 0, 4 * time.Second: 1, 20 * time.Second: 4} {
 		inMemory(t, "mem:", func(t *idleTest) {
 			startedLate := map[string]*atomic.Int32{"prices": {}, "mail": {}}
+			takes := map[string]time.Duration{"prices": 3 * time.Second, "mail": 2 * time.Second}
 			for name, started := range startedLate {
 				go t.queue(mq.JobQueue(name), harness.Numbered(30)...).Receive(t.ctx, func(ctx context.Context, _ *mq.Message) error {
 					started.Add(1)
-					return retry.Sleep(ctx, 3*time.Second)
+					return retry.Sleep(ctx, takes[name])
 				})
 			}
 			go t.queue(mq.JobQueue("export"), &mq.Message{}).Receive(t.ctx, func(ctx context.Context, _ *mq.Message) error { return retry.Sleep(ctx, job) })
