@@ -128,6 +128,18 @@ func (l *ledger) billInTransactions(t *idleTest, c *mq.Consumer, jobs *mq.Queue)
 	}
 }
 
+const ledgerPartitions = 4
+
+// ownedBy returns the orders in a member's partitions.
+func ownedBy(t *idleTest, member *mq.Consumer, orders []string) []string {
+	owned := member.Assignment()
+	require.NotEmpty(t, owned)
+	return slices.DeleteFunc(orders, func(order string) bool {
+		partition := mq.DefaultPartitioner(&mq.Record{Key: []byte(order)}, ledgerPartitions, 0)
+		return !slices.Contains(owned, mq.TopicPartition{Topic: "orders", Partition: partition})
+	})
+}
+
 // Neither call returns early or hangs, while handlers fail, members come and go, and brokers die.
 func TestSyncAndShutdownWhenIdleAgreeWithALedger(t *testing.T) {
 	for _, seed := range sim.Seeds(t, "0-9", "0-4") {
@@ -139,7 +151,7 @@ func TestSyncAndShutdownWhenIdleAgreeWithALedger(t *testing.T) {
 
 func runLedger(t *idleTest, c *mqtest.Cluster, seed uint64) {
 	l := &ledger{rng: rand.New(rand.NewPCG(seed, 0)), finished: map[ledgerEntry]bool{}}
-	t.topic("orders", 4)
+	t.topic("orders", ledgerPartitions)
 	t.topic("receipts", 2)
 	jobs := t.queue(mq.JobQueue("mail"))
 	require.NoError(t, jobs.Declare(t.ctx))
@@ -192,6 +204,11 @@ func runLedger(t *idleTest, c *mqtest.Cluster, seed uint64) {
 		written := l.writtenSoFar()
 		for _, member := range members {
 			require.NoError(t, t.within(2*time.Minute, member.Sync), "round %d", round)
+		}
+		// A classic group stores a member's leaving only with the next assignment. If its coordinator dies before that,
+		// the member keeps its partitions for a session.
+		if killed && len(members) == 1 && way.protocol == mq.GroupProtocolClassic {
+			written = ownedBy(t, members[0], written)
 		}
 		require.Empty(t, l.unfinished("billing", written), "round %d", round)
 		if killed {
