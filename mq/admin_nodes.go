@@ -90,7 +90,7 @@ func (c *Client) requestRemoval(ctx context.Context, id int32, attempt int) (*km
 //
 // It waits for partitions without a leader. An in-sync replica is removed only when all others are in sync, so drain
 // dead brokers before live ones. If one of the broker's partitions is being copied to this broker or to a dead one, the
-// copy goes to another broker instead.
+// copy goes to another broker instead. But once a copy to this broker is in sync, the call may wait for its move.
 //
 // Until a drained vivarium broker restarts, other drains and SpreadPartitions leave it out, and a new topic gets a
 // replica there only if the other live brokers are too few. Reassign may still name it.
@@ -134,6 +134,7 @@ type drain struct {
 	brokersKnown bool
 	announced    bool             // the controller has accepted a request that names the broker
 	remaining    []TopicPartition // the partitions that the broker had in the last round
+	drops        bool             // the last round's plan leaves some partition with fewer replicas
 	// targets remembers the replicas that each partition is to get. Stale metadata may show both the old and the new
 	// replicas of a finished reassignment.
 	targets map[TopicPartition][]int32
@@ -156,12 +157,17 @@ func (c *Client) drainOnce(ctx context.Context, d *drain) (done bool, err error)
 	maps.Copy(d.targets, plan)
 	req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
 	req.UnknownTags.Set(wire.DrainTag, binary.BigEndian.AppendUint32(nil, uint32(d.broker)))
+	req.AllowReplicationFactorChange = d.drops
 	err = c.reassign(ctx, req, plan)
 	d.announced = err == nil
+	if errors.Is(err, ErrInvalidReplicationFactor) { // another move has outdated the metadata
+		clear(d.targets)
+		return false, nil
+	}
 	return false, err
 }
 
-// plan returns the reassignments to request now, and updates remaining.
+// plan returns the reassignments to request now, and updates remaining and drops.
 func (d *drain) plan(layout *replicaLayout) (map[TopicPartition][]int32, error) {
 	d.remaining = nil
 	plan := map[TopicPartition][]int32{}
@@ -198,6 +204,10 @@ func (d *drain) plan(layout *replicaLayout) (map[TopicPartition][]int32, error) 
 			delete(plan, tp)
 		}
 	}
+	d.drops = slices.ContainsFunc(partitions, func(p placement.Partition) bool {
+		next, planned := plan[TopicPartition{p.Topic, p.Index}]
+		return planned && len(next) < p.Wanted
+	})
 	return plan, nil
 }
 
@@ -247,12 +257,31 @@ const spreadBatch = 128
 // It waits for other reassignments, moves 128 partitions at a time, and then elects their preferred leaders. If ctx
 // ends first, the moves that have begun continue, and another call does the rest. The errors are those of Reassign.
 func (c *Client) SpreadPartitions(ctx context.Context) (moved int, err error) {
+	reassigned := map[TopicPartition][]int32{}
+	for {
+		err := c.spreadOnce(ctx, reassigned)
+		if !isOutdatedPlan(err) {
+			return len(reassigned), err
+		}
+		if err := c.sleep(ctx, reassignmentPollPeriod); err != nil {
+			return len(reassigned), &OpError{Op: "spread partitions", Err: err}
+		}
+	}
+}
+
+// isOutdatedPlan reports whether the controller has refused a move because another move has overtaken it.
+func isOutdatedPlan(err error) bool {
+	return errors.Is(err, ErrInvalidReplicationFactor) || errors.Is(err, ErrReassignmentInProgress)
+}
+
+// spreadOnce makes one plan and carries it out. It adds each finished batch to reassigned.
+func (c *Client) spreadOnce(ctx context.Context, reassigned map[TopicPartition][]int32) error {
 	if err := c.awaitReassignments(ctx); err != nil {
-		return 0, err
+		return err
 	}
 	plan, err := c.planSpread(ctx)
 	if err != nil {
-		return 0, err
+		return err
 	}
 
 	for batch := range slices.Chunk(slices.SortedFunc(maps.Keys(plan), compareTopicPartitions), spreadBatch) {
@@ -260,25 +289,31 @@ func (c *Client) SpreadPartitions(ctx context.Context) (moved int, err error) {
 		for _, tp := range batch {
 			moves[tp] = plan[tp]
 		}
-		if err := c.startSpreadMoves(ctx, moves); err != nil {
-			return moved, err
+		refusal := c.startSpreadMoves(ctx, moves)
+		if refusal != nil && !isOutdatedPlan(refusal) {
+			return refusal
 		}
 
 		if err := c.awaitReassignments(ctx); err != nil {
-			return moved, err
+			return err
 		}
-		moved += len(batch)
+		maps.Copy(reassigned, moves)
 		if err := c.ElectLeaders(ctx, ElectPreferred, batch...); err != nil {
 			c.cfg.Logger.Info("some leaders move at the next check for imbalance", "err", err)
 		}
+		if refusal != nil {
+			return refusal
+		}
 	}
-	return moved, nil
+	return nil
 }
 
-// startSpreadMoves calls Reassign, which is idempotent, again after a lost response or a change of controller.
+// startSpreadMoves requests the moves, which is idempotent, again after a lost response or a change of controller.
 func (c *Client) startSpreadMoves(ctx context.Context, moves map[TopicPartition][]int32) error {
 	for {
-		err := c.Reassign(ctx, moves)
+		req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
+		req.AllowReplicationFactorChange = false // the brokers may have added replicas since the plan was made
+		err := c.reassign(ctx, req, moves)
 		if !errors.Is(err, ErrUnknownOutcome) && !errors.Is(err, ErrNotController) {
 			return err
 		}

@@ -61,7 +61,7 @@ var clientVersions = map[kmsg.Key]transport.VersionRange{
 	kmsg.DescribeShareGroupOffsets: {Min: 0, Max: 0},
 	kmsg.AlterShareGroupOffsets:    {Min: 0, Max: 0},
 
-	kmsg.AlterPartitionAssignments:  {Min: 0, Max: 0},
+	kmsg.AlterPartitionAssignments:  {Min: 0, Max: 1}, // version 1 can forbid a change of the replication factor
 	kmsg.ListPartitionReassignments: {Min: 0, Max: 0},
 	kmsg.RemoveRaftVoter:            {Min: 0, Max: 0},
 }

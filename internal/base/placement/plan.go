@@ -5,9 +5,10 @@ import "slices"
 // Brokers describes a cluster to [Plan]. A broker that is neither live nor leaving is down: it gets no replica, but
 // keeps those that it has, and they count.
 type Brokers struct {
-	Live    []int32
-	Leaving []int32          // they lose their replicas, even if they are also in Live
-	Racks   map[int32]string // of the live brokers, and of others if known
+	Live       []int32
+	Leaving    []int32          // they lose their replicas, even if they are also in Live
+	LastResort map[int32]bool   // these get a replica only if no other live broker can take it
+	Racks      map[int32]string // of the live brokers, and of others if known
 }
 
 // Partition is a partition with its replicas, the preferred leader first.
@@ -51,11 +52,16 @@ func Plan(brokers Brokers, partitions []Partition, movesMax int) (moves, blocked
 		}
 	}
 
+	preferred := slices.DeleteFunc(slices.Clone(live), func(id int32) bool { return brokers.LastResort[id] })
 	moves = moves[:min(len(moves), max(movesMax, 0))]
 	for i, p := range moves {
 		next := without(p.Replicas, brokers.Leaving)
 		for len(next) < p.Wanted {
-			id := LeastLoaded(live, next, brokers.Racks, held)
+			candidates := without(preferred, next)
+			if len(candidates) == 0 {
+				candidates = live
+			}
+			id := LeastLoaded(candidates, next, brokers.Racks, held)
 			next = append(next, id)
 			held[id]++
 		}

@@ -51,7 +51,10 @@ func (s *Server) alterReassignments(cl *call, req *kmsg.AlterPartitionAssignment
 			resp.Topics = append(resp.Topics, kmsg.AlterPartitionAssignmentsResponseTopic{Topic: t.Topic, Partitions: responses})
 			for i, p := range t.Partitions {
 				moving.Go(func() {
-					out := s.backend.Placement.Reassign(ctx, t.Topic, p.Partition, p.Replicas, opts)
+					out := refuseOvertakenDrain(req, p.Replicas, s.backend.Metadata.Image())
+					if out.Code == kerr.None {
+						out = s.backend.Placement.Reassign(ctx, t.Topic, p.Partition, p.Replicas, opts)
+					}
 					responses[i].Partition = p.Partition
 					responses[i].ErrorCode = int16(out.Code)
 					responses[i].ErrorMessage = apimsg.Optional(out.Text)
@@ -63,6 +66,19 @@ func (s *Server) alterReassignments(cl *call, req *kmsg.AlterPartitionAssignment
 	})
 }
 
+// drainTagBytes is the size of a wire.DrainTag that names its broker.
+const drainTagBytes = 4
+
+// refuseOvertakenDrain refuses a drain's move to a broker that was drained after the client had made its plan. That
+// broker may already count as empty. Clients that name no broker are exempt: they would repeat the same plan for ever.
+func refuseOvertakenDrain(req *kmsg.AlterPartitionAssignmentsRequest, replicas []int32, img *metadata.Image) backend.Outcome {
+	isDrained := func(id int32) bool { return img.Drained[id] }
+	if len(wire.Tagged(&req.UnknownTags, wire.DrainTag)) == drainTagBytes && slices.ContainsFunc(replicas, isDrained) {
+		return backend.Outcome{Code: kerr.ReassignmentInProgress, Text: "one of the target's brokers has been drained meanwhile"}
+	}
+	return backend.Outcome{}
+}
+
 // drainedBy returns the broker that a request drains, if any. If the client does not name that broker, it is the one
 // that a partition loses.
 func drainedBy(req *kmsg.AlterPartitionAssignmentsRequest, img *metadata.Image) (broker int32, ok bool) {
@@ -70,7 +86,7 @@ func drainedBy(req *kmsg.AlterPartitionAssignmentsRequest, img *metadata.Image) 
 	if tag == nil {
 		return 0, false
 	}
-	if len(tag) == 4 {
+	if len(tag) == drainTagBytes {
 		return int32(binary.BigEndian.Uint32(tag)), true
 	}
 

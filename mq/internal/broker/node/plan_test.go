@@ -71,6 +71,20 @@ func TestRemovalReplacesReplicasButKeepsALastCopy(t *testing.T) {
 	require.Contains(t, plan.blocked, "t-0 has its last copy")
 }
 
+func TestDrainedNodeGetsOnlyReplicasThatNoOtherCanTake(t *testing.T) {
+	c := metadatatest.New(t, 1, 2, 3, 4)
+	c.Set(zklayout.DrainedPath(1), nil)
+	c.AddTopic("a", 1, 3)
+	c.AddTopic("b", 1, 2, 3)
+
+	moves, _ := planMoreReplicas(new(brokercfg.Config), c.Image(), 1, c.Image().BrokerIDs())
+	require.ElementsMatch(t, []int32{2, 3, 4}, moves[0].Replicas)
+
+	moves = planWithoutThird(c).moves
+	require.Equal(t, []int32{2}, moves[0].Replicas)
+	require.Equal(t, []int32{2, 1}, moves[1].Replicas)
+}
+
 func TestRemovalKeepsTheQuorum(t *testing.T) {
 	require.Empty(t, planWithoutThird(metadatatest.New(t, 1, 2)).whyNoQuorum())
 	require.Contains(t, planWithoutThird(metadatatest.New(t, 1, 3)).whyNoQuorum(), "[2] are down")

@@ -72,7 +72,7 @@ func (r *removal) planMoves() {
 	// A move off a running node ends only when all its replicas are in sync, so it also replaces nodes that are down.
 	mustGo := func(id int32) bool { return r.leaves(id) || !r.runs(id) }
 	known := slices.AppendSeq(slices.Concat(r.leaving, r.staying), maps.Keys(r.img.Features))
-	brokers := placement.Brokers{Live: r.live, Racks: r.img.Racks()}
+	brokers := placement.Brokers{Live: r.live, LastResort: r.img.Drained, Racks: r.img.Racks()}
 	brokers.Leaving = slices.DeleteFunc(known, func(id int32) bool { return !mustGo(id) })
 
 	partitions := r.img.Targets(r.img.TopicNames())

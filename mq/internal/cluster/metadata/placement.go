@@ -67,6 +67,6 @@ func (img *Image) PlanGrowth(topics []string, live []int32, wanted func(*Topic, 
 			partitions[i].Wanted = wanted(t, p.Index)
 		}
 	}
-	moves, _ = placement.Plan(placement.Brokers{Live: live, Racks: img.Racks()}, partitions, MovesMax-copying)
+	moves, _ = placement.Plan(placement.Brokers{Live: live, LastResort: img.Drained, Racks: img.Racks()}, partitions, MovesMax-copying)
 	return moves, lacking
 }

@@ -17,8 +17,9 @@ import (
 
 // placeReplicas assigns partitions to the healthy available brokers. If these are too few it adds the brokers that are
 // drained or whose disks or links fail, and then those that are down, so that a topic can be created or extended while
-// a broker restarts. Brokers that are being removed come last; the default replication factor counts them until they
-// are gone. It returns nil if there are still too few, or if none is available.
+// a broker restarts. Last come the brokers that have stopped after a drain, and those that are being removed, which the
+// default replication factor counts until they are gone. It returns nil if there are still too few, or if none is
+// available.
 func (c *Controller) placeReplicas(spec placement.Spec) [][]int32 {
 	available := slices.DeleteFunc(c.availableBrokers(), c.isBeingRemoved)
 	preferred := slices.DeleteFunc(slices.Clone(available), func(b int32) bool { return c.diagnosis.Unfit(b) || c.isDrained(b) })
@@ -27,9 +28,10 @@ func (c *Controller) placeReplicas(spec placement.Spec) [][]int32 {
 	}
 	fallback := without(available, preferred)
 	if spec.Replicas > len(available) { // add those that are down
-		fallback = slices.DeleteFunc(without(c.knownBrokers(), preferred), c.isBeingRemoved)
+		isRetired := func(b int32) bool { return c.isBeingRemoved(b) || (c.isDrained(b) && !c.isAvailable(b)) }
+		fallback = slices.DeleteFunc(without(c.knownBrokers(), preferred), isRetired)
 	}
-	if spec.Replicas > len(preferred)+len(fallback) { // add those that are being removed
+	if spec.Replicas > len(preferred)+len(fallback) { // add the retired ones
 		fallback = without(c.knownBrokers(), preferred)
 	}
 	if len(preferred) == 0 || spec.Replicas > len(preferred)+len(fallback) {
