@@ -285,6 +285,7 @@ func (m *mover) trim() int64 {
 	cost := m.log.DeletionCost(floor)
 	allowance := (floor - start) * bytesPerDelayRecord
 	if floor > start {
+		m.trimTurn.beginWait()
 		if !m.trimBudget.allows(now, cost, allowance) {
 			return m.trimBudget.deadline
 		}

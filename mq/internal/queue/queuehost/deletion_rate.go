@@ -55,16 +55,16 @@ func newDeletionTurn(rate *deletionRate, epoch int32) deletionTurn {
 	return deletionTurn{rate: rate}
 }
 
-// allows reports whether a deletion may happen now. It takes no token.
-func (t *deletionTurn) allows(urgent bool) bool {
+// beginWait notes that the log has records to delete. The caller calls it before it asks the log's writeBudget, so that
+// the two waits do not add up.
+func (t *deletionTurn) beginWait() {
 	if t.deadline.IsZero() {
 		t.deadline = time.Now().Add(deletionWaitMax)
 	}
-	return urgent || t.waitMillis() == 0
 }
 
-// waits reports whether a deletion has asked for its turn, and is not overdue.
-func (t *deletionTurn) waits() bool { return time.Now().Before(t.deadline) }
+// allows reports whether the waiting deletion may happen now. It takes no token.
+func (t *deletionTurn) allows(urgent bool) bool { return urgent || t.waitMillis() == 0 }
 
 // waitMillis returns how long a waiting deletion pauses before it asks again.
 func (t *deletionTurn) waitMillis() int64 {

@@ -36,6 +36,22 @@ func TestSmallDeletionsWaitFiveMinutesAtMost(t *testing.T) {
 	})
 }
 
+func TestWaitsForBudgetAndTurnDoNotAddUp(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		t.configureTopic("jobs", share.KeyDeleteFinished, "true")
+		log := t.logs["jobs"]
+		log.change(func() { log.cost = 1 << 20 })
+		t.startJob().ack(share.Accept, 0)
+		t.elapseWithoutTokens(2 * time.Minute)
+
+		log.change(func() { log.cost = 0 })
+		t.elapseWithoutTokens(2 * time.Minute)
+		require.Zero(t, t.logStart("jobs"))
+		t.elapseWithoutTokens(time.Minute)
+		require.Positive(t, t.logStart("jobs"))
+	})
+}
+
 func TestDeletionThatDoesNotHappenTakesNoToken(t *testing.T) {
 	withCluster(t, other, func(t *fakeCluster) {
 		t.configureTopic("jobs", share.KeyDeleteFinished, "true")

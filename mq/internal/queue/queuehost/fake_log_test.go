@@ -23,6 +23,7 @@ type fakeLog struct {
 	batches    [][]byte
 	watchers   map[backend.Watcher]bool
 	readCode   kerr.Code
+	cost       int64 // of any deletion
 }
 
 // change runs fn under the log's mutex, and wakes the watchers.
@@ -116,9 +117,14 @@ func (l *fakeLog) Unwatch(w backend.Watcher) {
 }
 
 func (*fakeLog) Fetched(int, kerr.Code)      {}
-func (*fakeLog) DeletionCost(int64) int64    { return 0 }
 func (*fakeLog) DeletionIsUrgent(int64) bool { return false }
 func (*fakeLog) FollowerNeedsStart() bool    { return false }
+
+func (l *fakeLog) DeletionCost(int64) int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.cost
+}
 
 // epochLog is a fakeLog as a coordinator.Log.
 type epochLog struct{ *fakeLog }
