@@ -103,6 +103,7 @@ type QueueConfig struct {
 	WaitMax time.Duration
 	// IgnoreSuspects makes a receiver take the messages that were in flight during crashes like any others, without a
 	// wait, and count each delivery that a crash cuts short. It suits a receiver that only passes messages on.
+	// If Credit is set too, the receiver gets every copy of a message with Coalesce.
 	IgnoreSuspects bool
 
 	jobQueue bool // JobQueue has made this configuration

@@ -93,7 +93,9 @@ func (l *lease) settleAsync(failure error) { l.settle(failure, nil) }
 func (l *lease) outcomeOf(failure error) (receive.Outcome, error) {
 	r, q := l.session.r, l.session.r.q
 	if failure == nil {
-		return receive.Outcome{Kind: share.Accept, Urgent: l.coalesces}, nil
+		// A gateway also accepts the messages that it drops or dead-letters, and their copies must not be skipped.
+		remark := share.Remark{Untouched: l.coalesces && q.cfg.onlyForwards()}
+		return receive.Outcome{Kind: share.Accept, Remark: remark, Urgent: l.coalesces}, nil
 	}
 	reject, wait := retryPolicy(failure, int(l.deliveries), q.cfg.RetryBackoff, q.cfg.RetryBackoffMax)
 	_, handlerChoseWait := errors.AsType[*verdictError](failure)

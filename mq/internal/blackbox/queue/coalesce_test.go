@@ -78,6 +78,18 @@ func TestCopiesShareARun(t *testing.T) {
 	})
 }
 
+// A gateway accepts the oldest copy when it has expired, or when its queue is too long.
+func TestGatewayGetsEveryCopy(t *testing.T) {
+	for credit, deliveries := range map[int]int{0: 1, 10: 3} {
+		harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+			q := t.Queue(mq.QueueConfig{IgnoreSuspects: true, Credit: credit})
+			require.NoError(t, q.Send(t.Ctx, copiesOf("a", 3)...))
+			require.Len(t, t.Receive(q, 5*time.Second, nil), deliveries)
+			require.Empty(t, t.Counts(q))
+		})
+	}
+}
+
 func TestCoalesceIsRefusedWhereItCannotWork(t *testing.T) {
 	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
 		err := t.Queue(mq.QueueConfig{}).Send(t.Ctx, &mq.Message{Key: []byte{}, Coalesce: true})

@@ -42,6 +42,7 @@ type Remark struct {
 	Wait int64
 	// Untouched says that this delivery of the released record does not count towards the delivery limit. Older
 	// brokers, which a client knows by the lack of wire.NoticeTag in their responses, then ignore Wait.
+	// On an accept, it says that the record may not have run, so its copies are still needed (coalesce.go).
 	Untouched bool
 	// Reason says why the delivery failed, for the dead letter and for Attempt.LastError. One text is special: a Reject
 	// with Expired.Message() means that the record's time to live passed before a handler took it.
@@ -157,7 +158,8 @@ func (p *Partition) applyVerdict(now int64, e *entry, a *Ack) {
 		return
 	}
 	p.stats.note(e.offset, v, &a.Remark)
-	p.endRun(e, v)
+	succeeded := v == Accept && !a.Untouched
+	p.endRun(e, succeeded)
 	unhandled := v == Release && a.Untouched && a.Wait == 0
 	if !unhandled { // a handler has returned, if only to postpone it (Untouched with a Wait), so it is no suspect
 		e.crashes = 0

@@ -1,6 +1,9 @@
 package share
 
-import "slices"
+import (
+	"maps"
+	"slices"
+)
 
 // A record with HeaderCoalesce asks for one successful run that begins after the record became readable. Equal records
 // are called copies. They have the same key, and are ordered by it in every group, so only the oldest is delivered:
@@ -22,7 +25,7 @@ type CoalesceHost interface {
 
 // coalescing is a Partition's state for skipping copies.
 type coalescing struct {
-	runs       map[int64]jobRun // by offset, for unfinished entries only
+	runs       map[int64]jobRun // by offset, for unfinished records only
 	covers     Covers
 	skipChange int64 // the change that saves the last skip
 }
@@ -55,14 +58,18 @@ func (p *Partition) beginRun(e *entry, r *Record, headers queueHeaders) {
 	p.coalescing.setRun(e.offset, run)
 }
 
-// resumeRun notes a reclaimed lock. A run that this leader has not begun has an unknown start, and covers nothing.
-func (p *Partition) resumeRun(e *entry, lock Lock) {
-	_, known := p.coalescing.runs[e.offset]
-	beganHere := known && lock.LeaderEpoch == p.LeaderEpoch
-	if !beganHere {
-		p.coalescing.setRun(e.offset, jobRun{overlaps: true})
+// NoteEarlierRun notes that a verdict on a record may come from a delivery of an earlier Partition. That run has an
+// unknown start, so no accept of the record covers anything.
+func (p *Partition) NoteEarlierRun(offset int64) {
+	e := p.findEntry(offset)
+	unfinished := offset >= p.firstUnread || (e != nil && e.phase != gone)
+	if unfinished {
+		p.coalescing.setRun(offset, jobRun{overlaps: true})
 	}
 }
+
+// UnsettledRuns returns the offsets of the runs whose verdicts may yet reach the next Partition.
+func (p *Partition) UnsettledRuns() []int64 { return slices.Collect(maps.Keys(p.coalescing.runs)) }
 
 func (c *coalescing) setRun(offset int64, run jobRun) {
 	if c.runs == nil {
@@ -72,7 +79,7 @@ func (c *coalescing) setRun(offset int64, run jobRun) {
 }
 
 // endRun is step 2. It is called for every verdict that ends a delivery.
-func (p *Partition) endRun(e *entry, verdict int8) {
+func (p *Partition) endRun(e *entry, succeeded bool) {
 	c := &p.coalescing
 	run, found := c.runs[e.offset]
 	if !found {
@@ -80,7 +87,7 @@ func (p *Partition) endRun(e *entry, verdict int8) {
 	}
 
 	mayHaveCopies := run.end > e.offset+1
-	if verdict == Accept && mayHaveCopies {
+	if succeeded && mayHaveCopies {
 		c.covers.add(run.job, cover{key: e.key, end: run.end}, p.Host)
 	}
 	if !run.overlaps {

@@ -107,9 +107,8 @@ type Partition struct {
 	ExpiryLag int64
 	// Date is the last reading of the clock. Without it, no stored date counts as coming from a slow clock.
 	Date Date
-	// Host and LeaderEpoch serve the records with HeaderCoalesce. The caller sets them before the first fetch.
-	Host        CoalesceHost
-	LeaderEpoch int32
+	// Host serves the records with HeaderCoalesce. The caller sets it before the first fetch.
+	Host CoalesceHost
 
 	group       string
 	settings    *Settings

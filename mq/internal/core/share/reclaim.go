@@ -166,7 +166,7 @@ func (p *Partition) Reclaim(now int64, h Holder, claimant Claimant, r Reclaim) (
 	e.claimant = claimant
 	e.mode = StopAtSuspect // any mode that counts crashes
 	e.jobRule = p.suspects.jobQueue
-	p.resumeRun(e, r.Lock)
+	p.NoteEarlierRun(e.offset) // even a lock of this leader epoch may be from an earlier Partition
 
 	if e.cancelled {
 		p.noteCancelledLock(e)

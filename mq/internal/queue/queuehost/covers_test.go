@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // runFirstCopy sends three copies of a job, and returns the member that has accepted the first.
@@ -78,6 +79,31 @@ func TestCopyRunsWithoutItsCover(t *testing.T) {
 				require.Equal(t, "a", t.member("q", "next").fetch(9))
 				require.Zero(t, t.s.covers.counted())
 			})
+		})
+	}
+}
+
+func TestAcceptFromAnEarlierEpochCoversNothing(t *testing.T) {
+	for elections := 1; elections <= 2; elections++ {
+		withCluster(t, self, func(t *fakeCluster) {
+			copied := job("a", share.HeaderCoalesce, "")
+			copied.key = []byte("doc")
+			t.send(copied)
+			m := t.member("q", "m")
+			require.Equal(t, "a", m.fetch(1))
+			t.send(copied)
+			t.send(copied)
+			for range elections {
+				t.reelect("jobs")
+				require.Equal(t, kerr.InvalidRecordState, m.tryAck(0, share.Renew, share.Remark{}))
+				elapse(time.Minute)
+			}
+
+			require.Equal(t, "a", m.fetch(1))
+			m.ack(share.Accept, 0) // of the first run
+			require.Equal(t, "a", m.fetch(1))
+			m.ack(share.Accept, 1)
+			require.Empty(t, m.fetch(1))
 		})
 	}
 }

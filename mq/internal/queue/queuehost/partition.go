@@ -71,6 +71,7 @@ type partition struct {
 		pages          []*page               // decoded pieces of the log, least recently used first
 		writingLetters bool
 		counted        share.Outcomes // the core's outcomes that totals has
+		earlierRuns    []int64        // offsets from inheritRuns, kept until there is a core
 
 		// Step 3.
 		change           share.Call        // the latest change

@@ -130,7 +130,7 @@ func (p *partition) claimOnce(set *share.Settings, start int64) kerr.Code {
 	p.mu.core = share.NewPartition(now.Now, p.group, set, state)
 	p.mu.core.Topic = topic
 	p.mu.core.Host = p
-	p.mu.core.LeaderEpoch = p.epoch
+	p.noteEarlierRunsLocked()
 	p.adoptCoversLocked()
 	p.mu.counted = p.mu.core.Outcomes()
 	p.mu.core.Recover(now.Now, resp.State, inherited) // suspects what a crashed leader may have handed out; ignores this state's due times

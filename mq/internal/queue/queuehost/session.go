@@ -265,6 +265,9 @@ func (s *Service) joinPartition(sess *session, part share.Part) (*partition, ker
 		s.wg.Go(p.run)
 		p.notifySweeper()
 	}
+	if former := sess.mu.joined[part]; former != nil && former != p {
+		p.inheritRuns(former.unsettledRuns())
+	}
 	sess.mu.joined[part] = p
 	return p, kerr.None
 }

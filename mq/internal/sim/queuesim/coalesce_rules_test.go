@@ -74,14 +74,13 @@ func TestRuleAnAcceptAfterALostLockMayBeFromTheEarlierRun(t *testing.T) {
 	}
 }
 
-// The member's reclaim crosses the new leader's delivery of the same record.
-func TestRuleARunFromAnEarlierLeaderCoversNothing(t *testing.T) {
+// The member's reclaim crosses a new Partition's delivery of the same record, even within one leader epoch.
+func TestRuleAReclaimedRunCoversNothing(t *testing.T) {
 	b := newBench(share.Settings{Renew: true}, share.State{})
-	b.p.LeaderEpoch = 2
 	b.addCopies(3, "doc")
 	member := share.ClaimantOf("m")
 	b.take(&share.Fetch{Mode: share.StopAtSuspect, Claimant: member, Records: 1})
-	_, granted := b.p.Reclaim(b.now, 1, member, share.Reclaim{Lock: share.Lock{LeaderEpoch: 1, Count: 1}})
+	_, granted := b.p.Reclaim(b.now, 1, member, share.Reclaim{Lock: share.Lock{Count: 1}})
 	require.True(t, granted)
 	b.accept(0)
 

@@ -143,7 +143,6 @@ func (c *coalescer) elect() {
 	state := callStore(c.store, c.clock, c.epoch, share.Call{Op: share.Claim, End: int64(len(c.log))})
 	c.core = share.NewPartition(c.clock, group, &c.settings, state)
 	c.core.Host = c
-	c.core.LeaderEpoch = c.epoch
 	c.core.Recover(c.clock, state, c.stableEnd)
 
 	c.saving = false
