@@ -132,10 +132,13 @@ func (l *ledger) billInTransactions(t *idleTest, c *mq.Consumer, jobs *mq.Queue)
 
 const ledgerPartitions = 4
 
-// ownedBy returns the orders in a member's partitions.
+// ownedBy returns the orders in a member's partitions. Any other partition must belong to a second member.
 func ownedBy(t *idleTest, member *mq.Consumer, orders []string) []string {
 	owned := member.Assignment()
 	require.NotEmpty(t, owned)
+	if len(owned) < ledgerPartitions {
+		require.Len(t, harness.Must(t.client.DescribeGroup(t.ctx, "billing")).Members, 2)
+	}
 	return slices.DeleteFunc(orders, func(order string) bool {
 		partition := mq.DefaultPartitioner(&mq.Record{Key: []byte(order)}, ledgerPartitions, 0)
 		return !slices.Contains(owned, mq.TopicPartition{Topic: "orders", Partition: partition})
@@ -207,12 +210,13 @@ func runLedger(t *idleTest, c *mqtest.Cluster, seed uint64) {
 		for _, member := range members {
 			require.NoError(t, t.within(2*time.Minute, member.Sync), "round %d", round)
 		}
+		unbilled := l.unfinished("billing", written)
 		// A classic group stores a member's leaving only with the next assignment. If its coordinator dies before that,
 		// the member keeps its partitions for a session.
 		if killed && len(members) == 1 && way.protocol == mq.GroupProtocolClassic {
-			written = ownedBy(t, members[0], written)
+			unbilled = ownedBy(t, members[0], unbilled)
 		}
-		require.Empty(t, l.unfinished("billing", written), "round %d", round)
+		require.Empty(t, unbilled, "round %d", round)
 		if killed {
 			c.Restart(broker)
 			c.WaitInSync("orders", 0, 3)
