@@ -64,7 +64,9 @@ func (c *Consumer) Handle(ctx context.Context, cfg HandleConfig, handle func(ctx
 
 	running := c.client.loops.begin(ctx, "the handler of "+c.name(), c) // Client.Shutdown stops and awaits registered loops
 	defer c.client.loops.end(running)
-	return c.client.ignoreClosedInShutdown(c.handleAndCommit(running, cfg, handle))
+	err := c.handleAndCommit(running, cfg, handle)
+	c.noteLoopResult(err)
+	return c.client.ignoreClosedInShutdown(err)
 }
 
 // checkHandle checks the arguments of Handle.

@@ -118,6 +118,7 @@ type recordsLoop struct {
 	running   bool
 	number    int64  // counts the loops
 	goroutine uint64 // a Sync from there would wait for itself
+	failure   error  // with which Handle or Process has ended
 }
 
 // enterLoop begins a loop on the calling goroutine. It returns false if another loop is running.
@@ -138,6 +139,15 @@ func (c *Consumer) leaveLoop() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.loop.running = false
+}
+
+// noteLoopResult keeps the result of Handle or Process until the next loop begins.
+func (c *Consumer) noteLoopResult(err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.mu.loop.running {
+		c.mu.loop.failure = err
+	}
 }
 
 func (c *Consumer) latestLoop() recordsLoop {

@@ -183,7 +183,7 @@ func (s *consumerSync) checkLoopLocked(missing bool) error {
 	if n := len(c.mu.errs); n > 0 {
 		return oneLine(errNoLoop, c.mu.errs[n-1])
 	}
-	return errNoLoop
+	return oneLine(errNoLoop, c.mu.loop.failure)
 }
 
 // needsSeekLocked reports whether ResetNone has left the start of a partition to the program.
@@ -215,13 +215,14 @@ func (c *Consumer) startMissingPartitionLocked(pp *consumerPartition) {
 
 // handledOffsetLocked returns the offset below which the program has finished with all records of a partition.
 func (c *Consumer) handledOffsetLocked(pp *consumerPartition) int64 {
+	position := pp.position.Load() // first, since a transaction's loop moves it without the mutex
 	if c.txn.hasRecords && pp.yieldedSinceCommit() {
 		return pp.txnRewindOffset
 	}
 	if c.yieldingPartition.Load() == pp { // the position moves before the loop body runs
-		return max(pp.position.Load()-1, 0)
+		return max(position-1, 0)
 	}
-	return pp.position.Load()
+	return position
 }
 
 func (c *Consumer) describeLeftLocked(pp *consumerPartition, end int64) string {

@@ -33,9 +33,12 @@ type sourceBacklog struct {
 	noLoop         bool  // nothing in this client reads the source
 	starting       bool  // a consumer has not fixed its start, and might skip a record that is sent now
 
-	repeated int64         // the part of ready and running that has failed before, or is behind such a record
+	repeated int64         // the part of ready and running that has failed before, or is behind such a record or a failed loop
 	retrying int64         // the part of later that waits for a retry, or behind one
 	retryIn  time.Duration // until the first of those retries is due
+
+	abandoned int64 // the part of later that a failed Handle without a group has left
+	failure   error // of a Handle or Process that has left records
 }
 
 func (s sourceBacklog) hasWork() bool { return s.starting || s.ready+s.running+s.dying > 0 }
@@ -91,10 +94,10 @@ func (b *backlog) idleSince(earlier *backlog) bool {
 func (b *backlog) describeLeft() string {
 	var parts []string
 	for name, s := range b.sources {
-		if !s.hasWork() && s.retrying == 0 {
+		if !s.hasWork() && s.retrying+s.abandoned == 0 {
 			continue
 		}
-		part := fmt.Sprintf("%s has %d ready and %d running", name, s.ready, s.running+s.dying)
+		part := fmt.Sprintf("%s has %d ready and %d running", name, s.ready+s.abandoned, s.running+s.dying)
 		if s.retrying > 0 {
 			part += fmt.Sprintf(", and %d waiting for a retry in %v", s.retrying, s.retryIn.Round(time.Millisecond))
 		}
@@ -103,6 +106,9 @@ func (b *backlog) describeLeft() string {
 		}
 		if s.noLoop {
 			part += ", and nothing in this client reads it"
+		}
+		if s.failure != nil {
+			part += fmt.Sprintf(", after its loop ended with: %v", s.failure)
 		}
 		parts = append(parts, part)
 	}
@@ -276,12 +282,21 @@ func (g *groupCount) addPartition(b *backlog, tp TopicPartition, logs logBounds,
 	s.running += r.running
 	s.noLoop = !slices.ContainsFunc(g.members, func(member *Consumer) bool { return g.running[member] })
 	s.starting = s.starting || r.starting || r.position == OffsetLatest
-	if dueIn := time.Until(r.retryAt); dueIn > 0 {
+	failure := r.consumer.latestLoop().failure
+	if failure != nil && unread > 0 {
+		s.failure = failure
+	}
+
+	switch dueIn := time.Until(r.retryAt); {
+	case failure != nil && r.consumer.group == nil:
+		s.later += unread
+		s.abandoned += unread
+	case dueIn > 0:
 		s.later += unread
 		s.addRetrying(unread, dueIn)
-	} else {
+	default:
 		s.ready += unread
-		if r.failed {
+		if r.failed || failure != nil {
 			s.repeated += unread + r.running
 		}
 	}

@@ -10,7 +10,10 @@ import (
 // retryWaitMax is how long in all ShutdownWhenIdle waits for nothing but retries, if its context has no deadline.
 const retryWaitMax = 30 * time.Second
 
-var errRetriesLeft = fmt.Errorf("retries would take too long: %w", context.DeadlineExceeded)
+var (
+	errRetriesLeft = fmt.Errorf("retries would take too long: %w", context.DeadlineExceeded)
+	errAbandoned   = errors.New("a consumer has failed and left records")
+)
 
 // ShutdownWhenIdle works off the client's backlog, and then calls [Client.Shutdown]. It is for mem:, where the backlog
 // would be lost, for commands and for tests. A service on file: or node: keeps its backlog for the next start, and
@@ -23,6 +26,8 @@ var errRetriesLeft = fmt.Errorf("retries would take too long: %w", context.Deadl
 //   - retries that fall due within its wait, and the records and messages behind them.
 //
 // It does not wait for delayed messages that are not due, or for paused queues, and returns no error for those.
+// It does return one if Handle or Process has failed and left records on an open consumer. With a Group, it first waits
+// for another loop as it does for a retry.
 //
 // The wait ends after four fifths of ctx's time at the latest, which leaves the rest to running handlers. Without a
 // deadline, it lasts as long as there is new work, and for 30 s in all while only retries are left. However the wait
@@ -63,16 +68,19 @@ type allWork struct {
 
 // includes leaves out a loop over Records without a group, as that of a table: Shutdown does not stop it.
 func (*allWork) includes(consumer *Consumer, hasLoop, loopsMayStart bool) bool {
-	mayGetHandle := loopsMayStart && !consumer.latestLoop().running
-	return consumer.group != nil || hasLoop || mayGetHandle
+	latest := consumer.latestLoop()
+	mayGetHandle := loopsMayStart && !latest.running
+	return consumer.group != nil || hasLoop || mayGetHandle || latest.failure != nil
 }
 
 func (w *allWork) check(current, previous *backlog, loopsMayStart bool) (over bool, _ error) {
 	newWork := current.markersDue || current.estimated
 	retries := false
+	abandoned := false
 	for _, s := range current.sources {
 		newWork = newWork || s.starting || s.ready+s.running+s.dying > s.repeated
 		retries = retries || s.repeated+s.retrying > 0
+		abandoned = abandoned || s.abandoned > 0
 	}
 	onlyRetries := retries && !newWork
 	timeLeft := w.timeForRetries(onlyRetries)
@@ -80,7 +88,7 @@ func (w *allWork) check(current, previous *backlog, loopsMayStart bool) (over bo
 		return true, errRetriesLeft
 	}
 
-	if !current.idleSince(previous) {
+	if !current.idleSince(previous) || (abandoned && loopsMayStart) {
 		return false, nil
 	}
 	for _, s := range current.sources {
@@ -91,6 +99,9 @@ func (w *allWork) check(current, previous *backlog, loopsMayStart bool) (over bo
 	}
 	if retries {
 		return true, errRetriesLeft
+	}
+	if abandoned {
+		return true, errAbandoned
 	}
 	return true, nil
 }

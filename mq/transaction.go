@@ -103,6 +103,9 @@ func (p *Producer) Process(ctx context.Context, c *Consumer, fn func(tx *Transac
 	defer p.c.loops.end(running)
 
 	err := p.process(running.handlerCtx, c, fn)
+	if c != nil {
+		c.noteLoopResult(err)
+	}
 	if running.handlerCtx.Err() != nil && ctx.Err() == nil { // Client.Shutdown has cut the transaction short, and reports that
 		return nil
 	}

@@ -167,6 +167,51 @@ func TestShutdownWhenIdleLeavesWhatIsNotItsWork(t *testing.T) {
 	})
 }
 
+func TestShutdownWhenIdleReportsAFailedLoop(t *testing.T) {
+	handle := func(t *idleTest, c *mq.Consumer) error {
+		return c.Handle(t.ctx, mq.HandleConfig{}, func(context.Context, *mq.Record) error { return mq.Reject(errFailed) })
+	}
+	process := func(t *idleTest, c *mq.Consumer) error {
+		return harness.TxnProducer(t.T, t.client).Process(t.ctx, c, func(*mq.Transaction, *mq.Record) error { return errFailed })
+	}
+	for name, c := range map[string]struct {
+		group string
+		loop  func(*idleTest, *mq.Consumer) error
+		took  time.Duration
+	}{
+		"no group": {"", handle, time.Second},
+		"group":    {"g", handle, 30 * time.Second},
+		"process":  {"g", process, 30 * time.Second},
+	} {
+		failed := func(t *idleTest) *mq.Consumer {
+			t.topic("orders", 3)
+			t.produce("orders", 20)
+			consumer := t.consumer(c.group, "orders")
+			require.ErrorIs(t, c.loop(t, consumer), errFailed)
+			require.ErrorIs(t, consumer.Sync(t.ctx), errFailed)
+			return consumer
+		}
+		t.Run(name, func(t *testing.T) {
+			inMemory(t, "mem:", func(t *idleTest) {
+				failed(t)
+				began := time.Now()
+				err := t.client.ShutdownWhenIdle(context.Background())
+				require.ErrorContains(t, err, "orders has 20 ready")
+				require.ErrorContains(t, err, errFailed.Error())
+				require.InDelta(t, c.took.Seconds(), time.Since(began).Seconds(), 2)
+			})
+		})
+		t.Run(name+", restarted", func(t *testing.T) {
+			inMemory(t, "mem:", func(t *idleTest) {
+				consumer := failed(t)
+				time.AfterFunc(500*time.Millisecond, func() { _ = consumer.Handle(t.ctx, mq.HandleConfig{}, t.event) })
+				require.NoError(t, t.client.ShutdownWhenIdle(context.Background()))
+				require.EqualValues(t, 20, t.handled.Load())
+			})
+		})
+	}
+}
+
 // The responder reads a model that another consumer fills.
 func TestShutdownServesRunningHandlers(t *testing.T) {
 	eachKindOfLoop(t, func(t *idleTest, start func(int, func(context.Context) error)) {
