@@ -142,7 +142,8 @@ func TestMetricsCountJobs(t *testing.T) {
 			}()
 			testwait.Sleep(10 * time.Second)
 			n := float64(round)
-			require.Equal(t, map[string]float64{"handled": 20 * n, "failed": 30 * n, "dropped": 10 * n}, totals(), "before the first job, too")
+			want := map[string]float64{"handled": 20 * n, "failed": 30 * n, "dropped": 10 * n, "duplicate": 0, "coalesced": 0}
+			require.Equal(t, want, totals(), "before the first job, too")
 
 			for i := range 30 {
 				subject := []string{"first try", "second try", "never"}[i%3]
@@ -158,7 +159,7 @@ func TestMetricsCountJobs(t *testing.T) {
 			_, err = queue.Purge(ctx)
 			require.NoError(t, err)
 		}
-		require.Equal(t, map[string]float64{"handled": 60, "failed": 90, "dropped": 30}, totals())
+		require.Equal(t, map[string]float64{"handled": 60, "failed": 90, "dropped": 30, "duplicate": 0, "coalesced": 0}, totals())
 
 		_, err = queue.Delete(ctx)
 		require.NoError(t, err)
