@@ -16,6 +16,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
@@ -214,7 +215,12 @@ func runLedger(t *idleTest, c *mqtest.Cluster, seed uint64) {
 		// A classic group stores a member's leaving only with the next assignment. If its coordinator dies before that,
 		// the member keeps its partitions for a session.
 		if killed && len(members) == 1 && way.protocol == mq.GroupProtocolClassic {
-			unbilled = ownedBy(t, members[0], unbilled)
+			require.Empty(t, ownedBy(t, members[0], slices.Clone(unbilled)), "round %d", round)
+
+			// That session has to end before the next member joins, which would be the third.
+			testwait.Within(t, time.Minute, "one member has all partitions", func() bool { return len(members[0].Assignment()) == ledgerPartitions })
+			require.NoError(t, t.within(2*time.Minute, members[0].Sync), "round %d", round)
+			unbilled = l.unfinished("billing", unbilled)
 		}
 		require.Empty(t, unbilled, "round %d", round)
 		if killed {
