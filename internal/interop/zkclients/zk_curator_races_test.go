@@ -28,8 +28,8 @@ var curatorRaces = []string{
 	"recipes.shared.TestSharedCount#testDisconnectReconnectEventDoesNotFireValueWatcher",
 }
 
-// curatorExcluded is not even compared with the reference. It fails exactly when CONNECTED arrives late, which is a race
-// in the test, and it does so on Apache ZooKeeper 3.9.2 too.
+// curatorExcluded is not even compared with the reference. It fails exactly when CONNECTED arrives late, which is a
+// race in the test, and it does so on Apache ZooKeeper 3.9.2 too.
 const curatorExcluded = "recipes.shared.TestSharedCount#testMultiClients"
 
 const curatorPackage = "org.apache.curator.framework."
