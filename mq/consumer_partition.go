@@ -37,7 +37,7 @@ type consumerPartition struct {
 	repositioned   atomic.Bool // a seek or truncation has made the chunk that is being yielded out of date
 	position       atomic.Int64
 	consumedOffset atomic.Int64 // negative: nothing to commit
-	yieldedEpoch   atomic.Int32 // leader epoch of the last record that was yielded; unknownEpoch after a seek
+	yieldedEpoch   atomic.Int32 // leader epoch of the last batch yielded or skipped; unknownEpoch after a seek
 
 	handlers partitionContext
 

@@ -331,6 +331,14 @@ func (y *chunkYielder) yieldBatch(h batch.Header, b []byte, filter *abortFilter)
 		y.chunk.verifiedTo = h.NextOffset()
 	}
 
+	// A commit sends yieldedEpoch with its offset. After a seek, that offset may lie in another epoch than this batch.
+	// So store first and check second: a later seek overwrites the epoch itself, and an earlier one is caught here.
+	y.pp.yieldedEpoch.Store(h.LeaderEpoch)
+	if y.pp.repositioned.Load() {
+		y.pp.yieldedEpoch.Store(unknownEpoch)
+		return errChunkInterrupted
+	}
+
 	filter.advance(&h, b)
 	if !filter.hides(&h) {
 		if err := y.yieldVisible(h, b); err != nil {
@@ -353,13 +361,6 @@ func (y *chunkYielder) yieldVisible(h batch.Header, b []byte) error {
 		}
 	}
 
-	// A commit sends yieldedEpoch with its offset. After a seek, that offset may lie in another epoch than this batch.
-	// So store first and check second: a later seek overwrites the epoch itself, and an earlier one is caught here.
-	y.pp.yieldedEpoch.Store(h.LeaderEpoch)
-	if y.pp.repositioned.Load() {
-		y.pp.yieldedEpoch.Store(unknownEpoch)
-		return errChunkInterrupted
-	}
 	y.consumer.commitReminder.noteRecords()
 	return y.yieldRecords(h, section)
 }

@@ -274,6 +274,7 @@ func (chunk *consumerChunk) skipHiddenLocked() bool {
 			return false
 		}
 
+		pp.yieldedEpoch.Store(h.LeaderEpoch)
 		pp.position.Store(h.NextOffset())
 		pp.consumedOffset.CompareAndSwap(position, h.NextOffset())
 		if pp.txnRewindOffset == position {
