@@ -45,6 +45,7 @@ func (c redoCrash) requireRecoversTwice(t *testing.T, rng *rand.Rand) {
 		return nil
 	})
 	for _, second := range again {
+		second.missing(t) // requires valid logs
 		second.requireRecovers(t, noFault)
 	}
 }
@@ -142,6 +143,28 @@ func crashWithCopies(t *testing.T) (c redoCrash) {
 	})
 	require.Equal(t, 2*redoLogs+1, c.missing(t))
 	return c
+}
+
+// R35.2: a log has synced its own file since some of its copies were made, and a later record's sync mark says so. A
+// power cut during the replay must not tear the bytes below that mark.
+func TestRedoReplayLeavesSyncedBytesAlone(t *testing.T) {
+	for name, lastIsCopied := range map[string]bool{"the mark is in a copy": true, "the mark is in the segment": false} {
+		t.Run(name, func(t *testing.T) {
+			withRedo(t, func(t *testing.T, r *redoRun) {
+				r.putAll(3, 600)
+				require.NoError(t, r.logs[0].syncOwnFiles(math.MaxUint64))
+				if !lastIsCopied {
+					r.flusher.redo.pause()
+				}
+				require.NoError(t, r.put(0, 40))
+
+				c := r.worstCrash(r.mem)
+				for seed := range uint64(30) {
+					c.clone().requireRecoversTwice(t, rand.New(rand.NewPCG(seed, 0)))
+				}
+			})
+		})
+	}
 }
 
 // Each operation of a replay fails once. Either that start or the next one restores everything.

@@ -20,7 +20,8 @@ import (
 
 // The visible bytes of a segment never change, and a reused file has a new id. So a replay needs no order, and no
 // records of truncations or deletions, and it can be repeated. It never compares before it writes: after a failed sync,
-// the page cache shows bytes that the disk lacks.
+// the page cache shows bytes that the disk lacks. But it leaves out the bytes that the manifest or a sync mark declares
+// synced: if a power cut tore those, the log would be corrupt without its redo log (R35.2).
 
 // replayLogsMax bounds the logs that are restored at once.
 const replayLogsMax = 64
@@ -138,8 +139,7 @@ func (all redoCopies) read(fsys vfs.FS, dir string) error {
 	return nil
 }
 
-// restore writes the copies to the log in dir, and syncs them. It skips the segments that are gone, and the bytes that
-// the manifest declares synced.
+// restore writes the copies to the log in dir, and syncs them. It skips the segments that are gone.
 func (copies logCopies) restore(fsys vfs.FS, dir string) error {
 	if len(copies) == 0 {
 		return nil
@@ -182,7 +182,7 @@ func restoreListed(fsys vfs.FS, dir string, e manifestEntry, runs []copiedRun) e
 	if id != 0 && id != e.id {
 		return &CorruptError{File: name, Reason: "the file is another segment"}
 	}
-	return writeRuns(fsys, name, runs, e.end)
+	return writeRuns(fsys, name, e.id, runs, e.end)
 }
 
 // restoreByHeaders restores a log whose manifest could not be read. If the manifest is missing, and a segment is too,
@@ -194,7 +194,7 @@ func (copies logCopies) restoreByHeaders(fsys vfs.FS, dir string, manifestErr er
 		case err != nil && !errors.Is(err, fs.ErrNotExist):
 			return err
 		case id == seg.id:
-			if err := writeRuns(fsys, name, runs, 0); err != nil {
+			if err := writeRuns(fsys, name, id, runs, 0); err != nil {
 				return err
 			}
 		case !errors.Is(manifestErr, fs.ErrNotExist):
@@ -219,13 +219,19 @@ func readSegmentID(fsys vfs.FS, name string) (uint64, error) {
 	return header.id, nil
 }
 
-// writeRuns writes the bytes of runs from the file offset from on, and syncs them.
-func writeRuns(fsys vfs.FS, name string, runs []copiedRun, from int64) error {
+// writeRuns writes runs to the segment with this id, and syncs them. The manifest declares it synced up to syncedEnd.
+func writeRuns(fsys vfs.FS, name string, id uint64, runs []copiedRun, syncedEnd int64) error {
 	f, err := fsys.OpenFile(name, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
+	size, err := f.Size()
+	if err != nil {
+		return err
+	}
+
+	from := max(syncedEnd, highestSyncMark(f, size, seedOf(id), runs))
 	for _, run := range runs {
 		off := max(run.off, from)
 		if off >= run.end() {
@@ -236,4 +242,17 @@ func writeRuns(fsys vfs.FS, name string, runs []copiedRun, from int64) error {
 		}
 	}
 	return f.Sync()
+}
+
+// highestSyncMark returns the highest mark that a segment has once runs are written to it. Marks grow with the offset,
+// so that mark is in the last run, or in the file behind it. It ignores a read error, which must not cost the copies.
+func highestSyncMark(f vfs.File, size int64, seed uint32, runs []copiedRun) int64 {
+	last := slices.MaxFunc(runs, func(a, b copiedRun) int { return cmp.Compare(a.end(), b.end()) })
+	copiedMark, _ := verifyCopy(last.data, seed, last.off)
+
+	buf := scanBufs.Get().(*[]byte)
+	defer scanBufs.Put(buf)
+	behind := tailScanner{validEnd: last.end(), seed: seed, onProgress: func(int64) {}}
+	laterMark, _, _ := behind.searchHeaders(&fileWindow{f: f, end: size, buf: *buf})
+	return max(copiedMark, laterMark)
 }

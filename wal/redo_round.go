@@ -251,24 +251,26 @@ func (sf *sharedFlush) appendCopy(b []byte) []byte {
 	data := longer[len(longer)-size:]
 	n, err := f.ReadAt(data, sf.from)
 	complete := n == size && (err == nil || err == io.EOF)
-	if !complete || !recordsIntact(data, s.crcSeed, sf.from) {
+	_, intact := verifyCopy(data, s.crcSeed, sf.from)
+	if !complete || !intact {
 		return b
 	}
 	sf.copied = true
 	return longer
 }
 
-// recordsIntact reports whether b consists of the records that were written at off.
-func recordsIntact(b []byte, seed uint32, off int64) bool {
+// verifyCopy reports whether b consists of the records that were written at off, and returns their last sync mark.
+func verifyCopy(b []byte, seed uint32, off int64) (mark int64, intact bool) {
 	for len(b) >= recHeaderBytes {
 		h, ok := parseRecordHeader(b, seed, off)
 		if !ok || h.size() > int64(len(b)) || !h.payloadOK(b[recHeaderBytes:h.size()], seed, off) {
-			return false
+			return mark, false
 		}
+		mark = h.syncedMark
 		b = b[h.size():]
 		off += h.size()
 	}
-	return len(b) == 0
+	return mark, len(b) == 0
 }
 
 // finish ends the flush, if one has begun. synced says that the round's copies are durable.
