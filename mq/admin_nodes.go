@@ -90,7 +90,8 @@ func (c *Client) requestRemoval(ctx context.Context, id int32, attempt int) (*km
 //
 // It waits for partitions without a leader. An in-sync replica is removed only when all others are in sync, so drain
 // dead brokers before live ones. If one of the broker's partitions is being copied to this broker or to a dead one, the
-// copy goes to another broker instead. But once a copy to this broker is in sync, the call may wait for its move.
+// copy goes to another broker instead. But if the copy to this broker is in sync while other replicas are not, the call
+// may wait for its move.
 //
 // Until a drained vivarium broker restarts, other drains and SpreadPartitions leave it out, and a new topic gets a
 // replica there only if the other live brokers are too few. Reassign may still name it.
@@ -223,7 +224,7 @@ func (d *drain) describe(tp TopicPartition, info PartitionInfo, layout *replicaL
 	}
 
 	p := placement.Partition{Topic: tp.Topic, Index: tp.Partition, Replicas: target}
-	dispensable := layout.grownFrom[tp.Topic] > 0 && len(info.ISR) > 1
+	dispensable := len(info.ISR) > len(target) || (layout.grownFrom[tp.Topic] > 0 && len(info.ISR) > 1)
 	if slices.Contains(move.Adding, d.broker) && slices.Contains(info.ISR, d.broker) && !dispensable {
 		return p // a change of the move would drop an in-sync replica at once
 	}

@@ -46,7 +46,7 @@ func TestSpreadKeepsReplicasThatWereAddedMeanwhile(t *testing.T) {
 // duringDrainOfSecond calls overtake while a distant client plans the drain of broker 2, and then check. The topic
 // "t" begins on the brokers 1, 2 and 3. The brokers 4 to 6 are empty, and broker 7 is down.
 func duringDrainOfSecond(t *testing.T, overtake, check func(*fleet)) {
-	for pause := time.Duration(0); pause < 900*time.Millisecond; pause += 190 * time.Millisecond {
+	for pause := time.Duration(0); pause < 1200*time.Millisecond; pause += 190 * time.Millisecond {
 		t.Run(pause.String(), func(t *testing.T) {
 			withFleet(t, func(f *fleet) {
 				require.NoError(f, f.client.DeleteTopics(f.ctx, "t"))
