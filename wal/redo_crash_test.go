@@ -167,6 +167,24 @@ func TestRedoReplayLeavesSyncedBytesAlone(t *testing.T) {
 	}
 }
 
+// A round's sync fails, the log syncs its own file instead, and the process is killed. The page cache still shows the
+// copy. If the next process wrote it, a power cut could tear the record and take the copy too.
+func TestRedoReplaySkipsTheCopiesOfAFailedRound(t *testing.T) {
+	for seed := range uint64(30) {
+		withRedo(t, func(t *testing.T, r *redoRun) {
+			r.putAll(2, 40)
+			r.inject(func(op vfs.Op) error {
+				if op.Kind == vfs.OpSync && strings.Contains(op.Name, "redo") {
+					return vfs.ErrSyncLost
+				}
+				return nil
+			})
+			require.NoError(t, r.put(0, 2000))
+			redoCrash{r.mem, r.acked}.requireRecoversTwice(t, rand.New(rand.NewPCG(seed, 0)))
+		})
+	}
+}
+
 // Each operation of a replay fails once. Either that start or the next one restores everything.
 func TestRedoReplayErrorWalk(t *testing.T) {
 	crashed := crashWithCopies(t)

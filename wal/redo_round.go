@@ -287,7 +287,9 @@ func (sf *sharedFlush) finish(synced bool) {
 		l.syncedKey = sf.lastKey
 		l.stats.Flushes++
 	} else {
-		l.backgroundFlushDue = true // such a flush is never shared
+		// The page cache may show a copy that the disk lacks. A replay must not write that over the synced records, so
+		// the next flush declares them in the manifest. Such a flush is never shared.
+		l.manifestDirty = true
 	}
 	l.endFlushLocked()
 }
