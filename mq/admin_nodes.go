@@ -224,7 +224,8 @@ func (d *drain) describe(tp TopicPartition, info PartitionInfo, layout *replicaL
 	}
 
 	p := placement.Partition{Topic: tp.Topic, Index: tp.Partition, Replicas: target}
-	dispensable := len(info.ISR) > len(target) || (layout.grownFrom[tp.Topic] > 0 && len(info.ISR) > 1)
+	othersInSync := slices.DeleteFunc(slices.Clone(info.ISR), func(id int32) bool { return id == d.broker || slices.Contains(layout.drained, id) })
+	dispensable := len(othersInSync) >= len(target) || (layout.grownFrom[tp.Topic] > 0 && len(info.ISR) > 1)
 	if slices.Contains(move.Adding, d.broker) && slices.Contains(info.ISR, d.broker) && !dispensable {
 		return p // a change of the move would drop an in-sync replica at once
 	}
