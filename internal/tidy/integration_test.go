@@ -69,7 +69,9 @@ func TestCommandsNameTheIntegrationTag(t *testing.T) {
 			return
 		}
 		for _, command := range testCommand.FindAllString(readPage(t, file), -1) {
-			needed := slices.ContainsFunc(strings.Fields(command), func(word string) bool { return suites[path.Clean(word)] })
+			needed := slices.ContainsFunc(strings.Fields(command), func(word string) bool {
+				return suites[path.Clean(word)] || suites[path.Join(path.Dir(file), word)]
+			})
 			if needed && !strings.Contains(command, "-tags integration") {
 				t.Errorf("%s: %q lacks -tags integration", file, command)
 			}
