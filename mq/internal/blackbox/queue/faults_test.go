@@ -182,6 +182,11 @@ func TestDelayedMessagesOutlastTheBrokers(t *testing.T) {
 				t.Fatalf("%+v is early, or not as it was sent", rec)
 			}
 		}
+
+		// Each partition's last deletion may wait for its turn, and the broker grants one turn in 5 s.
+		partitions, err := c.ListOffsets(ctx, delay.Topic, mq.OffsetEarliest)
+		require.NoError(t, err)
+		require.NoError(t, retry.Sleep(ctx, time.Duration(len(partitions))*5*time.Second))
 		require.Less(t, len(t.Records(delay.Topic)), 100, "what has left is deleted")
 	})
 }
