@@ -74,7 +74,7 @@ type brokerReports interface {
 type brokerAdapter struct{ *broker.Broker }
 
 func (b brokerAdapter) metricsHandler() http.Handler {
-	return metrics.Handler(func() []*broker.Broker { return []*broker.Broker{b.Broker} }, brokerMetrics)
+	return metrics.Handler(func() []metrics.Source { return []metrics.Source{b.Broker} }, brokerMetrics)
 }
 
 // clusterImpl is what a Cluster delegates to. clusterAdapter and nodeAsCluster implement it.
@@ -127,9 +127,11 @@ func (c clusterAdapter) runningBroker(id int32) brokerImpl {
 }
 
 func (c clusterAdapter) metricsHandler() http.Handler {
-	return metrics.Handler(func() (all []*broker.Broker) {
+	return metrics.Handler(func() (all []metrics.Source) {
 		for _, id := range c.IDs() {
-			all = append(all, c.Broker(id))
+			if b := c.Broker(id); b != nil {
+				all = append(all, b)
+			}
 		}
 		return all
 	}, clusterMetrics)

@@ -11,7 +11,6 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/address"
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
-	"github.com/vivarium-go/vivarium/mq/internal/broker"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/metrics"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/node"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
@@ -151,7 +150,7 @@ func (n nodeAsCluster) Controller() int32 {
 }
 
 func (n nodeAsCluster) metricsHandler() http.Handler {
-	return metrics.Handler(func() []*broker.Broker { return []*broker.Broker{n.Broker} }, clusterMetrics)
+	return metrics.Handler(func() []metrics.Source { return []metrics.Source{n.Broker} }, clusterMetrics)
 }
 
 func errUnsupportedOnNode() error {

@@ -126,7 +126,7 @@ func writeCounts(p *page, name, help string, rows []row[int]) {
 }
 
 // brokers writes the series of each broker. If labelled is set, every series has the broker's id as a label.
-func (p *page) brokers(all []*broker.Broker, labelled bool) {
+func (p *page) brokers(all []Source, labelled bool) {
 	var (
 		states      []row[*brokerState]
 		traffic     []row[replicahost.Traffic]

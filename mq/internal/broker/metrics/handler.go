@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/promtext"
-	"github.com/vivarium-go/vivarium/mq/internal/broker"
 )
 
 const (
@@ -21,14 +20,14 @@ const (
 )
 
 type handler struct {
-	brokers           func() []*broker.Broker
+	brokers           func() []Source
 	hasSeveralBrokers bool
 	scrapeSlots       chan struct{}
 }
 
 // Handler serves the metrics of the running brokers. If several is true, the series have a broker label, and the
 // cluster's series are served even if none of the brokers is the controller.
-func Handler(brokers func() []*broker.Broker, several bool) http.Handler {
+func Handler(brokers func() []Source, several bool) http.Handler {
 	return &handler{brokers, several, make(chan struct{}, scrapesMax)}
 }
 
@@ -41,7 +40,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 
 	scope := r.URL.Query().Get("scope")
-	running := slices.DeleteFunc(h.brokers(), func(b *broker.Broker) bool { return b == nil || b.Err() != nil })
+	running := slices.DeleteFunc(h.brokers(), func(b Source) bool { return b.Err() != nil })
 	switch {
 	case r.Method != http.MethodGet && r.Method != http.MethodHead:
 		w.Header().Set("Allow", "GET, HEAD")
@@ -73,7 +72,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 	// Only one broker exports the cluster's series, because dashboards either sum them over all targets or expect all
 	// of them on one target.
-	controller := slices.IndexFunc(running, func(b *broker.Broker) bool { return b.Admin().Controls() })
+	controller := slices.IndexFunc(running, func(b Source) bool { return b.Admin().Controls() })
 	exportsCluster := controller >= 0 || h.hasSeveralBrokers
 	if scope == "cluster" || (scope == "" && exportsCluster) {
 		ctx, cancel := context.WithTimeout(r.Context(), scrapeTimeout)
