@@ -377,6 +377,7 @@ func TestIncompleteMessageTimesOutWhenMemoryIsTight(t *testing.T) {
 		slow := s.connectGreedy("guest")
 		slow.Write(publication("q", largeBody)[:100<<10])
 		testwait.Sleep(time.Minute)
+		synctest.Wait() // a sweep is due at this instant, and must not free memory while the loop below fills it
 		require.Len(s, s.Clients(), 1)
 
 		for s.connectGreedy("guest") != nil {
