@@ -55,10 +55,15 @@ type commitItem struct {
 	// renews is set if the commit only repeats the group's stored offset, to keep it from expiring. The field is the
 	// same for all items of a request.
 	renews bool
+	// accepted is set once the coordinator has stored the offset, even if it has refused others of the request. The
+	// copies of an item share it.
+	accepted *bool
 }
 
 func (pp *consumerPartition) commitItemLocked(o CommittedOffset) commitItem {
-	return commitItem{pp: pp, tp: pp.tp, topicID: pp.topicID, offset: o, uncommittedReset: pp.uncommittedReset}
+	return commitItem{
+		pp: pp, tp: pp.tp, topicID: pp.topicID, offset: o, uncommittedReset: pp.uncommittedReset, accepted: new(false),
+	}
 }
 
 // Commit commits, for every assigned partition, the offset after the last record whose loop body has ended. In the
@@ -118,6 +123,9 @@ func (c *Consumer) commit(ctx context.Context, scope commitScope) error {
 		c.consumeLoopExitLocked()
 	}
 	items := c.commitItemsLocked(scope)
+	for _, it := range items {
+		it.pp.commitInDoubt = true
+	}
 	c.mu.Unlock()
 	return c.sendCommits(ctx, generation, member, items, commitItem.markCommittedLocked)
 }
@@ -131,6 +139,14 @@ func (c *Consumer) sendCommits(ctx context.Context, generation int32, member str
 		request := items[:n]
 		items = items[n:]
 		err := c.group.commit(ctx, generation, member, request)
+		c.mu.Lock()
+		for _, it := range request {
+			if err == nil || *it.accepted {
+				onSuccessLocked(it)
+			}
+		}
+		c.mu.Unlock()
+
 		if errors.Is(err, ErrUnknownTopicOrPartition) { // the request's other partitions are committed
 			unknownTopicErr = cmp.Or(unknownTopicErr, error(&OpError{Op: "commit", Subject: "group " + c.cfg.Group, Err: err}))
 			continue
@@ -138,12 +154,6 @@ func (c *Consumer) sendCommits(ctx context.Context, generation int32, member str
 		if err != nil {
 			return &OpError{Op: "commit", Subject: "group " + c.cfg.Group, Detail: c.group.refusalDetail(ctx, err), Err: err}
 		}
-
-		c.mu.Lock()
-		for _, it := range request {
-			onSuccessLocked(it)
-		}
-		c.mu.Unlock()
 	}
 	return unknownTopicErr
 }
@@ -159,7 +169,7 @@ func (c *Consumer) commitItemsLocked(scope commitScope) []commitItem {
 		if scope != commitResets {
 			o = CommittedOffset{Offset: pp.consumedOffset.Load(), LeaderEpoch: pp.yieldedEpoch.Load()}
 		}
-		if o.Offset >= 0 && o.Offset != pp.committed.Offset {
+		if o.Offset >= 0 && (o.Offset != pp.committed.Offset || pp.commitInDoubt) {
 			items = append(items, pp.commitItemLocked(o))
 		}
 	}
@@ -352,6 +362,7 @@ func (it commitItem) markCommittedLocked() {
 		return
 	}
 	it.pp.committed = it.offset
+	it.pp.commitInDoubt = false
 	if it.pp.uncommittedReset == it.uncommittedReset { // else a later reset still needs its commit
 		it.pp.uncommittedReset = noOffset
 	}

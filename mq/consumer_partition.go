@@ -64,6 +64,7 @@ type consumerPartition struct {
 	// Committing (consumer_commit.go). When AutoOffsetReset applies, commitNextReset is set until the leader has
 	// resolved the offset. The offset then waits in uncommittedReset until a commit succeeds.
 	committed        CommittedOffset // the last offset that this consumer has committed or fetched, or noOffset
+	commitInDoubt    bool            // a later commit is not confirmed, but may have replaced that offset
 	commitDeleted    bool            // a renewal found that another client has deleted the committed offset
 	commitNextReset  bool
 	uncommittedReset CommittedOffset // negative: none

@@ -177,7 +177,9 @@ func (k *groupClient) commitOnce(ctx context.Context, items []commitItem, mayUse
 // to leave out the offsets of deleted topics, and after it to repair an offset that has reached a new topic.
 func (k *groupClient) commitByName(ctx context.Context, items []commitItem, build commitBuilder) error {
 	const byID = false
-	check := func(resp kmsg.Response) error { return k.checkCommit(resp, items) }
+	send := func(sent []commitItem) error {
+		return k.once(ctx, 0, build(sent, byID), func(resp kmsg.Response) error { return k.checkCommit(resp, sent) })
+	}
 	current, err := k.currentTopics(ctx, items)
 	if err != nil {
 		return transport.NotSent(err)
@@ -196,12 +198,12 @@ func (k *groupClient) commitByName(ctx context.Context, items []commitItem, buil
 	if len(valid) == 0 {
 		return goneErr
 	}
-	if err := k.once(ctx, 0, build(valid, byID), check); err != nil {
+	if err := send(valid); err != nil {
 		return err
 	}
 
 	if resets := k.resetsOfReplaced(ctx, valid); len(resets) > 0 {
-		err = k.once(ctx, 0, build(resets, byID), check)
+		err = send(resets)
 	}
 	return cmp.Or(err, goneErr)
 }
@@ -260,21 +262,33 @@ func (k *groupClient) topicGoneError(it commitItem) error {
 	return fmt.Errorf("%s: %w", it.tp, errTopicGone)
 }
 
-// checkCommit returns the first error in the response to a commit. An unknown topic ranks last, since the other offsets
-// are committed.
+// checkCommit marks the accepted items, and returns the first error in the response to a commit. An unknown topic ranks
+// last, since the other offsets are committed.
 func (k *groupClient) checkCommit(resp kmsg.Response, items []commitItem) error {
-	var goneErr error
+	var firstErr, goneErr error
+	refused := make([]bool, len(items))
 	for _, refusal := range commitRefusals(resp) {
 		i := slices.IndexFunc(items, refusal.concerns)
 		if i < 0 {
 			return refusal.code
 		}
-		if refusal.code != ErrUnknownTopicOrPartition && refusal.code != ErrUnknownTopicID {
-			return fmt.Errorf("%s: %w", items[i].tp, refusal.code)
+		refused[i] = true
+		if refusal.code == ErrUnknownTopicOrPartition || refusal.code == ErrUnknownTopicID {
+			goneErr = cmp.Or(goneErr, k.topicGoneError(items[i]))
+			continue
 		}
-		goneErr = cmp.Or(goneErr, k.topicGoneError(items[i]))
+		firstErr = cmp.Or(firstErr, fmt.Errorf("%s: %w", items[i].tp, refusal.code))
+		if refusal.code != ErrTopicAuthorizationFailed { // any other error may stand for the whole request
+			return firstErr
+		}
 	}
-	return goneErr
+
+	for i, it := range items {
+		if !refused[i] {
+			*it.accepted = true
+		}
+	}
+	return cmp.Or(firstErr, goneErr)
 }
 
 // commitRefusal is a partition with an error in the response to a commit.
