@@ -169,7 +169,8 @@ func (c *Consumer) commitItemsLocked(scope commitScope) []commitItem {
 		if scope != commitResets {
 			o = CommittedOffset{Offset: pp.consumedOffset.Load(), LeaderEpoch: pp.yieldedEpoch.Load()}
 		}
-		if o.Offset >= 0 && (o.Offset != pp.committed.Offset || pp.commitInDoubt) {
+		mustResend := pp.commitInDoubt && scope != commitResets // a start offset could undo the commit in doubt
+		if o.Offset >= 0 && (o.Offset != pp.committed.Offset || mustResend) {
 			items = append(items, pp.commitItemLocked(o))
 		}
 	}
