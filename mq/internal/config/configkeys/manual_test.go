@@ -42,6 +42,22 @@ func TestManualListsSettings(t *testing.T) {
 	script.CheckPage(t, page, "properties", "| key | default |\n|---|---|\n"+strings.Join(properties, ""))
 }
 
+func TestManualListsTopicSettings(t *testing.T) {
+	var table strings.Builder
+	table.WriteString("| key | default | meaning |\n|---|---|---|\n")
+	for _, k := range TopicKeys {
+		if strings.Contains(k.Doc, "stored") { // the page lists the keys without an effect apart
+			continue
+		}
+		fallback := k.OwnDefault()
+		if k.Name != "" {
+			fallback = "`" + k.Name + "`"
+		}
+		fmt.Fprintf(&table, "| `%s` | %s | %s |\n", k.Topic, fallback, k.Doc)
+	}
+	script.CheckPage(t, "../../../docs/reference/settings.md", "topics", table.String())
+}
+
 // shownDefault returns a key's default in Go, followed by that of a file if it differs.
 func shownDefault(k *Key) string {
 	if fallback := fallbacks[k.Name]; fallback != "" {
