@@ -230,3 +230,25 @@ func TestRepairOfACompactedReplicaEnds(t *testing.T) {
 		})
 	})
 }
+
+// The repair begins the log anew, and the queue's progress is intact.
+func TestNewJobsRunAfterTheRepairOfALostLog(t *testing.T) {
+	withDamagedCluster(t, 1, func(d *damagedCluster) {
+		var logs []string
+		d.run(func(_ *mq.Cluster, client *mq.Client) {
+			require.NoError(d.t, client.CreateTopic(d.ctx, mq.TopicSpec{Name: "jobs", Partitions: 1}))
+			d.send(client, &mq.Record{Topic: "jobs"}, &mq.Record{Topic: "jobs"})
+			logs = harness.Must(filepath.Glob(filepath.Join(d.cfg.DataDir, "mq-1", "topics", "*", "0")))
+			require.Len(d.t, harness.TakeJobs(d.ctx, d.t, client, "jobs"), 2)
+		})
+		require.Len(d.t, logs, 1)
+		require.NoError(d.t, os.RemoveAll(logs[0]))
+		_, err := mq.RepairDataDir(d.ctx, d.cfg.DataDir, true)
+		require.NoError(d.t, err)
+
+		d.run(func(_ *mq.Cluster, client *mq.Client) {
+			harness.JobQueueWith(d.ctx, d.t, client, "jobs", "x", "y", "z")
+			require.ElementsMatch(d.t, []string{"x", "y", "z"}, harness.TakeJobs(d.ctx, d.t, client, "jobs"))
+		})
+	})
+}

@@ -157,18 +157,15 @@ func (p *partition) retire() (change int64) {
 
 // awaitHandOver runs on a new leader before it claims the state in the store, which fences the previous leader. That
 // broker may learn of the election later than this one, so it gets up to 100 ms for handOver. The stored Window is how
-// many more records it may hand out; at 0 there is nothing to wait for.
-func (p *partition) awaitHandOver() {
-	if p.epoch == 0 { // there is no previous leader
-		return
-	}
-	read := &share.Call{Op: share.Read, Group: p.group, Part: p.Part}
+// many more records it may hand out; at 0 there is nothing to wait for. It returns its last read of the store.
+func (p *partition) awaitHandOver() (stored storedProgress) {
 	for _, pause := range [...]time.Duration{retryPause, 4 * retryPause} {
-		stored := p.s.callStoreOnce(p.s.ctx, read).State
-		if stored.Window == 0 || retry.Sleep(p.s.ctx, pause) != nil {
-			return
+		stored = p.readBeforeClaim()
+		if stored.State.Window == 0 || retry.Sleep(p.s.ctx, pause) != nil {
+			break
 		}
 	}
+	return stored
 }
 
 // handOver retires a partition whose leadership has moved. The store refuses that after the next leader's claim.
