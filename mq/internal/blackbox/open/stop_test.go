@@ -266,3 +266,38 @@ func TestShutdownStopsABusyResponderBesideALongJob(t *testing.T) {
 		})
 	}
 }
+
+func TestShutdownWhenIdleCountsFromTheLastProgress(t *testing.T) {
+	eachKindOfLoop(t, func(t *idleTest, start func(int, func(context.Context) error)) {
+		var calls atomic.Int32
+		start(10, func(context.Context) error {
+			if calls.Add(1)%2 == 1 {
+				return mq.RetryAfter(10*time.Second, errFailed)
+			}
+			return nil
+		})
+		require.NoError(t, t.client.ShutdownWhenIdle(context.Background()))
+		require.EqualValues(t, 20, calls.Load())
+	})
+}
+
+func TestShutdownServesASyncOnAnotherGoroutineOfAHandler(t *testing.T) {
+	eachKindOfLoop(t, func(t *idleTest, start func(int, func(context.Context) error)) {
+		t.topic("rates", 1)
+		model := t.subscribe(mq.ConsumerConfig{Topics: []string{"rates"}})
+		results := make(chan error, 2)
+		start(2, func(ctx context.Context) error {
+			testwait.Sleep(time.Second)
+			t.produce("rates", 1)
+			synced := make(chan error)
+			go func() { synced <- model.Sync(ctx) }()
+			results <- <-synced
+			return nil
+		})
+		require.NoError(t, <-results)
+		testwait.Sleep(500 * time.Millisecond)
+
+		require.NoError(t, t.within(3*time.Second, t.client.Shutdown))
+		require.NoError(t, <-results)
+	})
+}
