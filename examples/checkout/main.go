@@ -25,8 +25,6 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/table"
 )
@@ -117,20 +115,20 @@ func (c *checkout) getOrder(w http.ResponseWriter, r *http.Request) {
 
 func main() {
 	flag.Parse()
-	signaled, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
 	defer stop()
-	if err := run(signaled); err != nil && !errors.Is(err, context.Canceled) { // a signal cancels the start
+	if err := run(ctx); err != nil && !errors.Is(err, context.Canceled) { // a signal cancels the start
 		log.Fatal(err)
 	}
 }
 
-func run(signaled context.Context) error {
-	bus, err := mq.Open(signaled, os.Getenv("BUS"))
+func run(ctx context.Context) error {
+	bus, err := mq.Open(ctx, os.Getenv("BUS"))
 	if err != nil {
 		return err
 	}
 	defer bus.Close()
-	err = bus.CreateTopic(signaled, mq.TopicSpec{Name: "steps", Partitions: 6})
+	err = bus.CreateTopic(ctx, mq.TopicSpec{Name: "steps", Partitions: 6})
 	if err != nil && !errors.Is(err, mq.ErrTopicAlreadyExists) {
 		return err
 	}
@@ -144,7 +142,7 @@ func run(signaled context.Context) error {
 	if c.mails, err = bus.NewQueue(mq.JobQueue("mails")); err != nil {
 		return err
 	}
-	if c.orders, err = table.Open(signaled, bus, table.Config[order]{Topic: "orders"}); err != nil {
+	if c.orders, err = table.Open(ctx, bus, table.Config[order]{Topic: "orders"}); err != nil {
 		return err
 	}
 
@@ -158,24 +156,24 @@ func run(signaled context.Context) error {
 	routes.HandleFunc("GET /orders/{id}", c.getOrder)
 	server := &http.Server{Handler: routes, ReadTimeout: 10 * time.Second, MaxHeaderBytes: 8 << 10}
 
-	ctx := context.Background() // the signal must not cancel running handlers; Shutdown ends the loops
 	// A step that fails five times waits in dlq.steps for `vivarium queues redrive orders.process -all`.
 	fromSteps := table.ProcessConfig{Input: "steps", HandleConfig: mq.HandleConfig{DeliveriesMax: 5, DeadLetters: "dlq.steps"}}
-	loops, running := errgroup.WithContext(signaled)
-	loops.Go(func() error { return c.orders.Process(ctx, fromSteps, c.apply) })
-	loops.Go(func() error { return c.mails.Receive(ctx, c.sendMail) })
-	loops.Go(func() error {
-		if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
-			return err
-		}
-		return nil
-	})
-	<-running.Done()
+	bus.Go(func(ctx context.Context) error { return c.orders.Process(ctx, fromSteps, c.apply) })
+	bus.Go(func(ctx context.Context) error { return c.mails.Receive(ctx, c.sendMail) })
+	return bus.Run(ctx, func(ctx context.Context) error { return serveHTTP(ctx, server, listener) })
+}
 
-	stopping, cancel := context.WithTimeout(ctx, 25*time.Second)
-	defer cancel()
-	if err := errors.Join(server.Shutdown(stopping), bus.Shutdown(stopping)); err != nil {
+// serveHTTP serves until ctx ends, and then lets the running requests finish.
+func serveHTTP(ctx context.Context, server *http.Server, listener net.Listener) error {
+	failed := make(chan error, 1)
+	go func() { failed <- server.Serve(listener) }()
+	select {
+	case err := <-failed:
 		return err
+	case <-ctx.Done():
 	}
-	return loops.Wait()
+
+	stopping, cancel := context.WithTimeout(context.Background(), 15*time.Second) // longer than the ReadTimeout
+	defer cancel()
+	return server.Shutdown(stopping)
 }

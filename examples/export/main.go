@@ -6,7 +6,7 @@
 //	curl localhost:8080/exports/alice/ID
 //	curl -X DELETE localhost:8080/exports/alice/ID
 //
-// A real service takes the customer from its login, and shuts down gracefully as examples/shop does.
+// A real service takes the customer from its login, and lets its requests finish at a stop as examples/shop does.
 package main
 
 import (
@@ -17,6 +17,8 @@ import (
 	"log"
 	"net/http"
 	"os"
+	"os/signal"
+	"syscall"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
@@ -37,7 +39,8 @@ type exporter struct {
 }
 
 func main() {
-	ctx := context.Background()
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
+	defer stop()
 	bus, err := mq.Open(ctx, os.Getenv("BUS"))
 	if err != nil {
 		log.Fatal(err)
@@ -47,9 +50,18 @@ func main() {
 		log.Fatal(err)
 	}
 
-	go func() { log.Fatal(e.jobs.Receive(ctx, e.run)) }()
+	bus.Go(func(ctx context.Context) error { return e.jobs.Receive(ctx, e.run) })
 	server := &http.Server{Addr: "localhost:8080", Handler: e.routes(), ReadTimeout: 10 * time.Second}
-	log.Fatal(server.ListenAndServe())
+	err = bus.Run(ctx, func(ctx context.Context) error {
+		context.AfterFunc(ctx, func() { _ = server.Close() })
+		if err := server.ListenAndServe(); !errors.Is(err, http.ErrServerClosed) {
+			return err
+		}
+		return nil
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
 }
 
 func newExporter(ctx context.Context, bus *mq.Client) (*exporter, error) {

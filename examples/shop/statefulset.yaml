@@ -46,7 +46,7 @@ spec:
     metadata:
       labels: {app: shop}
     spec:
-      terminationGracePeriodSeconds: 30
+      terminationGracePeriodSeconds: 45 # 15 s for the HTTP server, and 25 s for Client.Run
       securityContext: {runAsNonRoot: true, runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000, fsGroupChangePolicy: OnRootMismatch}
       topologySpreadConstraints:
         - maxSkew: 1

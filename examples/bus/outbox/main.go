@@ -77,12 +77,7 @@ func run(ctx context.Context, database, dataDir string, customers []string) erro
 		}
 	}
 
-	cluster, err := mq.StartCluster(ctx, mq.ClusterConfig{Brokers: 1, Servers: 1, DataDir: dataDir})
-	if err != nil {
-		return err
-	}
-	defer cluster.Close()
-	client, err := cluster.Connect(ctx)
+	client, err := mq.Open(ctx, "file:"+dataDir)
 	if err != nil {
 		return err
 	}
@@ -92,18 +87,12 @@ func run(ctx context.Context, database, dataDir string, customers []string) erro
 	if err != nil {
 		return err
 	}
-	forwarding, fail := context.WithCancelCause(ctx)
-	defer fail(nil)
-	go func() {
-		fail(jobs.Receive(context.Background(), orders.Handler(func(ctx context.Context, o order, m *mq.Message) error {
+	client.Go(func(ctx context.Context) error {
+		return jobs.Receive(ctx, orders.Handler(func(ctx context.Context, o order, m *mq.Message) error {
 			return charge(ctx, db, m.ID, o)
-		})))
-	}()
-	err = forwardAll(forwarding, db, jobs)
-
-	stopping, cancel := context.WithTimeout(context.Background(), 30*time.Second)
-	defer cancel()
-	return errors.Join(err, jobs.Shutdown(stopping), client.Close(), cluster.Shutdown(stopping))
+		}))
+	})
+	return client.RunUntilIdle(ctx, func(ctx context.Context) error { return forwardAll(ctx, db, jobs) })
 }
 
 // place commits an order and its message together.

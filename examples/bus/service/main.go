@@ -17,21 +17,20 @@ import (
 type order struct{ ID, Item string }
 
 func main() {
-	ctx, stop := context.WithCancel(context.Background())
-	cluster := must(mq.StartCluster(ctx, mq.ClusterConfig{Brokers: 1, Servers: 1}))
-	defer cluster.Close()
-	client := must(cluster.ConnectWith(ctx, mq.ClientConfig{OnSend: onSend, OnHandle: onHandle}))
-	defer client.Close()
+	ctx := context.Background()
+	client := must(mq.OpenWith(ctx, "mem:", mq.ClientConfig{OnSend: onSend, OnHandle: onHandle}))
 	jobs := must(client.NewQueue(mq.QueueConfig{Name: "shop", Topic: "orders"}))
 	placed := must(table.Open(ctx, client, table.Config[order]{Topic: "placed"}))
 
 	var orders typed.Adapter[order]
-	must(0, orders.Send(ctx, jobs, order{ID: "17", Item: "tea"}))
-	must(0, jobs.Receive(ctx, orders.Handler(func(ctx context.Context, o order, _ *mq.Message) error {
-		defer stop() // a real service goes on until it gets a signal
-		return placed.Put(ctx, o.ID, o)
-	})))
-	fmt.Printf("%+v\n", must(placed.Get("17")))
+	store := orders.Handler(func(ctx context.Context, o order, _ *mq.Message) error { return placed.Put(ctx, o.ID, o) })
+	client.Go(func(ctx context.Context) error { return jobs.Receive(ctx, store) })
+	must(0, client.RunUntilIdle(ctx, func(ctx context.Context) error { // a real service calls client.Run
+		must(0, orders.Send(ctx, jobs, order{ID: "17", Item: "tea"}))
+		must(0, client.WaitIdle(ctx))
+		fmt.Printf("%+v\n", must(placed.Get("17")))
+		return nil
+	}))
 }
 
 var traces = trace.NewTracerProvider() // add an exporter with trace.WithBatcher
