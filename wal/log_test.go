@@ -414,3 +414,33 @@ func TestWokenWorkerIsNotIdle(t *testing.T) {
 		require.EqualValues(t, 2, syncs.Load())
 	})
 }
+
+func TestOnlyTheFirstReadAfterASeekIsShort(t *testing.T) {
+	for _, size := range []int{100, 10_000} {
+		reads, readBytes := 0, 0
+		l := openT(t, vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
+			if op.Kind == vfs.OpRead {
+				reads++
+				readBytes += op.Len
+			}
+			return nil
+		}), Config{})
+		for l.Size() < 4*readBufBytes {
+			require.NoError(t, l.Append(Record{Key: l.Next(), Payload: make([]byte, size)}))
+		}
+
+		r := l.NewReader(0)
+		for range 2 { // without a buffer, and with one
+			reads, readBytes = 0, 0
+			r.Seek(0)
+			_, err := r.Next()
+			require.NoError(t, err)
+			require.Less(t, readBytes, size+2*readBufMin)
+			for err == nil {
+				_, err = r.Next()
+			}
+			require.ErrorIs(t, err, io.EOF)
+			require.LessOrEqual(t, reads, 7)
+		}
+	}
+}
