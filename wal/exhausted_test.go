@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
@@ -196,4 +197,40 @@ func TestCacheStays(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, said.String(), "through the system's cache")
 	require.NoError(t, l.Close())
+}
+
+// A spool fills its volume, frees it, and does so again.
+func TestFullLogFreesItsVolume(t *testing.T) {
+	for name, free := range map[string]func(*Log) error{
+		"all segments": func(l *Log) error { return l.TruncateBefore(l.Next()) },
+		"one segment":  func(l *Log) error { return l.TruncateBefore(l.Segments()[1].First) },
+		"reset":        func(l *Log) error { return l.Reset(l.Next()) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				mem := vfs.NewMem()
+				mem.SetCapacity(900 << 10)
+				cfg := Config{SegmentBytes: 256 << 10}
+				l := openT(t, mem, cfg)
+				payload := make([]byte, 2000)
+				for _, reopens := range []bool{false, true, false} {
+					var err error
+					for err == nil {
+						_, err = l.Commit(payload)
+						synctest.Wait()
+					}
+					require.ErrorIs(t, err, syscall.ENOSPC)
+					if reopens {
+						require.NoError(t, l.Close())
+						l = openT(t, mem, cfg)
+					}
+
+					mem.Fill()
+					require.NoError(t, free(l))
+					_, err = l.Commit(payload)
+					require.NoError(t, err)
+				}
+			})
+		})
+	}
 }
