@@ -68,6 +68,8 @@ var diskColumns = []column[broker.DiskStats]{
 	{"vivarium_disk_full", "1 while the data directory has no space.", func(d broker.DiskStats) int64 { return oneIf(d.Full) }},
 	{"vivarium_disk_stalled", "1 while its calls hang or are too slow.", func(d broker.DiskStats) int64 { return oneIf(d.Stalled) }},
 	{"vivarium_disk_failing", "1 while its writes fail, or it is offline.", func(d broker.DiskStats) int64 { return oneIf(d.Failing) }},
+	{"vivarium_disk_redo_log_in_use", "1 while the data directory has a redo log.", func(d broker.DiskStats) int64 { return oneIf(d.Syncs.RedoLog) }},
+	{"vivarium_disk_syncs_total", "Syncs in the data directory.", func(d broker.DiskStats) int64 { return d.Syncs.Count }},
 }
 
 var spaceColumns = []column[broker.DiskStats]{
@@ -175,6 +177,10 @@ func (p *page) brokers(all []Source, labelled bool) {
 		writeTable(p, expiries, certificateColumns)
 	}
 	writeTable(p, disks, diskColumns)
+	p.beginFamily("vivarium_disk_sync_seconds_total", "Sum of the syncs' durations.")
+	for _, d := range disks {
+		p.writeFloat(d.labels, d.data.Syncs.Time.Seconds())
+	}
 	// A negative size means that the volume's size is unknown.
 	if known := slices.DeleteFunc(disks, func(d row[broker.DiskStats]) bool { return d.data.TotalBytes < 0 }); len(known) > 0 {
 		writeTable(p, known, spaceColumns)
