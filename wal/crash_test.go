@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/unsynced"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -167,7 +168,7 @@ func errorWalks(t *testing.T, names vfs.NameSync) {
 		"no space": func(op vfs.Op) error {
 			return &vfs.ShortWriteError{N: op.Len / 3, Err: fmt.Errorf("%w: %w", errInjected, syscall.ENOSPC)}
 		},
-		"sync lost": func(vfs.Op) error { return fmt.Errorf("%w: %w", errInjected, vfs.ErrSyncLost) },
+		"sync lost": func(vfs.Op) error { return fmt.Errorf("%w: %w", errInjected, unsynced.ErrUnwritten) },
 	}
 	for name, mode := range modes {
 		t.Run(name, func(t *testing.T) {

@@ -56,8 +56,9 @@ type segFile struct {
 	f            vfs.File     // nil: not open
 	pins         int          // being in the unsynced ring counts as one
 	busy         bool         // being opened or closed
+	syncing      bool         // fileCache.sync is running
 	closeOnUnpin bool         // close for good at the last unpin
-	syncErr      error        // the sync at an eviction failed; later writes and syncs return this error
+	syncErr      error        // a sync has failed; later writes and syncs return this error
 	syncLater    func() error // syncs a file that was evicted without a sync; see descriptors.LateSyncer
 	prev, next   *segFile
 }
@@ -81,7 +82,7 @@ func init() {
 
 // fileCache is an LRU cache of open segment files.
 type fileCache struct {
-	cond           sync.Cond // signalled when a file is no longer busy
+	cond           sync.Cond // signalled when a file is no longer busy, or no longer syncing
 	open           int       // files, those being opened or closed included
 	max            int
 	idle, unsynced segFile // sentinels of two circular lists: next is the newest file, prev the oldest
@@ -387,11 +388,13 @@ func (c *fileCache) markSynced(h *segFile) (overLimit bool) {
 }
 
 // sync makes a file's appended bytes durable. A file that is not open was synced before it was closed, or has syncLater
-// set.
+// set. Syncs of one file take turns and remember a failure, because the kernel reports it to only one of them.
 func (c *fileCache) sync(h *segFile) error {
 	process.Lock()
 	defer process.Unlock()
-	c.waitLocked(h)
+	for h.busy || h.syncing {
+		c.cond.Wait()
+	}
 	if h.syncErr != nil {
 		return h.syncErr
 	}
@@ -409,11 +412,17 @@ func (c *fileCache) sync(h *segFile) error {
 	if err != nil {
 		return err
 	}
+	h.syncing = true
 	process.Unlock()
 	err = f.Sync()
 	process.Lock()
+	if err != nil {
+		h.syncErr = &unsyncedError{err}
+	}
+	h.syncing = false
+	c.cond.Broadcast()
 	c.unpinLocked(h)
-	return err
+	return h.syncErr
 }
 
 // closeForGood closes the file without a sync, now or at the last unpin.

@@ -11,7 +11,7 @@ import (
 //	go test ./wal -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) {
 	sim.Mutants{
-		Tests: "Test(Scenarios|DamagedIndexes|RandomCrashes|ErrorWalk|BitFlips|CrashEverywhere|KilledThenCrash|SpaceComesBack|SalvageTakesNoPayloadForARecord|Redo.*)",
+		Tests: "Test(Scenarios|DamagedIndexes|RandomCrashes|ErrorWalk|BitFlips|CrashEverywhere|KilledThenCrash|SpaceComesBack|SalvageTakesNoPayloadForARecord|FailedSync.*|Redo.*)",
 		Args:  []string{"-test.short"},
 	}.Test(t)
 }

@@ -92,6 +92,14 @@ func dropCache(f vfs.File) error {
 	return d.DropCache()
 }
 
+// forgetFailedWrites prepares a file whose sync may have failed (R35.5). Its cached pages show bytes that the disk
+// lacks, and ext4 may accept new writes to those pages, sync them, and later read zeros there. Only clean pages can be
+// dropped, hence the sync. That sync may report the old failure, so only the caller's own, later sync counts.
+func forgetFailedWrites(f vfs.File) {
+	_ = f.Sync()
+	_ = dropCache(f)
+}
+
 // progressBytes is how much Open reads between two calls of Config.Progress.
 const progressBytes = 64 << 20
 

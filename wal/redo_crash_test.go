@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/unsynced"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -84,6 +85,51 @@ func TestRedoCrashEverywhere(t *testing.T) {
 	}
 }
 
+// Power fails before each operation while copies of the largest size fill the halves, long before a period ends. Syncs
+// take time, so rounds go on while a half is emptied.
+func TestRedoCrashWhileEmptiedBySize(t *testing.T) {
+	defer func(before int) { redoHalfBytes = before }(redoHalfBytes)
+	redoHalfBytes = 6 * copyBytesMax
+	for _, model := range redoModels {
+		rng := rand.New(rand.NewPCG(2, uint64(model)))
+		needed := 0
+		for _, c := range crashesOfFullHalves(t, model, rng) {
+			needed += min(c.missing(t), 1)
+			c.requireRecovers(t, noFault)
+		}
+		require.Greater(t, needed, 2, "too few crashes needed the redo log")
+	}
+}
+
+func crashesOfFullHalves(t *testing.T, model vfs.NameSync, rng *rand.Rand) (crashes []redoCrash) {
+	withRedoOn(t, vfs.NewMemNames(model), func(t *testing.T, r *redoRun) {
+		r.putAll(2, 40)
+		for _, l := range r.logs {
+			require.NoError(t, l.SetSegmentBytes(1<<20))
+		}
+
+		var mu sync.Mutex
+		var manifests atomic.Int64 // of the halves: emptying one writes two
+		r.inject(func(op vfs.Op) error {
+			if op.Kind == vfs.OpRename && strings.Contains(op.Name, "redo") {
+				manifests.Add(1)
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			if op.Changes() && rng.IntN(redoStride(4, 12)) == 0 {
+				crashes = append(crashes, r.crash(r.mem, rng))
+			}
+			return nil
+		})
+		for rounds := 0; manifests.Load() < 3*2; rounds++ {
+			require.Less(t, rounds, 20, "the halves are not emptied by size")
+			r.putAll(1, copyBytesMax-recHeaderBytes)
+			passTime(3 * time.Millisecond)
+		}
+	})
+	return crashes
+}
+
 // walkOperations calls try with the number of each operation of an undisturbed run.
 func walkOperations(t *testing.T, stride int, try func(t *testing.T, at int64) (operations int64)) {
 	var operations int64
@@ -115,7 +161,7 @@ func TestRedoKilledThenCrash(t *testing.T) {
 
 // Each operation fails once. A failed sync loses its writes, although the page cache still shows them (R35.5).
 func TestRedoErrorWalk(t *testing.T) {
-	for _, fault := range []error{vfs.ErrSyncLost, syscall.ENOSPC} {
+	for _, fault := range []error{unsynced.ErrUnwritten, syscall.ENOSPC} {
 		walkOperations(t, redoStride(5, 17), func(t *testing.T, at int64) int64 {
 			var operations atomic.Int64
 			mem := vfs.NewMem()
@@ -175,7 +221,7 @@ func TestRedoReplaySkipsTheCopiesOfAFailedRound(t *testing.T) {
 			r.putAll(2, 40)
 			r.inject(func(op vfs.Op) error {
 				if op.Kind == vfs.OpSync && strings.Contains(op.Name, "redo") {
-					return vfs.ErrSyncLost
+					return unsynced.ErrUnwritten
 				}
 				return nil
 			})
@@ -188,7 +234,7 @@ func TestRedoReplaySkipsTheCopiesOfAFailedRound(t *testing.T) {
 // Each operation of a replay fails once. Either that start or the next one restores everything.
 func TestRedoReplayErrorWalk(t *testing.T) {
 	crashed := crashWithCopies(t)
-	for _, fault := range []error{vfs.ErrSyncLost, syscall.EIO, syscall.ENOSPC} {
+	for _, fault := range []error{unsynced.ErrUnwritten, syscall.EIO, syscall.ENOSPC} {
 		walkOperations(t, 1, func(t *testing.T, at int64) int64 {
 			var operations atomic.Int64
 			c := crashed.clone()
@@ -259,7 +305,7 @@ func redoRandomCrashes(t *testing.T, seed uint64) {
 		}
 		time.Sleep(time.Duration(draw(40)) * time.Millisecond) // virtual
 		if seed%2 == 1 && strings.HasSuffix(op.Name, segSuffix) && draw(100) == 0 {
-			return vfs.ErrSyncLost
+			return unsynced.ErrUnwritten
 		}
 		return nil
 	}))

@@ -18,10 +18,11 @@ import (
 //
 // A goroutine, the watcher, does both. It ends when the files hold no copies, so an idle redo log costs nothing.
 
+// redoHalfBytes is the size at which a half is emptied. At twice that in both halves together, logs sync their own
+// files. Tests change it.
+var redoHalfBytes = 7 << 20
+
 const (
-	// redoHalfBytes is the size at which a half is emptied. At redoBytesMax in both, logs sync their own files.
-	redoHalfBytes = 7 << 20
-	redoBytesMax  = 2 * redoHalfBytes
 	// periodsToErase divides RedoConfig.EraseAfter. A half is filled in one period, lies idle in the next, and is
 	// overwritten in the third. The fourth allows for the syncs.
 	periodsToErase = 4

@@ -110,7 +110,11 @@ func (l *Log) openClaimedFile(s *segment, file claimedFile) (vfs.File, error) {
 	if !file.recycled {
 		return l.flusher.files.beginWrite(&s.file, os.O_CREATE|os.O_EXCL)
 	}
-	f, err := l.flusher.files.beginWrite(&s.file, openExisting)
+	flag := openExisting
+	if foundByOpen := file.spareSince == 0; foundByOpen {
+		flag = os.O_TRUNC // the file may be unlisted because its sync has failed; see forgetFailedWrites
+	}
+	f, err := l.flusher.files.beginWrite(&s.file, flag)
 	if err != nil {
 		// The log no longer tracks the file as its spare, so Purge would never erase the old records in it.
 		l.removeFile(segName(file.num))

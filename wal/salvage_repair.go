@@ -110,6 +110,11 @@ func (r *repairer) keeps(key uint64) bool { return r.cfg.Keep == nil || r.cfg.Ke
 // repairSegment keeps a segment's file if nothing in it changes, and else rewrites it. The first addCount records
 // of r.toAdd belong in the segment.
 func (r *repairer) repairSegment(seg salvageSegment, addCount int) error {
+	knownDurable := seg.sealed && !r.manifestGuessed
+	if !knownDurable {
+		r.bypassCache(seg)
+	}
+
 	minKeyBefore := r.minNextKey
 	findingsBefore := len(r.report.Findings)
 	changed := addCount > 0
@@ -136,10 +141,20 @@ func (r *repairer) repairSegment(seg salvageSegment, addCount int) error {
 
 	scanned.sealed = true
 	r.entries = append(r.entries, scanned.manifestEntry)
-	if seg.sealed && !r.manifestGuessed {
+	if knownDurable {
 		return nil
 	}
 	return syncSegment(r.fs, r.path(segName(seg.fileNum))) // the manifest is about to call it durable
+}
+
+// bypassCache makes a scan of the segment see only what the disk has. The scan reports a file that cannot be opened.
+func (r *repairer) bypassCache(seg salvageSegment) {
+	f, err := r.fs.OpenFile(r.path(segName(seg.fileNum)), os.O_RDWR, 0)
+	if err != nil {
+		return
+	}
+	defer f.Close()
+	forgetFailedWrites(f)
 }
 
 // rewrite writes what merge yields to a new segment file, and adds that to the new manifest unless it is empty.

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/unsynced"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -71,7 +72,7 @@ func drawFault(rng *rand.Rand) *fault {
 			if op.Kind != vfs.OpSync {
 				return nil
 			}
-			return fmt.Errorf("%w: %w", errInjected, vfs.ErrSyncLost)
+			return fmt.Errorf("%w: %w", errInjected, unsynced.ErrUnwritten)
 		}
 	case 2:
 		f.name = "full disk"

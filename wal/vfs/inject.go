@@ -202,7 +202,7 @@ func (f *injectFile) UnwrapForWrite(off int64, n int) (File, error) {
 func (f *injectFile) Sync() error {
 	if err := f.i.runHook(Op{Kind: OpSync, Name: f.name}); err != nil {
 		if m, ok := f.f.(*memFile); ok && errors.Is(err, ErrSyncLost) {
-			m.loseWrites()
+			m.loseWrites(err)
 		}
 		return err
 	}

@@ -34,6 +34,7 @@ type inode struct {
 	chunks         [][]byte
 	size           int64
 	unsyncedOps    []fileOp // since the last Sync, in order
+	unwritten      unwrittenRange
 }
 
 // fileOp is an unsynced write or change of size, with the bytes that it replaced or truncated, for undoing it.
@@ -104,7 +105,19 @@ func (n *inode) copyIn(p []byte, off int64) {
 }
 
 func (n *inode) write(p []byte, off int64, seq uint64) {
-	op := fileOp{seq: seq, off: off, n: int64(len(p)), oldSize: n.size, newSize: max(n.size, off+int64(len(p)))}
+	for len(p) > 0 {
+		length, inside := n.unwritten.firstPart(off, int64(len(p)))
+		n.writePart(p[:length], fileOp{seq: seq, off: off, n: length, lostBySync: inside})
+		n.unwritten.dirty = n.unwritten.dirty || inside
+		p = p[length:]
+		off += length
+	}
+}
+
+func (n *inode) writePart(p []byte, op fileOp) {
+	off := op.off
+	op.oldSize = n.size
+	op.newSize = max(n.size, off+op.n)
 	if off < n.size {
 		op.oldBytes = make([]byte, min(n.size-off, op.n))
 		n.copyOut(op.oldBytes, off)
@@ -112,7 +125,7 @@ func (n *inode) write(p []byte, off int64, seq uint64) {
 
 	n.copyIn(p, off)
 	n.size = op.newSize
-	if k := len(n.unsyncedOps); k >= opsMax {
+	if k := len(n.unsyncedOps); k >= opsMax && !op.lostBySync {
 		// If the last write extended the file, it ends at the file's end and this write replaces nothing. Either way
 		// the replaced bytes stay contiguous.
 		last := &n.unsyncedOps[k-1]
@@ -136,6 +149,7 @@ func (n *inode) truncate(size int64, seq uint64) {
 		op.oldBytes = make([]byte, n.size-size)
 		n.copyOut(op.oldBytes, size)
 		n.discardFrom(size)
+		n.unwritten.end = min(n.unwritten.end, size)
 	}
 	n.size = size
 	n.unsyncedOps = append(n.unsyncedOps, op)
@@ -156,6 +170,7 @@ func (n *inode) discardFrom(off int64) {
 // sync makes the changes durable by forgetting their history. If some are lost, it keeps the history and marks the
 // others as synced.
 func (n *inode) sync() {
+	n.unwritten.dirty = false
 	if slices.ContainsFunc(n.unsyncedOps, func(op fileOp) bool { return op.lostBySync }) {
 		for i := range n.unsyncedOps {
 			if op := &n.unsyncedOps[i]; !op.lostBySync {
@@ -183,6 +198,11 @@ func (n *inode) loseWrites() {
 
 // dropCache makes the lost writes invisible.
 func (n *inode) dropCache() {
+	if n.unwritten.dirty {
+		return
+	}
+	n.unwritten = unwrittenRange{}
+
 	// base is the content before all operations of the history, and written[i] has the bytes of operation i.
 	base, written := n.undoUnsynced()
 	ops := n.unsyncedOps
@@ -343,10 +363,13 @@ func (f *memFile) DropCache() error {
 	return nil
 }
 
-func (f *memFile) loseWrites() {
+func (f *memFile) loseWrites(cause error) {
 	f.lock()
 	defer f.unlock()
 	f.ino.loseWrites()
+	if leavesUnwritten(cause) {
+		f.ino.leaveUnwritten()
+	}
 }
 
 func (f *memFile) Size() (int64, error) {

@@ -1,5 +1,6 @@
 // Package unsynced is a simulated disk that counts the bytes which a sync has to wait for (R32). It assumes the worst
-// disk: one on which a sync of any file waits for the unsynced bytes of all files.
+// disk: one on which a sync of any file waits for the unsynced bytes of all files. The package also has ways to lose
+// unsynced bytes: by a failed sync, and by a power cut.
 package unsynced
 
 import (

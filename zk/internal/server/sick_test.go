@@ -19,6 +19,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/unsynced"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
@@ -164,7 +165,7 @@ var sicknesses = []struct {
 	{"full", "full", true, func(w *ward, id int64) { w.disks[id].SetCapacity(0) }}, // giving up the reserve does not help
 	{"full memory", "full", false, func(w *ward, id int64) { w.disks[id].SetCapacity(0) }},
 	{"no change", "failing", true, func(w *ward, id int64) { w.fail(id, syscall.EIO, vfs.Op.Changes) }},
-	{"no sync", "failing", true, func(w *ward, id int64) { w.fail(id, vfs.ErrSyncLost, isSync) }},
+	{"no sync", "failing", true, func(w *ward, id int64) { w.fail(id, unsynced.ErrUnwritten, isSync) }},
 }
 
 // A server whose disk completes no write steps aside (R18). Clients that know other servers go on with their sessions,
@@ -306,7 +307,7 @@ func TestFailedSyncIsNotRepeated(t *testing.T) {
 		c := w.connect(1)
 		for i := range 3 {
 			var struck atomic.Bool
-			w.fail(1, vfs.ErrSyncLost, func(op vfs.Op) bool { return isSync(op) && !struck.Swap(true) })
+			w.fail(1, unsynced.ErrUnwritten, func(op vfs.Op) bool { return isSync(op) && !struck.Swap(true) })
 			w.create(c, fmt.Sprint("/n", i))
 			require.True(t, struck.Load())
 		}

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -232,6 +233,41 @@ func TestCrashAnywhere(t *testing.T) {
 			require.NoError(t, o.Close())
 		}
 	}
+}
+
+// Each operation fails once. The next process finds the page cache, appends, and loses power.
+func TestErrorWalk(t *testing.T) {
+	rng := rand.New(rand.NewPCG(1, 2))
+	for at, reached := int64(1), true; reached; at++ {
+		disk := vfs.NewMem()
+		var operations atomic.Int64
+		var durable zab.Recovered
+		_ = story(vfs.Inject(disk, func(vfs.Op) error {
+			if operations.Add(1) == at {
+				return unsynced.ErrUnwritten
+			}
+			return nil
+		}), &durable)
+		reached = operations.Load() >= at
+
+		next, err := open(disk, 1)
+		require.NoError(t, err, "operation %d", at)
+		require.GreaterOrEqual(t, lastZxid(next.rec), lastZxid(durable), "operation %d", at)
+		require.NoError(t, next.SetEpochs(zab.Epochs{Accepted: 2, Current: 2, VoterMark: true}))
+		require.NoError(t, next.Append(entries(2, 1, 3)))
+
+		crashed, err := open(disk.CrashClone(rng), 1)
+		require.NoError(t, err, "operation %d", at)
+		require.Equal(t, append(next.rec.Entries, entries(2, 1, 3)...), crashed.rec.Entries, "operation %d", at)
+		require.NoError(t, errors.Join(next.Close(), crashed.Close()))
+	}
+}
+
+func lastZxid(r zab.Recovered) zab.Zxid {
+	if len(r.Entries) == 0 {
+		return r.Snapshot
+	}
+	return r.Entries[len(r.Entries)-1].Zxid
 }
 
 // story does every durable write once and notes what it was told is durable.

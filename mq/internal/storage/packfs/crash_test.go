@@ -21,6 +21,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	simdisk "github.com/vivarium-go/vivarium/internal/testtools/unsynced"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -235,7 +236,7 @@ func TestErrorWalk(t *testing.T) {
 	if sim.Sampled() {
 		step = 7
 	}
-	for _, fault := range []error{syscall.EIO, syscall.ENOSPC} {
+	for _, fault := range []error{syscall.EIO, syscall.ENOSPC, simdisk.ErrUnwritten} {
 		for at, reached := int64(1), true; reached; at += step {
 			synctest.Test(t, func(t *testing.T) {
 				disk, rng, s := vfs.NewMem(), rand.New(rand.NewPCG(uint64(at), 1)), &story{promised: map[string]int{}}
@@ -248,6 +249,9 @@ func TestErrorWalk(t *testing.T) {
 				}), vfs.NamesByDir)
 				reached = ops.Load() >= at
 				holds(t, disk.CrashClone(rng), s.promised, rng, 1)
+				if fault == simdisk.ErrUnwritten {
+					holds(t, disk, s.promised, rng, 2) // the next process finds the page cache
+				}
 			})
 		}
 	}

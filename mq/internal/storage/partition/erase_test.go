@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/internal/testtools/unsynced"
 	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
@@ -224,7 +225,7 @@ func TestEraseCrashes(t *testing.T) {
 
 // Each disk operation of Erase fails once. It tries again, or the log fails and the next Open has everything.
 func TestEraseErrorWalk(t *testing.T) {
-	for _, fault := range []error{syscall.EIO, syscall.ENOSPC} {
+	for _, fault := range []error{syscall.EIO, syscall.ENOSPC, unsynced.ErrUnwritten} {
 		for at, reached := int64(1), true; reached; at++ {
 			synctest.Test(t, func(t *testing.T) {
 				disk := vfs.NewMem()

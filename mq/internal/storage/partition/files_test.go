@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/unsynced"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -186,11 +187,14 @@ func TestErrorWalk(t *testing.T) {
 	for name, names := range map[string]vfs.NameSync{
 		"synced directories": vfs.NamesByDir, "renames go through": vfs.NamesByRename, "only files are synced": vfs.NamesByFile,
 	} {
-		t.Run(name, func(t *testing.T) { errorWalk(t, names) })
+		t.Run(name, func(t *testing.T) {
+			errorWalk(t, names, vfs.ErrLocked) // any error
+			errorWalk(t, names, unsynced.ErrUnwritten)
+		})
 	}
 }
 
-func errorWalk(t *testing.T, names vfs.NameSync) {
+func errorWalk(t *testing.T, names vfs.NameSync, fault error) {
 	valid := map[int64]bool{}
 	for _, end := range []int64{0, 3, 6, 9, 11, 12, 20, 22} {
 		valid[end] = true
@@ -212,7 +216,7 @@ func errorWalk(t *testing.T, names vfs.NameSync) {
 			n++
 			if n-1 == at {
 				image = mem.CrashClone(rng)
-				return vfs.ErrLocked // any error
+				return fault
 			}
 			return nil
 		})
@@ -237,6 +241,10 @@ func errorWalk(t *testing.T, names vfs.NameSync) {
 			require.NoError(t, err)
 			b.reopen()
 			b.sameAsReplay()
+			end := b.LEO()
+			b.crash(disk.Clone()) // has lost what only the page cache showed
+			require.Equal(t, end, b.LEO(), "operation %d", at)
+			b.all()
 			b.Abort()
 		}
 	}

@@ -47,13 +47,18 @@ type busyCluster struct {
 }
 
 func startBusy(t *testing.T, disks ...*vfs.Mem) *busyCluster {
+	return startBusyWith(t, func(vfs.Op) error { return nil }, disks...)
+}
+
+// startBusyWith lets fault fail the disks' operations.
+func startBusyWith(t *testing.T, fault func(vfs.Op) error, disks ...*vfs.Mem) *busyCluster {
 	var slow []vfs.FS
 	for _, disk := range disks {
 		slow = append(slow, realDisk{vfs.Inject(disk, func(op vfs.Op) error {
 			if op.Kind == vfs.OpSync || op.Kind == vfs.OpSyncDir {
 				time.Sleep(20 * time.Millisecond) // virtual
 			}
-			return nil
+			return fault(op)
 		})})
 	}
 	c := &busyCluster{processes: startOn(t, t.Context(), slow), powerCut: powerCut{disks: disks}}
