@@ -39,6 +39,10 @@ var archives = map[string][]storedState{
 		gatewaysVersion1, amqpVersion2, mqttVersion2, offsetTrailer, jobsInEveryState, thinnedLog, queueTrailer, crashCounts,
 		recipeZnodes, processedTable, deadInput,
 	},
+	"bus-9f500910.zip": {
+		gatewaysVersion1, amqpVersion2, mqttVersion2, offsetTrailer, jobsInEveryState, thinnedLog, queueTrailer, crashCounts,
+		recipeZnodes, processedTable, deadInput, coalescedJobs,
+	},
 }
 
 var writeArchive = flag.String("write-archive", "", "the name of an archive to write, in a checkout of its release")
@@ -72,6 +76,16 @@ func TestDataOfReleases(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) { archiveCluster(t, archive) })
 			}
 			synctest.Test(t, func(t *testing.T) { checkClusterArchive(t, archive) })
+		})
+	}
+
+	for _, name := range crashArchives {
+		t.Run(name, func(t *testing.T) {
+			archive := filepath.Join("testdata", name)
+			if name == *writeArchive {
+				synctest.Test(t, func(t *testing.T) { archiveCrash(t, archive) })
+			}
+			synctest.Test(t, func(t *testing.T) { checkCrashArchive(t, archive) })
 		})
 	}
 }
