@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
@@ -15,6 +14,7 @@ func ExampleJobQueue_kinds() {
 	ctx := context.Background()
 	client, stop := startOne(ctx)
 	defer stop()
+	defer client.Close()
 	jobs, err := client.NewQueue(mq.JobQueue("jobs"))
 	check(err)
 
@@ -30,18 +30,21 @@ func ExampleJobQueue_kinds() {
 		"mail":   func(context.Context, *mq.Message) error { return nil },
 		"resize": func(context.Context, *mq.Message) error { return mq.Reject(errors.New("not an image")) },
 	}
-	go jobs.Receive(ctx, logged(func(ctx context.Context, m *mq.Message) error {
-		if handle, known := kinds[m.Subject]; known {
-			return handle(ctx, m)
-		}
-		return fmt.Errorf("unknown kind %q", m.Subject) // is retried, perhaps by a newer worker
-	}))
+	client.Go(func(ctx context.Context) error {
+		return jobs.Receive(ctx, logged(func(ctx context.Context, m *mq.Message) error {
+			if handle, known := kinds[m.Subject]; known {
+				return handle(ctx, m)
+			}
+			return fmt.Errorf("unknown kind %q", m.Subject) // is retried, perhaps by a newer worker
+		}))
+	})
 
 	check(jobs.Send(ctx, &mq.Message{Subject: "mail", Value: []byte("Ann")}, &mq.Message{Subject: "resize", Value: []byte("Bob")}))
-	check(client.WaitIdle(ctx))
+	fmt.Println("the run reports the dead letter:", client.RunUntilIdle(ctx, nil) != nil)
 	// Output:
 	// mail for Ann: <nil>
 	// resize for Bob: not an image
+	// the run reports the dead letter: true
 }
 
 // A wrapper gives one kind of job its own number of attempts, and its own timeout.
@@ -49,6 +52,7 @@ func ExampleJobQueue_attempts() {
 	ctx := context.Background()
 	client, stop := startOne(ctx)
 	defer stop()
+	defer client.Close()
 	cfg := mq.JobQueue("jobs")
 	cfg.RetryBackoff = time.Millisecond
 	jobs, err := client.NewQueue(cfg)
@@ -84,7 +88,7 @@ func ExampleJobQueue_attempts() {
 	check(jobs.Receive(untilDeploy, webhook))
 
 	fmt.Println("the next worker starts")
-	go jobs.Receive(ctx, webhook)
+	client.Go(func(ctx context.Context) error { return jobs.Receive(ctx, webhook) })
 	check(client.WaitIdle(ctx))
 	info, err := jobs.Info(ctx)
 	check(err)
@@ -99,12 +103,10 @@ func ExampleJobQueue_attempts() {
 
 // Three busy queues divide ten handlers by their Concurrency.
 func ExampleJobQueue_weights() {
-	ctx, done := context.WithCancel(context.Background())
+	ctx := context.Background()
 	client, stop := startOne(ctx)
 	defer stop()
-	var receivers sync.WaitGroup
-	defer receivers.Wait()
-	defer done()
+	defer client.Close()
 
 	started := make(chan string, 30)
 	for name, weight := range map[string]int{"critical": 6, "default": 3, "low": 1} {
@@ -115,12 +117,12 @@ func ExampleJobQueue_weights() {
 		for range 10 {
 			check(jobs.Send(ctx, &mq.Message{}))
 		}
-		receivers.Go(func() {
-			check(jobs.Receive(ctx, func(ctx context.Context, _ *mq.Message) error {
+		client.Go(func(ctx context.Context) error {
+			return jobs.Receive(ctx, func(ctx context.Context, _ *mq.Message) error {
 				started <- name
 				<-ctx.Done() // a long job
 				return nil
-			}))
+			})
 		})
 	}
 
@@ -137,17 +139,20 @@ func ExampleJobQueue_unique() {
 	ctx := context.Background()
 	client, stop := startOne(ctx)
 	defer stop()
+	defer client.Close()
 	jobs, err := client.NewQueue(mq.JobQueue("index"))
 	check(err)
 
 	for _, edited := range []string{"menu", "menu", "prices", "menu"} {
 		check(jobs.Send(ctx, &mq.Message{Subject: "reindex", Key: []byte(edited), Coalesce: true}))
 	}
-	go jobs.Receive(ctx, func(_ context.Context, m *mq.Message) error {
-		fmt.Printf("%s %s\n", m.Subject, m.Key)
-		return nil
+	client.Go(func(ctx context.Context) error {
+		return jobs.Receive(ctx, func(_ context.Context, m *mq.Message) error {
+			fmt.Printf("%s %s\n", m.Subject, m.Key)
+			return nil
+		})
 	})
-	check(client.WaitIdle(ctx))
+	check(client.RunUntilIdle(ctx, nil))
 	// Output:
 	// reindex menu
 	// reindex prices
@@ -158,6 +163,7 @@ func ExampleJobQueue_atMostOnce() {
 	ctx := context.Background()
 	client, stop := startOne(ctx)
 	defer stop()
+	defer client.Close()
 	cfg := mq.JobQueue("payouts")
 	cfg.DurableLocks = true // counts each delivery before it begins
 	jobs, err := client.NewQueue(cfg)
@@ -183,7 +189,7 @@ func ExampleJobQueue_atMostOnce() {
 
 	check(jobs.Send(ctx, &mq.Message{ID: "payout-17"}))
 	check(jobs.Receive(untilDeploy, payOnce))
-	go jobs.Receive(ctx, payOnce)
+	client.Go(func(ctx context.Context) error { return jobs.Receive(ctx, payOnce) })
 	check(client.WaitIdle(ctx))
 	info, err := jobs.Info(ctx)
 	check(err)

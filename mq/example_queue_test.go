@@ -14,22 +14,23 @@ import (
 )
 
 func ExampleQueue() {
-	ctx, done := context.WithCancel(context.Background())
-	defer done()
+	ctx := context.Background()
 	client, stop := startOne(ctx)
 	defer stop()
 
 	jobs, err := client.NewQueue(mq.QueueConfig{Name: "mail", Topic: "orders", DeadLetters: "orders.dead", RetryBackoff: time.Millisecond})
 	check(err)
 	check(jobs.Send(ctx, &mq.Message{Value: []byte("one tea")}))
-	check(jobs.Receive(ctx, func(_ context.Context, m *mq.Message) error {
-		fmt.Printf("%s, delivery %d\n", m.Value, m.Deliveries)
-		if m.Deliveries < 3 {
-			return errors.New("the mail server is away") // again, after a growing wait
-		}
-		done()
-		return nil
-	}))
+	client.Go(func(ctx context.Context) error {
+		return jobs.Receive(ctx, func(_ context.Context, m *mq.Message) error {
+			fmt.Printf("%s, delivery %d\n", m.Value, m.Deliveries)
+			if m.Deliveries < 3 {
+				return errors.New("the mail server is away") // again, after a growing wait
+			}
+			return nil
+		})
+	})
+	check(client.RunUntilIdle(ctx, nil))
 	// Output:
 	// one tea, delivery 1
 	// one tea, delivery 2
@@ -220,11 +221,14 @@ func ExampleClient_Request() {
 	defer cancel()
 	client, stop := startOne(ctx)
 	defer stop()
+	defer client.Close()
 	for _, shop := range []string{"north", "south"} {
 		questions, err := client.NewQueue(mq.QueueConfig{Name: shop, Topic: "prices"})
 		check(err)
-		go questions.Receive(ctx, func(ctx context.Context, m *mq.Message) error {
-			return m.Reply(ctx, &mq.Message{Subject: shop, Value: fmt.Appendf(nil, "%s costs 3", m.Value)})
+		client.Go(func(ctx context.Context) error {
+			return questions.Receive(ctx, func(ctx context.Context, m *mq.Message) error {
+				return m.Reply(ctx, &mq.Message{Subject: shop, Value: fmt.Appendf(nil, "%s costs 3", m.Value)})
+			})
 		})
 	}
 

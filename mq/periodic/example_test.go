@@ -28,25 +28,32 @@ func ExampleRun() {
 		log.Fatal(err)
 	}
 
-	done := make(chan error)
-	go func() { // every instance of the program does this
-		done <- periodic.Run(ctx, client, jobs, periodic.Config{
+	client.Go(func(ctx context.Context) error { // every instance of the program does this
+		return periodic.Run(ctx, client, jobs, periodic.Config{
 			Name: "sweep", Cron: "* * * * * *",
 			// Without a TTL, all the ticks of a pause or an outage of the receivers would start at once afterwards.
 			Message: mq.Message{Subject: "sweep", TTL: 10 * time.Second},
 		})
-	}()
-	for m, err := range jobs.Messages(ctx) {
-		if err != nil {
-			log.Fatal(err)
+	})
+	ticks := make(chan time.Time, 100)
+	client.Go(func(ctx context.Context) error {
+		return jobs.Receive(ctx, func(_ context.Context, m *mq.Message) error {
+			tick, _ := periodic.Tick(m)
+			ticks <- tick
+			return nil
+		})
+	})
+
+	err = client.Run(ctx, func(ctx context.Context) error { // a service would run until ctx ends
+		select {
+		case tick := <-ticks:
+			fmt.Println("on a whole second:", tick.Nanosecond() == 0)
+		case <-ctx.Done():
 		}
-		tick, _ := periodic.Tick(m)
-		fmt.Println(m.Subject, tick.Nanosecond(), m.Settle(ctx, nil))
-		break
-	}
-	cancel()
-	fmt.Println(<-done)
+		return nil
+	})
+	fmt.Println(err)
 	// Output:
-	// sweep 0 <nil>
+	// on a whole second: true
 	// <nil>
 }

@@ -61,8 +61,7 @@ func ExampleTable_Watch() {
 }
 
 func ExampleTable_Process() {
-	ctx, stop := context.WithCancel(context.Background())
-	defer stop()
+	ctx := context.Background()
 	client := must(mq.Open(ctx, "mem:"))
 	defer client.Close()
 	producer := must(client.NewProducer(mq.ProducerConfig{AutoCreateTopics: true}))
@@ -72,10 +71,9 @@ func ExampleTable_Process() {
 
 	stamps := must(table.Open(ctx, client, table.Config[int]{Topic: "stamps"}))
 	vouchers := must(client.NewQueue(mq.JobQueue("vouchers")))
-	done := make(chan error)
-	go func() {
+	client.Go(func(ctx context.Context) error {
 		cfg := table.ProcessConfig{Input: "purchases", HandleConfig: mq.HandleConfig{DeadLetters: "dlq.purchases", DeliveriesMax: 5}}
-		done <- stamps.Process(ctx, cfg, func(tx *mq.Transaction, r *mq.Record, n *int) error {
+		return stamps.Process(ctx, cfg, func(tx *mq.Transaction, r *mq.Record, n *int) error {
 			*n++
 			if *n < 3 {
 				return nil
@@ -85,14 +83,15 @@ func ExampleTable_Process() {
 			}
 			return table.DeleteKey // the card is full
 		})
-	}()
+	})
 
-	check(vouchers.Receive(ctx, func(_ context.Context, m *mq.Message) error {
-		fmt.Printf("a free tea for %s\n", m.Key)
-		stop()
-		return nil
-	}))
-	check(<-done)
+	client.Go(func(ctx context.Context) error {
+		return vouchers.Receive(ctx, func(_ context.Context, m *mq.Message) error {
+			fmt.Printf("a free tea for %s\n", m.Key)
+			return nil
+		})
+	})
+	check(client.RunUntilIdle(ctx, nil))
 	// Output: a free tea for ann
 }
 
@@ -117,10 +116,9 @@ func ExampleTable_Process_outcome() {
 	check(client.CreateTopic(ctx, mq.TopicSpec{Name: "payments"}))
 	producer := must(client.NewProducer(mq.ProducerConfig{}))
 	accounts := must(table.Open(ctx, client, table.Config[account]{Topic: "accounts"}))
-	done := make(chan error)
-	go func() {
+	client.Go(func(ctx context.Context) error {
 		cfg := table.ProcessConfig{Input: "payments", HandleConfig: mq.HandleConfig{DeadLetters: "dlq.payments", DeliveriesMax: 5}}
-		done <- accounts.Process(ctx, cfg, func(_ *mq.Transaction, r *mq.Record, a *account) error {
+		return accounts.Process(ctx, cfg, func(_ *mq.Transaction, r *mq.Record, a *account) error {
 			id := string(r.Value)
 			if find(*a, id) >= 0 {
 				return nil
@@ -132,7 +130,7 @@ func ExampleTable_Process_outcome() {
 			a.Recent = append(a.Recent[max(len(a.Recent)-99, 0):], outcome{id, paid})
 			return nil
 		})
-	}()
+	})
 
 	for _, id := range []string{"p1", "p1", "p2", "p3"} {
 		check(producer.SendSync(ctx, &mq.Record{Topic: "payments", Key: []byte("ann"), Value: []byte(id)}))
@@ -144,8 +142,7 @@ func ExampleTable_Process_outcome() {
 			}
 		}
 	}
-	check(client.Shutdown(ctx))
-	check(<-done)
+	check(client.RunUntilIdle(ctx, nil))
 	// Output:
 	// p1 true 100
 	// p1 true 100

@@ -16,8 +16,7 @@ type order struct {
 }
 
 func Example() {
-	ctx, stop := context.WithCancel(context.Background())
-	defer stop()
+	ctx := context.Background()
 	cluster := must(mq.StartCluster(ctx, mq.ClusterConfig{Brokers: 1, Servers: 1, Logger: slog.New(slog.DiscardHandler)}))
 	defer cluster.Close()
 	client := must(cluster.Connect(ctx))
@@ -27,14 +26,16 @@ func Example() {
 	var orders typed.Adapter[order]
 	check(jobs.Send(ctx, &mq.Message{Value: []byte("two teas")}))
 	check(orders.Send(ctx, jobs, order{"tea", 2}))
-	check(jobs.Receive(ctx, orders.Handler(func(_ context.Context, o order, _ *mq.Message) error {
-		fmt.Println(o.Count, o.Item)
-		stop()
-		return nil
-	})))
+	client.Go(func(ctx context.Context) error {
+		return jobs.Receive(ctx, orders.Handler(func(_ context.Context, o order, _ *mq.Message) error {
+			fmt.Println(o.Count, o.Item)
+			return nil
+		}))
+	})
+	check(client.WaitIdle(ctx))
 
 	letters := must(client.NewConsumer(mq.ConsumerConfig{Topics: []string{"orders.dead"}}))
-	for letter, err := range letters.Records(context.Background()) {
+	for letter, err := range letters.Records(ctx) {
 		check(err)
 		reason, _ := letter.Header("__dlq.errors.reason")
 		fmt.Printf("%s: %s\n", letter.Value, reason)
