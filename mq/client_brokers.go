@@ -139,3 +139,8 @@ func (b *brokerSkipper) ask(ctx context.Context, id int32) (requestCtx context.C
 		return err
 	}
 }
+
+// embedsLoneBroker reports whether the cluster's only broker is embedded in the client.
+func (c *Client) embedsLoneBroker() bool {
+	return c.embedded != nil && len(c.cluster.View().Brokers) == 1
+}

@@ -2,6 +2,7 @@ package mqtest_test
 
 import (
 	"context"
+	"fmt"
 	"runtime"
 	"sync/atomic"
 	"testing"
@@ -10,7 +11,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/example"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -76,6 +79,56 @@ func TestIdleBusWakesOnceASecond(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		require.InDelta(t, 60, activeInstants(t, time.Minute), 10)
 	})
+}
+
+func openInMemory(t *testing.T) *mq.Client {
+	client, err := mq.Open(t.Context(), "mem:")
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = client.Close() })
+	return client
+}
+
+// startIdleLoops starts five subscribers and five workers, at different times within a second.
+func startIdleLoops(t *testing.T, client *mq.Client, protocol mq.GroupProtocol) {
+	for i := range 5 {
+		time.Sleep(137 * time.Millisecond)
+		topic := fmt.Sprint("events-", i)
+		require.NoError(t, client.CreateTopic(t.Context(), mq.TopicSpec{Name: topic, Partitions: 1}))
+		consumer, err := client.NewConsumer(mq.ConsumerConfig{Group: topic, Topics: []string{topic}, GroupProtocol: protocol})
+		require.NoError(t, err)
+		go consumer.Handle(t.Context(), mq.HandleConfig{}, func(context.Context, *mq.Record) error { return nil })
+
+		jobs, err := client.NewQueue(mq.JobQueue(fmt.Sprint("jobs-", i)))
+		require.NoError(t, err)
+		go jobs.Receive(t.Context(), func(context.Context, *mq.Message) error { return nil })
+	}
+}
+
+func TestIdleSubscribersShareTheBeat(t *testing.T) {
+	for _, protocol := range []mq.GroupProtocol{mq.GroupProtocolAuto, mq.GroupProtocolClassic} {
+		synctest.Test(t, func(t *testing.T) {
+			startIdleLoops(t, openInMemory(t), protocol)
+			time.Sleep(15 * time.Second)
+			require.InDelta(t, 30, activeInstants(t, 30*time.Second), 10)
+		})
+	}
+}
+
+func BenchmarkIdleDay(b *testing.B) {
+	run := func(name string, connect func(*testing.T) *mq.Client) {
+		b.Run(name, func(b *testing.B) {
+			for b.Loop() {
+				example.Test(func(t *testing.T) {
+					synctest.Test(t, func(t *testing.T) {
+						startIdleLoops(t, connect(t), mq.GroupProtocolAuto)
+						time.Sleep(24 * time.Hour)
+					})
+				})
+			}
+		})
+	}
+	run("mem", openInMemory)
+	run("mqtest", func(t *testing.T) *mq.Client { return mqtest.Start(t).Connect() })
 }
 
 func TestFirstJobWaitsOnlyForSyncs(t *testing.T) {
