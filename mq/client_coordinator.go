@@ -163,6 +163,10 @@ func (k *groupClient) awaitMove(ctx context.Context, addr string) bool {
 // whileCoordinator calls request with a context that ends when other brokers name another coordinator than the one at
 // addr. A coordinator that hangs would otherwise hold a join for the whole rebalance timeout.
 func (k *groupClient) whileCoordinator(ctx context.Context, addr string, request func(context.Context) error) error {
+	if k.c.embedsLoneBroker() { // there is no other broker to ask
+		return request(ctx)
+	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	check := time.AfterFunc(coordinatorCheckPeriod, func() {
