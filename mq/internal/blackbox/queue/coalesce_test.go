@@ -78,6 +78,27 @@ func TestCopiesShareARun(t *testing.T) {
 	})
 }
 
+func TestDeadLetterStandsForItsCopies(t *testing.T) {
+	harness.WithQueues(t, 3, func(t *harness.QueueTest) {
+		fail := func(context.Context, *mq.Message) error { return errors.New("the document is gone") }
+		q := t.Queue(mq.QueueConfig{Concurrency: 4, DeliveriesMax: 2, DeadLetters: "dead"})
+		require.NoError(t, q.Send(t.Ctx, append(copiesOf("index", 15_000), copiesOf("remove", 2)...)...))
+		require.Equal(t, strings.Fields("index/1 index/2 remove/1 remove/2"), t.Receive(q, 20*time.Second, fail))
+		require.Equal(t, "dead=2", t.Counts(q))
+		t.Redrive(q, 2)
+		require.Equal(t, strings.Fields("index/1 remove/1"), t.Receive(q, 5*time.Second, nil))
+
+		for _, everyCopy := range []mq.QueueConfig{
+			{Name: "drops", Topic: "drops", DeliveriesMax: 2},
+			{Name: "gateway", Topic: "gateway", DeliveriesMax: 2, DeadLetters: "gateway.dead", IgnoreSuspects: true, Credit: 10},
+		} {
+			q := t.Queue(everyCopy)
+			require.NoError(t, q.Send(t.Ctx, copiesOf("index", 3)...))
+			require.Len(t, t.Receive(q, 20*time.Second, fail), 6, everyCopy.Name)
+		}
+	})
+}
+
 // A gateway accepts the oldest copy when it has expired, or when its queue is too long.
 func TestGatewayGetsEveryCopy(t *testing.T) {
 	for credit, deliveries := range map[int]int{0: 1, 10: 3} {

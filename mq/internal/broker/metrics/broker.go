@@ -98,7 +98,7 @@ var outcomeColumns = []column[share.Outcomes]{
 	{"vivarium_queue_messages_failed_total", "Deliveries that ended in an error, a crash or a lost lock.", func(o share.Outcomes) int64 { return o.Failed }},
 	{"vivarium_queue_messages_dropped_total", "Messages dropped without a dead letter, or removed unfinished.", func(o share.Outcomes) int64 { return o.Dropped }},
 	{"vivarium_queue_messages_duplicate_total", "Messages skipped for their ID, within a duplicate window.", func(o share.Outcomes) int64 { return o.Duplicates }},
-	{"vivarium_queue_messages_coalesced_total", "Messages skipped because an equal one has succeeded.", func(o share.Outcomes) int64 { return o.Coalesced }},
+	{"vivarium_queue_messages_coalesced_total", "Messages skipped because an equal one has succeeded, or has used up its attempts.", func(o share.Outcomes) int64 { return o.Coalesced }},
 }
 
 // As in Kafka, the series of kafka_cluster_partition are 0 on followers.

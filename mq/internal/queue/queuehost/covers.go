@@ -6,7 +6,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// A cover is a core's note that a job has succeeded, by which it skips the job's copies (share/coalesce.go). This file
+// A cover is a core's note that a job has run, by which it skips the job's copies (share/coalesce.go). This file
 // bounds the covers of all cores together. A partition ends with its last receiver, so its covers are then "parked"
 // for the next one.
 

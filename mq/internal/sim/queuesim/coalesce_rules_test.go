@@ -107,3 +107,52 @@ func TestRuleDeadLettersAndRecordsWithoutAKeyDoNotCoalesce(t *testing.T) {
 	runs, _ := b.drain(1)
 	require.Equal(t, 6, runs)
 }
+
+func TestRuleADeadLetterStandsForTheCopiesOfItsLastAttempt(t *testing.T) {
+	verdict := func(v int8) func(*bench) {
+		return func(b *bench) { b.p.Acknowledge(b.now, 1, []share.Ack{{Verdicts: []int8{v}}}) }
+	}
+	fail := verdict(share.Release)
+	loseLock := func(b *bench) { b.p.Tick(b.now + lockMillis) }
+	letters := share.Settings{DeadLetters: "dead", LetterCopies: true}
+	giveBackUnderALowerLimit := func(b *bench) {
+		lower := letters
+		lower.DeliveriesMax = 1
+		lower.LocksMax = 1
+		b.p.Configure(&lower)
+		b.p.Acknowledge(b.now, 1, []share.Ack{{Verdicts: []int8{share.Release}, Remark: share.Remark{Untouched: true}}})
+	}
+
+	for name, c := range map[string]struct {
+		settings share.Settings
+		mode     share.Mode
+		end      func(*bench)
+		next     int64
+	}{
+		"failed":                  {letters, share.StopAtSuspect, fail, 5},
+		"lock lost":               {letters, share.Plain, loseLock, 5},
+		"rejected":                {letters, share.Plain, verdict(share.Reject), 1},
+		"not attempted":           {letters, share.Plain, giveBackUnderALowerLimit, 1},
+		"through a gateway":       {letters, share.Relaying, fail, 1},
+		"no dead letters":         {share.Settings{LetterCopies: true}, share.Plain, fail, 1},
+		"letters without payload": {share.Settings{DeadLetters: "dead"}, share.Plain, fail, 1},
+	} {
+		b := newBench(c.settings, share.State{})
+		b.addCopies(1, "doc")
+		for _, end := range []func(*bench){fail, fail, fail, fail, c.end} {
+			b.fetch(c.mode, 1)
+			b.addCopies(1, "doc")
+			end(b)
+			b.accept()
+		}
+		if b.p.HasLetters() {
+			b.p.AssignBatchID(1, 1)
+			b.accept()
+			b.p.LettersWritten()
+			b.accept()
+		}
+
+		got, _ := b.fetch(c.mode, 1)
+		require.Equal(t, []int64{c.next}, got, name)
+	}
+}

@@ -31,7 +31,7 @@ func TestSim(t *testing.T) {
 		Required: []string{
 			"fenced", "write failed", "compacted", "change in a slot", "lock ran out", "renewed", "refused", "waited", "letter 2", "letter 3", "letter 4",
 			"duplicate", "filtered", "behind its key", "round resumed", "moved", "clock set back", "batch id fenced", "batch id repeated", "lock inherited",
-			"confirmed", "coalesced", "copy reclaimed",
+			"confirmed", "coalesced", "copy reclaimed", "copy exhausted",
 			"requeued", "adopted", "staged aborted", "answered", "unheard", "dropped", "late answer",
 			"thinned", "purged", "purge spared", "cancelled", "hidden",
 			"suspect waited", "alone", "alone after a leader", "retired", "backlog",
