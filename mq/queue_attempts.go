@@ -10,17 +10,29 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 )
 
+// Waiting yields the ready and the blocked messages, in the order of each partition's log. Each has its State, within
+// the limits stated at [StateReady]. A message whose retry is due is ready, and has its Deliveries and, as Reason, its
+// last error. Messages that are sent after the loop has got its first one are left out.
+//
+// Waiting searches as [Queue.Find] does, and needs the same ACLs as Retrying. It reads a page at a time, so a loop that
+// stops early does not pay for a long queue. An error ends the sequence. Errors: ErrClosed; errors.ErrUnsupported as
+// for Client.Queues, and if a broker's release lacks this list.
+func (q *Queue) Waiting(ctx context.Context) iter.Seq2[*ListedMessage, error] {
+	return q.listAll(ctx, "waiting", queueadmin.ListWaiting)
+}
+
 // Running yields the messages that receivers are handling or have fetched ahead, in no particular order. DeliverAt is
 // when the delivery began. An error ends the sequence. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) Running(ctx context.Context) iter.Seq2[*ListedMessage, error] {
-	return q.listAll(ctx, queueadmin.ListRunning)
+	return q.listAll(ctx, "running", queueadmin.ListRunning)
 }
 
 // Retrying yields the messages that have failed, were postponed, or wait because of crashes, in no particular order.
 // DeliverAt is the time of the next attempt. Reason is the last error, which may be shortened, or describes the wait
-// after crashes. An error ends the sequence. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
+// after crashes. Once its retry is due, a message is in [Queue.Waiting] instead. An error ends the sequence. Errors:
+// ErrClosed; errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) Retrying(ctx context.Context) iter.Seq2[*ListedMessage, error] {
-	return q.listAll(ctx, queueadmin.ListRetrying)
+	return q.listAll(ctx, "retrying", queueadmin.ListRetrying)
 }
 
 // RetryNow makes messages ready at once, by the Refs that Retrying has yielded, and returns how many were still

@@ -55,7 +55,7 @@ func listedMessage(op queueadmin.Op, place queueadmin.Place, in *queueadmin.Mess
 	m := &ListedMessage{Ref: refOf(place.Index, in.First), Reason: in.LastError, Message: Message{
 		Key: in.Key, Value: in.Value, Topic: in.Topic, Partition: in.Index, Priority: levelOf(in.Topic), Deliveries: in.Deliveries,
 	}}
-	m.State = cmp.Or(listedStates[op], MessageState(in.Status)) // Find lists several states, so the broker names each
+	m.State = cmp.Or(listedStates[op], MessageState(in.Status)) // in a list of several states, the broker names each
 	if m.State != StateDelayed {
 		m.Ref = place.Topic + ":" + m.Ref
 		m.Offset = in.First
@@ -107,13 +107,13 @@ func levelOf(topic string) int {
 // yielded twice, with the same Ref. Unlike Client.DelayedMessages it needs Read only on the queue's topics. An error
 // ends the sequence. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) Delayed(ctx context.Context) iter.Seq2[*ListedMessage, error] {
-	return q.listAll(ctx, queueadmin.ListDelayed)
+	return q.listAll(ctx, "delayed", queueadmin.ListDelayed)
 }
 
-// listAll yields the queue's messages in one of listedStates.
-func (q *Queue) listAll(ctx context.Context, op queueadmin.Op) messageList {
-	what := fmt.Sprintf("listing %s messages", listedStates[op])
-	action := fmt.Sprintf("list the %s messages of", listedStates[op])
+// listAll yields the queue's messages that an operation lists. kind describes them in errors.
+func (q *Queue) listAll(ctx context.Context, kind string, op queueadmin.Op) messageList {
+	what := fmt.Sprintf("listing %s messages", kind)
+	action := fmt.Sprintf("list the %s messages of", kind)
 	return func(yield func(*ListedMessage, error) bool) {
 		queue, _, err := q.lookUp(ctx, what)
 		if err != nil {
@@ -133,6 +133,7 @@ func (q *Queue) listAll(ctx context.Context, op queueadmin.Op) messageList {
 func (q *Queue) list(ctx context.Context, what string, op queueadmin.Op, queue queueadmin.Queue) messageList {
 	return func(yield func(*ListedMessage, error) bool) {
 		queue.From = queueadmin.ByPartition[int64]{}
+		ends := listEnds{}
 		for more := true; more; {
 			queue.Cursor = queue.From[delay.Topic] // lists of delayed messages read Cursor, and the others read From
 			page, _, err := q.atAllBrokers(ctx, what, op, queue)
@@ -143,6 +144,7 @@ func (q *Queue) list(ctx context.Context, what string, op queueadmin.Op, queue q
 
 			more = false
 			for _, part := range page.Parts {
+				ends.cut(&part)
 				queue.From.Set(part.Topic, part.Index, part.Cursor)
 				more = more || part.Cursor >= 0
 				for i := range part.Messages {
@@ -152,6 +154,26 @@ func (q *Queue) list(ctx context.Context, what string, op queueadmin.Op, queue q
 				}
 			}
 		}
+	}
+}
+
+// listEnds has the first queueadmin.Part.End that each partition has reported.
+type listEnds map[queueadmin.Place]int64
+
+// cut takes the messages that have arrived since the first page out of a part, and ends the partition's list there.
+func (ends listEnds) cut(part *queueadmin.Part) {
+	if part.End == nil {
+		return
+	}
+	end, known := ends[part.Place]
+	if !known {
+		end = *part.End
+		ends[part.Place] = end
+	}
+
+	part.Messages = slices.DeleteFunc(part.Messages, func(m queueadmin.Message) bool { return m.First >= end })
+	if part.Cursor >= end {
+		part.Cursor = -1
 	}
 }
 

@@ -97,6 +97,18 @@ func TestWhatIsWrongWithJobs(t *testing.T) {
 	})
 }
 
+func TestLargeWaitingJobsShortenTheirList(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		q := must(b.client.NewQueue(mq.JobQueue("q")))
+		for range 20 {
+			require.NoError(b, q.Send(b.Context(), &mq.Message{Value: make([]byte, waitingBytesMax/16)}))
+		}
+		page := decoded[queuePage](b.watch("queue&name=q").until("detail", `'ready':20`))
+		require.Empty(b, page.Waiting.Problem)
+		require.Len(b, page.Waiting.Messages, 16)
+	})
+}
+
 func TestCreatingSettingAndResetting(t *testing.T) {
 	onCluster(t, 1, func(b *bench) {
 		for _, body := range []string{`{"name":"t","partitions":"0"}`, `{"name":"__t"}`, `{"name":"t","settings":[["retention.ms","soon"]]}`, `{"name":"a b"}`} {

@@ -208,6 +208,12 @@ func foundCells(m *mq.ListedMessage) string {
 	return fmt.Sprintf("%s\t%s\t%d\t%s", m.State, when, m.Deliveries, truncated(cmp.Or(m.Reason, m.Cause)))
 }
 
+func (c *call) waiting(q *mq.Queue) error {
+	return c.printMessages(q.Waiting(c.ctx), "STATE\tDELIVERIES\tLAST-ERROR", func(m *mq.ListedMessage) string {
+		return fmt.Sprintf("%s\t%d\t%s", m.State, m.Deliveries, truncated(m.Reason))
+	})
+}
+
 func (c *call) running(q *mq.Queue) error {
 	return c.printMessages(q.Running(c.ctx), "SINCE\tDELIVERIES\tLAST-ERROR", attemptCells)
 }

@@ -122,6 +122,7 @@ func TestAQueueFromDeclareToDelete(t *testing.T) {
 		_, err = try("retry mail orders:0-5")
 		require.ErrorContains(t, err, "1 of the 1")
 		require.Equal(t, "retried 1", ok("retry mail -all"))
+		require.Equal(t, `REF STATE DELIVERIES LAST-ERROR ID KEY VALUE orders:0-5 ready 1 "no route" - - x`, ok("waiting mail -limit 1"))
 
 		require.NoError(t, q.Send(t.Context(), &mq.Message{ID: "\x1b7"}, &mq.Message{ID: "\x1b7", Delay: time.Hour}))
 		require.Regexp(t, `STATE .* delayed \S+Z 0 - "\\x1b7" - - orders:0-7 ready - 0 - "\\x1b7"`, ok("find mail -id \x1b7"))
@@ -136,6 +137,15 @@ func TestAQueueFromDeclareToDelete(t *testing.T) {
 		require.NoError(t, q.Send(t.Context(), late))
 		require.NoError(t, json.Unmarshal([]byte(ok("delayed mail --json")), &listed))
 		require.Equal(t, "cancelled 2", ok("cancel mail orders:0-6 "+listed[0].Ref))
+
+		require.Equal(t, "[]", ok("waiting mail -json"))
+
+		unread, err := cluster.Connect().NewQueue(mq.JobQueue("typo"))
+		require.NoError(t, err)
+		require.NoError(t, unread.Send(t.Context(), &mq.Message{}, &mq.Message{Value: []byte("\x1b[2J")}))
+		require.Contains(t, ok("waiting typo"), "VALUE typo:0-0 ready")
+		require.Equal(t, "cancelled 1", ok("cancel typo typo:0-0"))
+		require.Contains(t, ok("waiting typo"), `VALUE typo:0-1 ready 0 - - - "\x1b[2J"`)
 
 		require.Equal(t, "deleted mail", ok("delete mail"))
 		_, err = try("purge mail")

@@ -3,6 +3,7 @@ package console
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/console"
 )
 
 func TestConsoleShowsFailingJobs(t *testing.T) {
@@ -39,7 +41,7 @@ func TestConsoleShowsFailingJobs(t *testing.T) {
 		s.sees("td .bad", "1 dropped")
 		s.sound()
 
-		const retries = "[aria-label='Waiting for a retry']"
+		const retries = "[aria-label='Retrying']"
 		s.use("td a", "mail")
 		s.sees(retries+" tr", "mail:0-3", "in 59 min", "because "+markup)
 		s.sees("[aria-label='Running'] tr", "hang")
@@ -86,7 +88,7 @@ func TestConsoleFindsAndCancelsJobs(t *testing.T) {
 			return nil
 		})
 
-		const card, retries = "[aria-label='Find a message']", "[aria-label='Waiting for a retry']"
+		const card, retries = "[aria-label='Find a message']", "[aria-label='Retrying']"
 		s.visit("queue", "mail")
 		s.sees("[aria-label='Running'] tr", "hang")
 		s.sees("[aria-label='Dead letters'] tr", "rejected")
@@ -113,6 +115,58 @@ func TestConsoleFindsAndCancelsJobs(t *testing.T) {
 		s.use(retries+" button", "Cancel these")
 		s.sees(retries, "Cancelled 1 message", "No message waits")
 		s.sound()
+	})
+}
+
+func TestConsoleListsAndCancelsWaitingJobs(t *testing.T) {
+	s := newConsoleStage(t, startChromium(t), 1)
+	cfg := mq.JobQueue("mail")
+	cfg.OrderByKey = true
+	q, err := s.client.NewQueue(cfg)
+	require.NoError(t, err)
+	defer q.Close()
+	job := &mq.Message{ID: markup, Key: []byte("acme"), Value: []byte(markup)}
+	require.NoError(t, q.Send(t.Context(), slices.Repeat([]*mq.Message{job}, 309)...))
+	for m, err := range q.Messages(t.Context()) {
+		require.NoError(t, err)
+		require.NoError(t, m.Settle(t.Context(), mq.RetryAfter(time.Hour, errors.New("because "+markup))))
+		break
+	}
+
+	const waiting = "[aria-label='Waiting']"
+	s.run(t, "cancel", s.url, func(t *testing.T) {
+		s.visit("queue", "mail")
+		s.sees(waiting, "200 of 308")
+		s.use("button", "Retry all now")
+		s.sees(waiting+" tr", "mail:0-0", "ready", "because "+markup)
+		s.sees(waiting+" tr", "mail:0-1", "blocked", markup)
+		require.Equal(t, true, s.eval(`all(%s).every((e, i) => e.innerText.trim() === 'mail:0-' + i)`, waiting+" label"), "the order")
+		require.NotContains(t, s.eval(`document.body.innerText`), "Locked")
+		s.sound()
+
+		for tile, list := range map[string]string{
+			"Ready": "Waiting", "Blocked": "Waiting", "Running": "Running", "Retrying": "Retrying", "Delayed": "Delayed messages", "Dead": "Dead letters",
+		} {
+			s.use(".tile button", tile)
+			s.until(`document.activeElement.ariaLabel === %s`, list)
+		}
+
+		for _, row := range []string{"1", "3"} {
+			s.focus(waiting+" tbody:nth-of-type("+row+") input", "")
+			s.press(" ")
+		}
+		s.eval(`new Promise(requestAnimationFrame)`)
+		s.use(waiting+" button", "Cancel these")
+		s.sees(waiting, "Cancelled 2 messages", "200 of 307")
+		s.sees(waiting+" tbody:nth-of-type(1)", "mail:0-1", "ready")
+		s.sees(waiting+" tbody:nth-of-type(2)", "mail:0-3", "blocked")
+	})
+
+	_, readOnly := serveConsole(t, console.Config{Cluster: s.cluster})
+	s.run(t, "read-only", readOnly, func(t *testing.T) {
+		s.visit("queue", "mail")
+		s.sees(waiting+" tr", "mail:0-3", "blocked")
+		require.Empty(t, s.eval(`all(%s).length`, waiting+" :is(input, header button)"))
 	})
 }
 
@@ -149,7 +203,7 @@ func TestConsoleListsIDsAndSubjects(t *testing.T) {
 		})
 
 		s.visit("queue", cfg.Name)
-		for list, outcome := range map[string]string{"Dead letters": "reject", "Waiting for a retry": "fail", "Running": "hang", "Delayed messages": "wait"} {
+		for list, outcome := range map[string]string{"Dead letters": "reject", "Retrying": "fail", "Running": "hang", "Delayed messages": "wait"} {
 			s.sees("[aria-label='"+list+"'] tr", outcome+markup, "mail"+markup, "acme")
 			s.sees("[aria-label='"+list+"'] tr", outcome+long)
 		}

@@ -225,7 +225,7 @@ func (s *consoleStage) testQueue(t *testing.T) {
 	s.use("button", "Redrive")
 	s.sees("[aria-label='Dead letters']", "Sent ", "0 dead letters")
 	if s.cluster != nil {
-		s.until(`all('.tile', 'Locked').some(e => /[1-9]/.test(e.innerText))`)
+		s.until(`all('.tile', 'Running').some(e => /[1-9]/.test(e.innerText))`)
 	}
 	s.sound()
 	s.use("a", "dlq.jobs")

@@ -8,7 +8,7 @@ const keptMillis = 15 * 60_000;
 const rateCounts = 3;
 
 const series = (label, name, tone) => ({ label, tone, value: point => point[name] ?? 0 });
-const depths = [series('Blocked', 'blocked', 'muted'), series('Retrying', 'retrying', 'warn'), series('Locked', 'locked', 'good'), series('Ready', 'ready', 'plain')];
+const depths = [series('Blocked', 'blocked', 'muted'), series('Retrying', 'retrying', 'warn'), series('Running', 'locked', 'good'), series('Ready', 'ready', 'plain')];
 const rates = [series('Dropped', 'dropped', 'bad'), series('Failed', 'failed', 'warn'), series('Handled', 'handled', 'good')];
 
 export class QueueHistory {

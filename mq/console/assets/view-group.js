@@ -41,7 +41,7 @@ const memberTable = () => new Table({
 function queueTiles(positions) {
   const counted = positions.filter(p => p.census);
   const sum = state => count(counted.length ? counted.reduce((n, p) => n + p.census[state], 0) : -1);
-  return [tile('Locked by receivers', sum('locked')), tile('Waiting for a retry', sum('retrying')), tile('Behind their key', sum('blocked'))];
+  return [tile('Running', sum('locked')), tile('Retrying', sum('retrying')), tile('Blocked', sum('blocked'))];
 }
 
 function deadLetters({ name, queue }, redrive) {
@@ -60,7 +60,7 @@ export function group(query) {
   const redrive = new Action();
   const commits = positionTable('Committed', { title: 'Client', classes: 'wide', cell: p => p.owner && h('span', { title: p.owner.id }, p.owner.client) });
   const shares = positionTable('First unfinished',
-    { title: 'Locked', classes: 'number wide', cell: p => count(p.census?.locked) },
+    { title: 'Running', classes: 'number wide', cell: p => count(p.census?.locked) },
     { title: 'Retrying', classes: 'number wide', cell: p => count(p.census?.retrying) });
   const reset = resetForm(name);
   const change = settingForm({ group: name });

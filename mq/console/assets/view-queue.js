@@ -68,10 +68,13 @@ const attemptColumns = [
 const cancelButton = (button, refs) => button('Cancel these', 'cancelListed', answer => `Cancelled ${plural(answer.count, 'message')}.`,
   refs.length > 0 && `Cancel ${plural(refs.length, 'message')}?`, refs);
 
+const waitingCard = queue => messageCard(queue, 'Waiting', 'No message is ready or blocked.',
+  [{ title: 'State', classes: 'whole', cell: m => badge(m.state) }, ...attemptColumns], cancelButton);
+
 const runningCard = queue => messageCard(queue, 'Running', 'No receiver holds a message.',
   [{ title: 'For', classes: 'whole', cell: m => span(m, -1) }, ...attemptColumns], cancelButton);
 
-const retryingCard = queue => messageCard(queue, 'Waiting for a retry', 'No message waits for a retry.',
+const retryingCard = queue => messageCard(queue, 'Retrying', 'No message waits for a retry.',
   [{ title: 'Next attempt', classes: 'whole', cell: m => ['in ', span(m, 1)] }, ...attemptColumns],
   (button, refs) => {
     const success = answer => `Made ${plural(answer.count, 'message')} ready.`;
@@ -106,10 +109,21 @@ function controls({ name, paused }, button) {
       `Delete ${name} with its messages, its dead letters, and its topics? Topics that other groups use, or that no queue has created, stay.`));
 }
 
-function tiles(q) {
-  const states = { Ready: q.ready, Locked: q.locked, 'Waiting for a retry': q.retrying, Blocked: q.blocked, Delayed: q.delayed, Dead: q.dead };
-  return h('div.tiles', Object.entries(states).map(([label, n]) => tile(label, count(n ?? 0))), tile('Oldest', age(q.oldestMs)));
+/** A count, whose label leads to the card that lists its messages. */
+function countTile(label, n, list = label) {
+  const onclick = () => {
+    const section = document.querySelector(`section[aria-label="${list}"]`);
+    section.tabIndex = -1;
+    section.focus();
+    section.scrollIntoView();
+  };
+  return tile(h('button', { onclick }, label), count(n ?? 0));
 }
+
+const tiles = q => h('div.tiles',
+  countTile('Ready', q.ready, 'Waiting'), countTile('Running', q.locked), countTile('Retrying', q.retrying), countTile('Blocked', q.blocked, 'Waiting'),
+  countTile('Delayed', q.delayed, 'Delayed messages'), q.deadLetters ? countTile('Dead', q.dead, 'Dead letters') : tile('Dead', count(0)),
+  tile('Oldest', age(q.oldestMs)));
 
 /** Says what the alerts mean that no list explains. */
 function advice({ dropped, deadLetters, atLimit }) {
@@ -125,6 +139,7 @@ export function queue(query) {
   const outcome = new Action();
   const history = new QueueHistory();
   const find = findCard(name);
+  const waiting = waitingCard(name);
   const running = runningCard(name);
   const retrying = retryingCard(name);
   const delayed = delayedCard(name);
@@ -148,7 +163,9 @@ export function queue(query) {
         retrying(page.retrying, shown.retrying),
         delayed(page.delayed, shown.delayed),
         shown.deadLetters && letters(page.dead, shown.dead),
-        running(page.running, shown.locked), // last, since its height changes all the time
+        // These are last, since their heights change all the time.
+        waiting(page.waiting, (shown.ready ?? 0) + (shown.blocked ?? 0)),
+        running(page.running, shown.locked),
       ],
       page ? !shown && empty('There is no such queue.') : !row('problem') && loading(),
     ];

@@ -25,7 +25,7 @@ const table = new Table({
   none: 'No queue has been declared or used yet.',
   columns: [
     { title: 'Queue', cell: q => [h('b', link('queue', q.name)), ' ', queueState(q)], order: (a, b) => byText(a.name, b.name) },
-    column('Ready', 'ready', 'number'), column('Locked', 'locked'), column('Retrying', 'retrying'), column('Blocked', 'blocked'),
+    column('Ready', 'ready', 'number'), column('Running', 'locked'), column('Retrying', 'retrying'), column('Blocked', 'blocked'),
     column('Delayed', 'delayed'), column('Dead', 'dead', 'number'),
     { title: 'Oldest', classes: 'number wide', cell: q => age(q.oldestMs), order: most(q => q.oldestMs) },
     column('Receivers', 'receivers'),

@@ -108,10 +108,11 @@ func (t *QueueTest) InfoOf(q *mq.Queue) mq.QueueInfo {
 	return info
 }
 
-// RequireFindAndCancelFail requires that Find, Cancel and CancelListed all fail with want.
+// RequireFindAndCancelFail requires that Find, Waiting, Cancel and CancelListed all fail with want.
 func RequireFindAndCancelFail(t *QueueTest, q *mq.Queue, want error) {
 	t.Helper()
 	require.ErrorIs(t, LastErrorOf(q.Find(t.Ctx, "x")), want)
+	require.ErrorIs(t, LastErrorOf(q.Waiting(t.Ctx)), want)
 	_, err := q.Cancel(t.Ctx, "x")
 	require.ErrorIs(t, err, want)
 	_, err = q.CancelListed(t.Ctx, "orders:0-0")
