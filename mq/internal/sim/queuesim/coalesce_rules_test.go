@@ -133,7 +133,7 @@ func TestRuleADeadLetterStandsForTheCopiesOfItsLastAttempt(t *testing.T) {
 		"lock lost":               {letters, share.Plain, loseLock, 5},
 		"rejected":                {letters, share.Plain, verdict(share.Reject), 1},
 		"not attempted":           {letters, share.Plain, giveBackUnderALowerLimit, 1},
-		"through a gateway":       {letters, share.Relaying, fail, 1},
+		"ignoring suspects":       {letters, share.Relaying, fail, 5},
 		"no dead letters":         {share.Settings{LetterCopies: true}, share.Plain, fail, 1},
 		"letters without payload": {share.Settings{DeadLetters: "dead"}, share.Plain, fail, 1},
 	} {
