@@ -321,3 +321,42 @@ func TestRunsSurviveGoexit(t *testing.T) {
 		require.ErrorIs(t, t.client.WaitIdle(t.ctx), mq.ErrClosed)
 	})
 }
+
+func TestRunsReportALoopThatBeginsTooLate(t *testing.T) {
+	eachRun(t, func(t *runTest) {
+		t.topic("orders", 1)
+		t.produce("orders", 3)
+		consumer := t.consumer("", "orders")
+		t.client.Go(func(ctx context.Context) error {
+			testwait.Sleep(15 * time.Second)
+			return consumer.Handle(ctx, mq.HandleConfig{}, t.event)
+		})
+		require.ErrorContains(t, t.run(returnAtOnce), "lost 3 ")
+		require.Equal(t, harness.Btoi(t.isCommand), t.log.Count("stops a function"))
+	})
+}
+
+func TestAnotherGoroutinesShutdownFailsOnlyACommand(t *testing.T) {
+	eachRun(t, func(t *runTest) {
+		time.AfterFunc(time.Second, func() { _ = t.client.ShutdownWhenIdle(t.ctx) })
+		err := t.run(func(ctx context.Context) error {
+			<-ctx.Done()
+			return nil
+		})
+		require.Equal(t, t.isCommand, err != nil, "%v", err)
+	})
+}
+
+func TestMainsOwnLimitBoundsAHungLoop(t *testing.T) {
+	eachRun(t, func(t *runTest) {
+		t.topic("orders", 1)
+		t.produce("orders", 1)
+		consumer := t.consumer("g", "orders")
+		t.client.Go(func(ctx context.Context) error {
+			return consumer.Handle(ctx, mq.HandleConfig{}, func(context.Context, *mq.Record) error { return awaitEnd(t.ctx) })
+		})
+		testwait.Sleep(time.Second)
+		require.ErrorContains(t, t.run(func(context.Context) error { return t.within(2*time.Second, t.client.Shutdown) }), "cut short")
+		require.Less(t, t.took, 3*time.Second)
+	})
+}

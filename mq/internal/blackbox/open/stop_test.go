@@ -94,14 +94,15 @@ func TestShutdownWhenIdleAwaitsRetriesWithinItsTime(t *testing.T) {
 		handled              int
 		took                 time.Duration
 	}{
-		"in time":                {limit: 25 * time.Second, retryIn: 19 * time.Second, failingCall: 2, handled: 5, took: 19 * time.Second},
-		"too late":               {limit: 25 * time.Second, retryIn: 21 * time.Second, failingCall: 2, handled: 1},
-		"for ever":               {limit: 25 * time.Second, work: time.Second, retryIn: time.Millisecond, failingCall: always, took: 20 * time.Second},
-		"long backlog":           {limit: 25 * time.Second, work: 7 * time.Second, handled: 3, took: 21 * time.Second},
-		"no deadline":            {work: 20 * time.Second, retryIn: time.Second, failingCall: 3, handled: 5, took: 121 * time.Second},
-		"no deadline, too late":  {retryIn: 31 * time.Second, failingCall: 2, handled: 1},
-		"no deadline, for ever":  {retryIn: 200 * time.Millisecond, failingCall: always, took: 30 * time.Second},
-		"no deadline, no pauses": {work: 300 * time.Millisecond, retryIn: time.Millisecond, failingCall: always, took: 30 * time.Second},
+		"in time":                 {limit: 25 * time.Second, retryIn: 19 * time.Second, failingCall: 2, handled: 5, took: 19 * time.Second},
+		"too late":                {limit: 25 * time.Second, retryIn: 21 * time.Second, failingCall: 2, handled: 1},
+		"for ever":                {limit: 25 * time.Second, work: time.Second, retryIn: time.Millisecond, failingCall: always, took: 20 * time.Second},
+		"long backlog":            {limit: 25 * time.Second, work: 7 * time.Second, handled: 3, took: 21 * time.Second},
+		"no deadline":             {work: 20 * time.Second, retryIn: time.Second, failingCall: 3, handled: 5, took: 121 * time.Second},
+		"no deadline, slow retry": {work: time.Minute, retryIn: time.Second, failingCall: 5, handled: 5, took: 361 * time.Second},
+		"no deadline, too late":   {retryIn: 31 * time.Second, failingCall: 2, handled: 1},
+		"no deadline, for ever":   {retryIn: 200 * time.Millisecond, failingCall: always, took: 30 * time.Second},
+		"no deadline, no pauses":  {work: 300 * time.Millisecond, retryIn: time.Millisecond, failingCall: always, took: 30 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			eachKindOfLoop(t, func(t *idleTest, start func(int, func(context.Context) error)) {
