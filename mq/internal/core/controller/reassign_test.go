@@ -31,6 +31,12 @@ func TestWhatAMoveWaitsFor(t *testing.T) {
 		"removes an in-sync replica": {[]int32{4, 2, 3}, state{Leader: 1, ISR: []int32{1, 4}}, false},
 		"has no leader":              {[]int32{1, 2}, state{Leader: zklayout.NoLeader, ISR: []int32{2}, Eligible: []int32{3}}, false},
 		"its leader lacks records":   {[]int32{1, 2}, state{Leader: 1, ISR: []int32{1}, Pending: zklayout.PendingRecords}, false},
+
+		"drops the second copy": {[]int32{1, 4, 3}, state{Leader: 4, ISR: []int32{4}, Eligible: []int32{2}}, false},
+		"drops the third copy":  {[]int32{1, 4, 3}, state{Leader: 4, ISR: []int32{4}, Eligible: []int32{2, 3}}, true},
+		"has only one copy":     {[]int32{1, 4, 3}, state{Leader: 4, ISR: []int32{4}}, true},
+		"scales down to two":    {[]int32{1, 3}, state{Leader: 1, ISR: []int32{1}, Eligible: []int32{2}}, true},
+		"scales down to one":    {[]int32{1}, state{Leader: 1, ISR: []int32{1}, Eligible: []int32{2, 3}}, true},
 	} {
 		test.state.LeaderIncarnation = 1
 		move := assignment{replicas: []int32{1, 2, 3}}.towards(test.target)

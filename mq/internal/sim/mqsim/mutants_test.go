@@ -11,5 +11,5 @@ import (
 //
 //	go test ./mq/internal/sim/mqsim -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) {
-	sim.Mutants{Dir: "../..", Tests: "TestLongDead|TestRejected|TestScripts|TestSharedStall|TestSickness", Seeds: "1-2000"}.Test(t)
+	sim.Mutants{Dir: "../..", Tests: "TestLongDead|TestMoveBesideAnOutage|TestRejected|TestScripts|TestSharedStall|TestSickness", Seeds: "1-2000"}.Test(t)
 }
