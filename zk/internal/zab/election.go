@@ -116,6 +116,15 @@ func (p *Peer) tickLooking() {
 
 // stepNotification handles the state and vote of another server. c is that server, and i its index in p.others.
 func (p *Peer) stepNotification(c *contact, i int, m Message) {
+	// A leader asks only if it may be deserted. Its request must neither attract nor hold followers, since that leader
+	// may be unable to hear them.
+	if m.State == Leading && m.Flags.has(FlagAsk) {
+		if p.state == Leading && p.established {
+			p.notify(m.From, 0)
+		}
+		return
+	}
+
 	c.noteReport(&m) // keeps the sender's history and epoch, which a freshly started server checks in tally
 	quorumChanged := p.noteConfigCommitted(m.Commit)
 	if quorumChanged && p.state == Looking && p.afterWrite == afterWriteNothing {
