@@ -191,7 +191,8 @@ func ClientTLSFromProperties(path string) (*tls.Config, error) {
 }
 
 // SASLLoginFromJAAS reads username and password of a section of a JAAS file, usually Client, whose module is
-// org.apache.zookeeper.server.auth.DigestLoginModule. Other modules, such as Kerberos', are errors.
+// org.apache.zookeeper.server.auth.DigestLoginModule or Kafka's PlainLoginModule. Other modules, such as Kerberos', are
+// errors.
 func SASLLoginFromJAAS(path, section string) (*SASLLogin, error) {
 	user, password, err := zoocfg.Login(path, section)
 	if err != nil {

@@ -60,6 +60,18 @@ func TestJAAS(t *testing.T) {
 	require.ErrorIs(t, err, os.ErrNotExist)
 }
 
+func TestJAASWithThePlainModule(t *testing.T) {
+	path := writeFile(t, "jaas.conf", strings.ReplaceAll(jaasServers, digestLoginModule, "org.apache.kafka.common.security.plain.PlainLoginModule"))
+	j, err := loadJAAS(path)
+	require.NoError(t, err)
+	users, err := j.users("Server")
+	require.NoError(t, err)
+	require.Equal(t, "adminsecret", users["super"])
+	_, password, err := Login(path, "Client")
+	require.NoError(t, err)
+	require.Equal(t, "bobsecret", password)
+}
+
 // An error in a JAAS file names its line, and omits anything that may be a password.
 func TestJAASErrors(t *testing.T) {
 	_, err := loadJAAS(writeFile(t, "jaas.conf", "Server {\n a.B required x=\"hunter2\n;"))

@@ -56,12 +56,12 @@ func (c *jaasConfig) option(class, name string) (value string) {
 	return value
 }
 
-// prefixed returns the options that begin with prefix in the modules of a class, with the prefix removed.
-func (c *jaasConfig) prefixed(class, prefix string) map[string]string {
+// prefixed returns the options that begin with prefix in the modules of the classes, with the prefix removed.
+func (c *jaasConfig) prefixed(prefix string, classes ...string) map[string]string {
 	all := map[string]string{}
 	for _, m := range slices.Backward(c.modules) { // so that the first module wins
 		for name, value := range m.Options {
-			if rest, ok := strings.CutPrefix(name, prefix); ok && apacheClass(m.Class) == class {
+			if rest, ok := strings.CutPrefix(name, prefix); ok && slices.Contains(classes, apacheClass(m.Class)) {
 				all[rest] = value
 			}
 		}
@@ -172,12 +172,13 @@ func (f *File) ZookeeperUsers() (map[string]string, passwordFunc) {
 	if c == nil {
 		return nil, nil
 	}
-	return f.users(c, "DigestLoginModule")
+	return f.users(c, "DigestLoginModule", "PlainLoginModule")
 }
 
-// users returns the passwords in the modules of a class. If they stand in a file, it also returns their passwordFunc.
-func (f *File) users(c *jaasConfig, class string) (map[string]string, passwordFunc) {
-	passwords := func(c *jaasConfig) map[string]string { return c.prefixed(class, "user_") }
+// users returns the passwords in the modules of the classes. If they stand in a file, it also returns their
+// passwordFunc.
+func (f *File) users(c *jaasConfig, classes ...string) (map[string]string, passwordFunc) {
+	passwords := func(c *jaasConfig) map[string]string { return c.prefixed("user_", classes...) }
 	loaded := passwords(c)
 	overridden := f.sources[c.place.Key] != "" // by an environment variable or --override
 	rereadable := c.isSection || (f.OnDisk && !overridden)

@@ -134,14 +134,14 @@ func (s scope) credentials(mechanism string, modules *jaasConfig) *sasl.Login {
 		l.Password = option("password")
 	case url == "": // the client makes an unsigned token itself
 		l.User = option("unsecuredLoginStringClaim_sub")
-		l.Extensions = modules.prefixed(moduleOf[mechanism], "unsecuredLoginExtension_")
+		l.Extensions = modules.prefixed("unsecuredLoginExtension_", moduleOf[mechanism])
 	default:
 		l.User = cmp.Or(s.value("sasl.oauthbearer.client.credentials.client.id"), option("clientId"))
 		l.Password = cmp.Or(s.value("sasl.oauthbearer.client.credentials.client.secret"), option("clientSecret"))
 		l.TokenTLS = s.providerTLS(modules, url)
 		l.TokenURL = url
 		l.Scope = cmp.Or(s.value("sasl.oauthbearer.scope"), option("scope"))
-		l.Extensions = modules.prefixed(moduleOf[mechanism], "extension_")
+		l.Extensions = modules.prefixed("extension_", moduleOf[mechanism])
 	}
 
 	if option("tokenauth") == "true" { // a login by delegation token

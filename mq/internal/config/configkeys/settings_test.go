@@ -122,3 +122,14 @@ func TestServerID(t *testing.T) {
 		require.Equal(t, want, ServerID(node), node)
 	}
 }
+
+func TestZookeeperUsersOfEitherModule(t *testing.T) {
+	f := parseWith("")
+	f.JAASFile = filepath.Join(t.TempDir(), "jaas.conf")
+	require.NoError(t, os.WriteFile(f.JAASFile, []byte(`Server {
+		org.apache.zookeeper.server.auth.DigestLoginModule required user_ann="a";
+		org.apache.kafka.common.security.plain.PlainLoginModule required user_bob="b";
+	};`), 0o600))
+	users, _ := f.ZookeeperUsers()
+	require.Equal(t, map[string]string{"ann": "a", "bob": "b"}, users)
+}

@@ -119,7 +119,7 @@ func (f *File) ZookeeperTLS() *tls.Config {
 // OAuthBearerLoginModule. It returns nil if there are none. As in Kafka, the file's own ssl.* keys do not apply.
 func (f *File) providerTLS(modules *jaasConfig, url string) *tls.Config {
 	values := map[string]string{}
-	for name, value := range modules.prefixed(moduleOf[sasl.OAuthBearer], "ssl.") {
+	for name, value := range modules.prefixed("ssl.", moduleOf[sasl.OAuthBearer]) {
 		values["ssl."+name] = value
 		if Find("ssl."+name) == nil {
 			f.warn(modules.place.Key, "the option ssl.%.60s is not known", name)
