@@ -88,11 +88,6 @@ func TestNumbersThatWouldWrapAreRefused(t *testing.T) {
 		err := t.client.CreateTopics(t.ctx, mq.TopicSpec{Name: "wide", Replicas: 1<<16 + 1}, mq.TopicSpec{Name: "orders", Partitions: 1})
 		require.ErrorIs(t, err, mq.ErrInvalidReplicationFactor)
 		t.produce("orders", 1)
-		const month = 30 * 24 * time.Hour
-		_, err = t.client.NewConsumer(mq.ConsumerConfig{Topics: []string{"orders"}, RebalanceTimeout: month})
-		require.ErrorContains(t, err, "ConsumerConfig.RebalanceTimeout")
-		_, err = mq.Connect(t.ctx, mq.ClientConfig{Seeds: []string{"127.0.0.1:1"}, Network: t.client.Embedded().Network(), RequestTimeout: month})
-		require.ErrorContains(t, err, "ClientConfig.RequestTimeout")
 
 		const huge = min(1<<32+2, math.MaxInt)
 		if huge == math.MaxInt32 { // nothing wraps on 32 bits
@@ -100,7 +95,32 @@ func TestNumbersThatWouldWrapAreRefused(t *testing.T) {
 		}
 		require.ErrorIs(t, t.client.CreateTopic(t.ctx, mq.TopicSpec{Name: "many", Partitions: huge}), mq.ErrInvalidPartitions)
 		require.ErrorIs(t, t.client.CreatePartitions(t.ctx, "orders", huge), mq.ErrInvalidPartitions)
-		_, err = t.client.NewConsumer(mq.ConsumerConfig{Topics: []string{"orders"}, FetchBytesMax: huge})
-		require.ErrorContains(t, err, "ConsumerConfig.FetchBytesMax")
+	})
+}
+
+func TestLargeLimitsAreClamped(t *testing.T) {
+	inMemory(t, "mem:", func(t *idleTest) {
+		const month = 30 * 24 * time.Hour // negative as 32 bits of milliseconds
+		t.client = harness.Must(t.client.Embedded().ConnectWith(t.ctx, mq.ClientConfig{RequestTimeout: math.MaxInt64}))
+		defer t.client.Close()
+		t.topic("orders", 1)
+		t.produce("orders", 1)
+
+		for _, cfg := range []mq.ConsumerConfig{
+			{Group: "sizes", FetchBytesMax: math.MaxInt, PartitionBytesMax: math.MaxInt},
+			{Group: "least", FetchBytesMin: math.MaxInt},
+			{Group: "wait", FetchWaitMax: math.MaxInt64},
+			{Group: "classic", RebalanceTimeout: month, GroupProtocol: mq.GroupProtocolClassic},
+			{Group: "consumer", RebalanceTimeout: month, SessionTimeout: month, GroupProtocol: mq.GroupProtocolConsumer},
+		} {
+			cfg.Topics = []string{"orders"}
+			consumer := harness.Must(t.client.NewConsumer(cfg))
+			for _, err := range consumer.Records(t.ctx) {
+				require.NoError(t, err, cfg.Group)
+				break
+			}
+			require.EqualValues(t, 1, harness.Must(consumer.Position(orders0)), cfg.Group)
+			require.NoError(t, consumer.Close())
+		}
 	})
 }
