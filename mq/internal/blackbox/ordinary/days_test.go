@@ -42,6 +42,8 @@ var rows = []row{
 	{editedDocuments, rollingDeploy, costs{wait: 4 * time.Minute}},
 	{jobsBesideSlowFailures, oneProcess, costs{wait: 3 * time.Minute}},
 
+	{aTrickleOfJobs, rareStalls, costs{send: 20 * time.Second}},
+
 	{fiftyQueues, oneProcess, costs{syncs: 11}},
 	{fiftyQueues, distantMachines, costs{send: 30 * usualDisk.perSync}},
 	{fiftyQueues, rollingDeploy, costs{send: 75 * usualDisk.perSync}},

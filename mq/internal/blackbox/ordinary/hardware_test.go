@@ -5,6 +5,7 @@ package ordinary_test
 import (
 	"context"
 	"net"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -76,6 +77,8 @@ type volume struct {
 	speed   diskSpeed
 	traffic *traffic
 	writing chan struct{} // is full while bytes are written to the medium
+	// stallsNext makes the broker's next sync take stallTime longer.
+	stallsNext atomic.Bool
 
 	mu    sync.Mutex
 	dirty map[string]span // by file; a byte that is written twice before a sync counts once
@@ -90,6 +93,9 @@ func newVolume(speed diskSpeed, t *traffic) *volume {
 		case vfs.OpWrite:
 			v.markDirty(op.Name, span{op.Off, op.Off + int64(op.Len)})
 		case vfs.OpSync, vfs.OpSyncDir:
+			if !strings.Contains(op.Name, "zk-") && v.stallsNext.Swap(false) {
+				testwait.Sleep(stallTime)
+			}
 			v.sync(v.takeDirty(op.Name))
 		case vfs.OpRemove:
 			v.takeDirty(op.Name)

@@ -176,6 +176,32 @@ func TestAdviceForPartitionsWithoutALeaderWorks(t *testing.T) {
 	})
 }
 
+// The node's last image has a partition without a leader, and the node suspends the partitions that it leads.
+func TestNodeWithoutAMajorityAdvisesNoLoss(t *testing.T) {
+	harness.WithMachines(t, func(m *harness.Machines) {
+		m.Start(allNodes...)
+		awaitReady(m, allNodes...)
+		client := harness.Must(m.Nodes[1].Connect(m.Ctx))
+		defer client.Close()
+		require.NoError(m, client.CreateTopics(m.Ctx, mq.TopicSpec{Name: "single", Partitions: 3, Replicas: 1}, mq.TopicSpec{Name: "t", Partitions: 3}))
+		producer := harness.Must(client.NewProducer(mq.ProducerConfig{Partitioner: mq.ManualPartitioner, DeliveryTimeout: 20 * time.Second}))
+		require.NoError(m, producer.SendSync(m.Ctx, &mq.Record{Topic: "t"}))
+		details := func() string { return strings.Join(m.Nodes[1].HealthDetails(), "\n") }
+		m.Kill(3)
+		testwait.Until(m, "the node knows of a partition without a leader", func() bool { return strings.Contains(details(), "accept the loss") })
+
+		m.Network.Isolate("a", "b")
+		const lossyAdvice = `accept the loss|ElectLeaders|unclean`
+		for partition := range int32(3) {
+			err := producer.SendSync(m.Ctx, &mq.Record{Topic: "t", Partition: partition})
+			require.Error(m, err)
+			require.NotRegexp(m, lossyAdvice, err)
+		}
+		require.NotRegexp(m, lossyAdvice, m.Nodes[1].Health())
+		require.NotRegexp(m, lossyAdvice, details())
+	})
+}
+
 // Each node has a member of one classic group, which leaves just before the node stops. One of the nodes is the group's
 // coordinator at that time.
 func TestDeployStallsNoClassicGroup(t *testing.T) {

@@ -123,6 +123,33 @@ func TestBrokerIsSickWhileADiskStalls(t *testing.T) {
 	})
 }
 
+func TestPastStallIsAFaultOnlyBesideAHealthyBroker(t *testing.T) {
+	withBroker(t, func(t *testing.T, b *testBroker) {
+		othersReport := func(second, third zklayout.DiskFault) {
+			b.img.Diagnosis = zklayout.Diagnose(map[int32]zklayout.Report{2: {Disk: second}, 3: {Disk: third}}, map[int32]int64{2: 0, 3: 0})
+		}
+		b.stall()
+		b.img.Brokers = map[int32]*metadata.Broker{1: {}, 2: {}, 3: {}}
+		othersReport(zklayout.DiskStalled, zklayout.DiskStalled)
+		require.NotEmpty(t, b.Fault(), "the disk hangs now")
+		require.Empty(t, b.PastStall())
+
+		b.img.Brokers = map[int32]*metadata.Broker{1: {}}
+		b.hangs.Store(false)
+		for b.bad.dir.Condition() != "" {
+			b.run(1)
+		}
+		require.Contains(t, b.PastStall(), "bad is on a stalled disk")
+		require.Empty(t, b.Fault(), "the only broker")
+
+		b.img.Brokers = map[int32]*metadata.Broker{1: {}, 2: {}, 3: {}}
+		othersReport(zklayout.DiskStalled, zklayout.DiskFull)
+		require.Empty(t, b.Fault())
+		othersReport(zklayout.DiskStalled, "")
+		require.NotEmpty(t, b.Fault())
+	})
+}
+
 func TestDiskThatStaysSlowIsReportedWithoutAResignation(t *testing.T) {
 	withBroker(t, func(t *testing.T, b *testBroker) {
 		writeFor := func(seconds int) {

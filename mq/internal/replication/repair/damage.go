@@ -68,7 +68,7 @@ func (r *Repairer) noteDamage(d *damage) bool {
 		log.Warn("a replica was salvaged: it is copied again as soon as another replica is in sync")
 	case mp != nil && r.isLastCopy(mp):
 		log.Error("a replica is damaged, and no other replica is in sync: its files stay as they are",
-			"cure", "to keep the intact records, stop the broker and run "+d.dir.RepairAdvice())
+			"cure", r.startOthersFirst(mp)+"to keep the intact records, stop the broker and run "+d.dir.RepairAdvice())
 	default:
 		log.Error("a replica is damaged: it leaves the ISR, and is copied again from the others")
 	}
@@ -185,7 +185,7 @@ func (r *Repairer) Fault(mp *metadata.Partition, key logdir.Key) string {
 	case errors.Is(d.cause, partition.ErrSalvaged):
 		return "was salvaged, and waits to be copied from another replica"
 	case r.isLastCopy(mp):
-		return "is damaged, and no other replica is in sync: stop the broker and run " + d.dir.RepairAdvice()
+		return "is damaged, and no other replica is in sync: " + r.startOthersFirst(mp) + "stop the broker and run " + d.dir.RepairAdvice()
 	case d.noSpace.Load():
 		return "is damaged, and its repair waits for the disk space of a second copy"
 	}
