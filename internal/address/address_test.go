@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/security/secret"
 )
 
 func TestForms(t *testing.T) {
@@ -89,7 +91,30 @@ func checkPassword(t *testing.T, before, after string) {
 	}
 }
 
-func TestAnyPassword(t *testing.T) {
+// checkSetting demands that a setting's escaped value arrives unchanged, and changes nothing else in the address.
+func checkSetting(t *testing.T, value string) {
+	value = "x" + value
+	option := "broker.rack=" + url.QueryEscape(value)
+	if secret.AppearsIn(option) {
+		return
+	}
+	for plain, with := range map[string]string{
+		"mem:?retention=1m":                  "mem:?retention=1m&" + option,
+		"file:a.b":                           "file:a.b ?" + option + "&",
+		"node:d?hosts=a.b,c&secret-file=s.t": "node:d?hosts=a.b,c&" + option + "&secret-file=s.t",
+	} {
+		want, err := MQ.Parse(plain)
+		require.NoError(t, err)
+		want.Settings = map[string]string{"broker.rack": value}
+		got, err := MQ.Parse(with)
+		require.NoError(t, err)
+		require.Equal(t, want, got)
+		_, err = ZK.Parse(with)
+		require.Error(t, err)
+	}
+}
+
+func TestAnyPasswordOrSetting(t *testing.T) {
 	const alphabet = "@:/?#%&=,;[] +a1\n"
 	random := rand.New(rand.NewPCG(1, 1))
 	draw := func() string {
@@ -101,17 +126,20 @@ func TestAnyPassword(t *testing.T) {
 	}
 	for range 2000 {
 		checkPassword(t, draw(), draw())
+		checkSetting(t, draw())
 	}
 }
 
 func FuzzParse(f *testing.F) {
 	f.Add("kafka://u:p@a:1,b?tls=true", "@")
 	f.Add("file:///a%20b", "?")
+	f.Add("node:data?num.partitions=3&port=1", "&")
 	f.Fuzz(func(t *testing.T, text, more string) {
 		if _, err := MQ.Parse(text); err != nil {
 			require.ErrorContains(t, err, MQ.forms)
 		}
 		checkPassword(t, text, more)
+		checkSetting(t, more)
 	})
 }
 

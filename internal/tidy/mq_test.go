@@ -15,7 +15,7 @@ import (
 // brokerSide are the files of package mq that declare brokers and clusters. The client, in the other files and
 // in package transport, speaks to any Kafka and imports neither the broker nor ZooKeeper.
 var brokerSide = []string{
-	"mq/broker.go", "mq/cluster.go", "mq/fronts.go", "mq/node.go", "mq/open.go", "mq/open_node.go", "mq/open_unlisted.go", "mq/config.go",
+	"mq/broker.go", "mq/cluster.go", "mq/fronts.go", "mq/node.go", "mq/open.go", "mq/open_node.go", "mq/open_settings.go", "mq/open_unlisted.go", "mq/config.go",
 	"mq/config_file.go",
 }
 

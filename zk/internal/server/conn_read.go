@@ -182,7 +182,7 @@ func (r *readOp) logRefusal(op jute.OpCode, limit *jute.TooLarge) {
 	if c := r.c; !c.readRefused {
 		c.readRefused = true
 		c.log.Warn("read refused: its result is too large", "session", sessionID(c.session), "op", op, limit.Limit, limit.Bytes,
-			"cure", "read less at once, or raise the limit that this line names")
+			"cure", "read less at once, or raise the limit that this line names"+whereLimitsAreSet)
 	}
 }
 

@@ -34,7 +34,7 @@ func (r *readOp) armOrWarn(path string, kind watch.Kind) bool {
 	if !armed && !c.watchRefused {
 		c.watchRefused = true
 		c.log.Warn("watches refused", "session", sessionID(c.session), "err", errWatchesMany, "limit", c.front.cfg.WatchBytesMax,
-			"cure", "remove watches, use one recursive watch for many znodes, or raise WatchBytesMax")
+			"cure", "remove watches, use one recursive watch for many znodes, or raise WatchBytesMax"+whereLimitsAreSet)
 	}
 	return armed
 }

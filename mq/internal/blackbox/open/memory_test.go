@@ -16,7 +16,13 @@ import (
 
 // A quiet topic never fills a segment, and a busy one fills many between two checks of retention.
 func TestRetentionFreesMemoryWhileEventsKeepComing(t *testing.T) {
-	inMemory(t, "mem:?retention=20s", func(t *idleTest) {
+	for _, option := range []string{"retention=20s", "log.retention.ms=20000"} {
+		t.Run(option, func(t *testing.T) { testRetentionFreesMemory(t, "mem:?"+option) })
+	}
+}
+
+func testRetentionFreesMemory(t *testing.T, address string) {
+	inMemory(t, address, func(t *idleTest) {
 		t.topic("quiet", 1)
 		t.topic("busy", 1)
 		require.NoError(t, t.client.CreateTopic(t.ctx, mq.TopicSpec{Name: "kept", Configs: map[string]string{"retention.ms": "-1"}}))

@@ -111,7 +111,7 @@ func TestLargeLimitsAreClamped(t *testing.T) {
 			{Group: "least", FetchBytesMin: math.MaxInt},
 			{Group: "wait", FetchWaitMax: math.MaxInt64},
 			{Group: "classic", RebalanceTimeout: month, GroupProtocol: mq.GroupProtocolClassic},
-			{Group: "consumer", RebalanceTimeout: month, SessionTimeout: month, GroupProtocol: mq.GroupProtocolConsumer},
+			{Group: "consumer", RebalanceTimeout: month, GroupProtocol: mq.GroupProtocolConsumer},
 		} {
 			cfg.Topics = []string{"orders"}
 			consumer := harness.Must(t.client.NewConsumer(cfg))

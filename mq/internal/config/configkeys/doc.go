@@ -7,6 +7,7 @@
 // listeners, TLS and SASL settings, from which package mq builds a Config. [OfClient] does the same for a client's
 // properties, so this package must not depend on zk or wal. Environment variables and overrides replace lines of the
 // file (settings.go), and the file of a KRaft server is translated into the configuration of a node (kraft.go).
+// [OfAddress] reads the settings in an address of mq.Open.
 //
 // The table is read-only after initialization, and the package starts no goroutines.
 package configkeys

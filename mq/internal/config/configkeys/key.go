@@ -140,6 +140,27 @@ func (k *Key) FileDefault() (value string, ok bool) {
 // is the value that the field's zero value stands for.
 func (k *Key) OwnDefault() string { return cmp.Or(k.ours, k.Default) }
 
+// Spellings returns the key's name, and those of its Synonyms that are no settings of their own.
+func (k *Key) Spellings() []string {
+	names := []string{k.Name}
+	for _, name := range k.Synonyms {
+		if Find(name).Use == InFile {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// principal returns the key that k is another spelling of, or else k.
+func (k *Key) principal() *Key {
+	for _, other := range Keys {
+		if k.Use == InFile && slices.Contains(other.Synonyms, k.Name) {
+			return other
+		}
+	}
+	return k
+}
+
 // Secret reports whether the key's value must not be shown.
 func (k *Key) Secret() bool { return k.Type == password }
 

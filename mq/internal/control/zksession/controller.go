@@ -189,7 +189,8 @@ func (r *Controller) startWrite(w *controller.Write) {
 		// Unlike other refusals this one is temporary, so the core must not give the topic up.
 		if errors.Is(err, zk.ErrQuotaExceeded) {
 			r.log.Warn("the ensemble has no space for a change, which will be retried", "change", reason, "err", err,
-				"cure", "free space on the ZooKeeper servers' disks, delete topics or znodes, or raise TreeBytesMax")
+				"cure", "free space on the ZooKeeper servers' disks, delete topics or znodes, or raise TreeBytesMax in zk.Config, "+
+					"which is NodeConfig.Server of StartNode")
 			time.AfterFunc(noSpacePause, func() { r.step(func(c *controller.Controller) { c.NoSpace(id) }) })
 			return
 		}
