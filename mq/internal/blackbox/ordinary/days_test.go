@@ -42,7 +42,7 @@ var rows = []row{
 	{editedDocuments, rollingDeploy, costs{wait: 4 * time.Minute}},
 	{jobsBesideSlowFailures, oneProcess, costs{wait: 3 * time.Minute}},
 
-	{aTrickleOfJobs, rareStalls, costs{send: 20 * time.Second}},
+	{aTrickleOfJobs, rareStalls, costs{send: 10 * time.Second}},
 
 	{fiftyQueues, oneProcess, costs{syncs: 11}},
 	{fiftyQueues, distantMachines, costs{send: 30 * usualDisk.perSync}},
