@@ -134,7 +134,7 @@ func (f *frontend) admitAfterHello(nc net.Conn, slot *descriptors.Slot, overLimi
 	if overLimit != nil {
 		f.stats.ConnectionsRejected.Add(1)
 		f.log.Warn("client not admitted", "remote", nc.RemoteAddr().String(), "err", overLimit,
-			"cure", "close clients that are not needed, or raise the limit that the error names"+whereLimitsAreSet)
+			"cure", "close clients that are not needed, or raise the limit that the error names"+servercfg.WhereLimitsAreSet)
 		return overLimit
 	}
 
@@ -223,6 +223,3 @@ func (c *conn) closeReason() error {
 	}
 	return io.EOF
 }
-
-// whereLimitsAreSet ends each advice to raise a limit.
-const whereLimitsAreSet = " (in zk.Config, or in NodeConfig.Server of mq.StartNode; an address of Open cannot set it)"

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
 )
@@ -182,7 +183,7 @@ func (r *readOp) logRefusal(op jute.OpCode, limit *jute.TooLarge) {
 	if c := r.c; !c.readRefused {
 		c.readRefused = true
 		c.log.Warn("read refused: its result is too large", "session", sessionID(c.session), "op", op, limit.Limit, limit.Bytes,
-			"cure", "read less at once, or raise the limit that this line names"+whereLimitsAreSet)
+			"cure", "read less at once, or raise the limit that this line names"+servercfg.WhereLimitsAreSet)
 	}
 }
 

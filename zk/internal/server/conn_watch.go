@@ -5,6 +5,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/limits"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
 )
 
@@ -34,7 +35,7 @@ func (r *readOp) armOrWarn(path string, kind watch.Kind) bool {
 	if !armed && !c.watchRefused {
 		c.watchRefused = true
 		c.log.Warn("watches refused", "session", sessionID(c.session), "err", errWatchesMany, "limit", c.front.cfg.WatchBytesMax,
-			"cure", "remove watches, use one recursive watch for many znodes, or raise WatchBytesMax"+whereLimitsAreSet)
+			"cure", "remove watches, use one recursive watch for many znodes, or raise WatchBytesMax"+servercfg.WhereLimitsAreSet)
 	}
 	return armed
 }
