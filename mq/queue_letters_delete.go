@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
@@ -17,7 +18,7 @@ import (
 
 // deleteLetters deletes the queue's dead letters below end, if their topic has share.KeyDeleteLetters. It only logs a
 // failure, because the letters are dealt with, and the next redrive or drop deletes them too.
-func (q *Queue) deleteLetters(ctx context.Context, tp TopicPartition, end int64) {
+func (q *Queue) deleteLetters(ctx context.Context, tp TopicPartition, end int64, epoch leaderepoch.Optional) {
 	ctx, cancel := q.c.running().WithTimeout(ctx, q.c.cfg.RequestTimeout)
 	defer cancel()
 	entries, _ := q.c.DescribeTopicConfigs(ctx, tp.Topic) // a caller without this right just deletes nothing
@@ -25,13 +26,13 @@ func (q *Queue) deleteLetters(ctx context.Context, tp TopicPartition, end int64)
 		return
 	}
 
-	if err := q.deleteOwnLetters(ctx, tp, end); err != nil {
+	if err := q.deleteOwnLetters(ctx, tp, end, epoch); err != nil {
 		q.c.alerts.Warn("dead letters that were redriven or dropped keep their disk space", "topic", tp.Topic, "err", err)
 	}
 }
 
-func (q *Queue) deleteOwnLetters(ctx context.Context, tp TopicPartition, end int64) error {
-	end, err := q.deletableEnd(ctx, tp, end)
+func (q *Queue) deleteOwnLetters(ctx context.Context, tp TopicPartition, end int64, epoch leaderepoch.Optional) error {
+	end, err := q.deletableEnd(ctx, tp, end, epoch)
 	if err != nil || end == 0 {
 		return err
 	}
@@ -39,9 +40,9 @@ func (q *Queue) deleteOwnLetters(ctx context.Context, tp TopicPartition, end int
 	return err
 }
 
-// deletableEnd lowers end to the first record that is not a letter of this queue. It returns 0 if another group uses
-// the topic, or if there is nothing to delete.
-func (q *Queue) deletableEnd(ctx context.Context, tp TopicPartition, end int64) (int64, error) {
+// deletableEnd lowers end to the first record that is not a letter of this queue, or is newer than the epoch in which
+// end was read. It returns 0 if another group uses the topic, or if there is nothing to delete.
+func (q *Queue) deletableEnd(ctx context.Context, tp TopicPartition, end int64, epoch leaderepoch.Optional) (int64, error) {
 	asked := queueadmin.Queue{Name: queueadmin.Name(q.cfg.Name), Topics: []string{tp.Topic}}
 	users, err := q.atCoordinator(ctx, "deleting dead letters", q.cfg.Name, queueadmin.Users, asked)
 	if err != nil || !slices.Contains(users.Unused, tp.Topic) {
@@ -60,7 +61,7 @@ func (q *Queue) deletableEnd(ctx context.Context, tp TopicPartition, end int64) 
 	}
 	defer c.Close()
 	for ctx.Err() == nil {
-		lowered, found, err := q.findDeletableEnd(ctx, c, end)
+		lowered, found, err := q.findDeletableEnd(ctx, c, end, epoch)
 		if err != nil || found {
 			return lowered, err
 		}
@@ -72,14 +73,14 @@ func (q *Queue) deletableEnd(ctx context.Context, tp TopicPartition, end int64) 
 }
 
 // findDeletableEnd reads on for redrivePoll, and reports whether a record has decided the result of deletableEnd.
-func (q *Queue) findDeletableEnd(ctx context.Context, c *Consumer, end int64) (_ int64, found bool, _ error) {
+func (q *Queue) findDeletableEnd(ctx context.Context, c *Consumer, end int64, epoch leaderepoch.Optional) (_ int64, found bool, _ error) {
 	poll, cancel := context.WithTimeout(ctx, redrivePoll)
 	defer cancel()
 	for r, err := range c.Records(poll) {
 		switch {
 		case err != nil:
 			return 0, false, err
-		case headerText(r, share.LetterGroup) != q.cfg.Name:
+		case headerText(r, share.LetterGroup) != q.cfg.Name, epoch.Precedes(r.LeaderEpoch):
 			return min(r.Offset, end), true, nil
 		case r.Offset >= end-1:
 			return end, true, nil

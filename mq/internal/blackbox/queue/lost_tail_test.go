@@ -5,14 +5,20 @@ package queue_test
 import (
 	"context"
 	"fmt"
+	"maps"
+	"net"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // withFragileTopic runs a test with a topic on the brokers 1 and 2, either of which may commit alone.
@@ -96,4 +102,111 @@ func TestVerdictOnALostJobFinishesNoNewJob(t *testing.T) {
 		})
 		require.Equal(t, []string{"lost0/1", "new0/1", "new0/2"}, got)
 	})
+}
+
+// sendLetters is sendNamed for jobs that become dead letters.
+func sendLetters(t *harness.QueueTest, q *mq.Queue, name string, n int) []string {
+	deliveries := sendNamed(t, q, name, n)
+	require.ElementsMatch(t, deliveries, t.Receive(q, 10*time.Second, harness.RejectAll))
+	return deliveries
+}
+
+func requireRedriven(t *harness.QueueTest, q *mq.Queue, want []string) {
+	t.Helper()
+	require.EqualValues(t, len(want), t.InfoOf(q).Dead)
+	t.Redrive(q, len(want))
+	require.ElementsMatch(t, want, t.Receive(q, 10*time.Second, nil))
+}
+
+func TestNewLettersAreOpenAfterALostTail(t *testing.T) {
+	withFragileTopic(t, "dead", func(t *harness.QueueTest, _ *harness.Lines) {
+		q := t.Queue(mq.QueueConfig{DeadLetters: "dead"})
+		requireRedriven(t, q, sendLetters(t, q, "kept", 3))
+		loseTail(t, "dead", func() { requireRedriven(t, q, sendLetters(t, q, "lost", 10)) })
+
+		want := sendLetters(t, q, "new", 5)
+		t.Changed(1)(q.DropLetters(t.Ctx, t.Refs(q.DeadLetters(t.Ctx))["new0"])) // the merge must not undo the cut
+		requireRedriven(t, q, want[1:])
+		t.RestartAll()
+		requireRedriven(t, q, sendLetters(t, q, "last", 1))
+	})
+}
+
+// A call is held just before it saves its marks. Meanwhile the leader changes, and another call may store newer marks.
+func TestLateMarksAfterALostTail(t *testing.T) {
+	for _, story := range []struct{ loses, overtaken bool }{{true, true}, {true, false}, {false, true}} {
+		t.Run(fmt.Sprintf("%+v", story), func(t *testing.T) {
+			withFragileTopic(t, "dlq.jobs", func(t *harness.QueueTest, _ *harness.Lines) {
+				deletes := mq.ConfigChange{Name: share.KeyDeleteLetters, Value: "true"}
+				require.NoError(t, t.Client.AlterTopicConfigs(t.Ctx, "dlq.jobs", deletes))
+				q := t.Queue(mq.JobQueue("jobs"))
+				sendLetters(t, q, "kept", 2)
+				if story.loses {
+					require.NoError(t, t.Cluster.Stop(t.Ctx, 2))
+				}
+				sendLetters(t, q, "old", 3)
+				refs := slices.Collect(maps.Values(t.Refs(q.DeadLetters(t.Ctx))))
+
+				finishDrop := beginDrop(t, refs)
+				if story.loses {
+					electStaleReplica(t, "dlq.jobs")
+				} else {
+					t.RestartAll()
+				}
+				want := sendLetters(t, q, "new", 5)
+				if story.overtaken {
+					t.Changed(1)(q.DropLetters(t.Ctx, t.Refs(q.DeadLetters(t.Ctx))["new4"]))
+					want = want[:4]
+				}
+				require.NoError(t, finishDrop())
+				requireRedriven(t, q, want)
+			})
+		})
+	}
+}
+
+// beginDrop drops dead letters of "jobs" through a client whose marks do not arrive until finish is called.
+func beginDrop(t *harness.QueueTest, refs []string) (finish func() error) {
+	cfg := t.Client.Config()
+	network := &marksNetwork{Network: cfg.Network}
+	cfg.Network = network
+	client := harness.Must(mq.Connect(t.Ctx, cfg))
+	result := make(chan error, 1)
+	go func() {
+		defer client.Close()
+		_, err := harness.Must(client.NewQueue(mq.JobQueue("jobs"))).DropLetters(t.Ctx, refs...)
+		result <- err
+	}()
+	testwait.Within(t, time.Minute, "the client sends its marks", network.refused.Load)
+	return func() error {
+		network.open.Store(true)
+		return <-result
+	}
+}
+
+// marksNetwork fails the writes of marks until it is open.
+type marksNetwork struct {
+	mq.Network
+	open, refused atomic.Bool
+}
+
+type marksConn struct {
+	net.Conn
+	network *marksNetwork
+}
+
+func (n *marksNetwork) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	conn, err := n.Network.DialContext(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	return marksConn{conn, n}, nil
+}
+
+func (c marksConn) Write(b []byte) (int, error) {
+	if !c.network.open.Load() && strings.Contains(string(b), `"redriven"`) {
+		c.network.refused.Store(true)
+		_ = c.Close()
+	}
+	return c.Conn.Write(b)
 }

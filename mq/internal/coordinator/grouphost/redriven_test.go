@@ -1,0 +1,54 @@
+//go:build integration
+
+package grouphost
+
+import (
+	"math"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+func TestMergeOfMarksFollowsTheirEpochs(t *testing.T) {
+	const unknown = -1
+	below := func(offset int64, epoch int32) queueadmin.Position {
+		return queueadmin.Position{Offset: offset, Epoch: leaderepoch.Of(epoch)}
+	}
+	withRanges := func(p queueadmin.Position, metadata string) queueadmin.Position {
+		p.Metadata = metadata
+		return p
+	}
+	cutting := below(5, 2)
+	cutting.Cut = queueadmin.Cut{Epoch: leaderepoch.Of(0), End: 10}
+
+	for name, c := range map[string]struct {
+		stored, added, want queueadmin.Position
+		code                kerr.Code
+	}{
+		"first marks":            {added: below(5, 0), want: below(5, 0)},
+		"cut":                    {stored: below(100, 0), added: cutting, want: below(10, 2)},
+		"cut inside a range":     {stored: withRanges(below(6, 0), "v1.2.4.1.1"), added: cutting, want: withRanges(below(6, 2), "v1.2.2")},
+		"cut before a range":     {stored: withRanges(below(6, 0), "v1.4.4"), added: cutting, want: below(6, 2)},
+		"already cut":            {stored: below(30, 2), added: cutting, want: below(30, 2)},
+		"epoch in between":       {stored: below(30, 1), added: cutting, code: kerr.FencedStateEpoch},
+		"older marks":            {stored: below(30, 3), added: cutting, code: kerr.FencedStateEpoch},
+		"released client":        {stored: below(30, 3), added: below(5, unknown), want: below(30, unknown)},
+		"unknown marks, seen":    {stored: below(5, unknown), added: cutting, want: below(5, 2)},
+		"unknown marks, unseen":  {stored: below(30, unknown), added: cutting, want: below(30, unknown)},
+		"negative end":           {added: queueadmin.Position{Cut: queueadmin.Cut{End: -1}}, code: kerr.InvalidRequest},
+		"epoch beyond its range": {added: queueadmin.Position{Epoch: math.MaxUint32}, code: kerr.InvalidRequest},
+	} {
+		union, refusal := mergeRedriven(0, c.stored, c.added)
+		if c.code != kerr.None {
+			require.NotNil(t, refusal, name)
+			require.Equal(t, c.code, refusal.Code, name)
+			continue
+		}
+		require.Nil(t, refusal, name)
+		require.Equal(t, c.want, union, name)
+	}
+}
