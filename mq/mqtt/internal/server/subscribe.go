@@ -35,11 +35,12 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 	}
 
 	// 1. Find where the subscriptions begin: at the logs' ends, or at the feed's position if that is further.
-	ends := c.b.feed.ends.find()
+	ends, endEpochs := c.b.feed.ends.findWithEpochs()
 	from, epochs := c.b.feed.subscriptionStart(ends) // leader epochs stand in for the ends that are unknown
 	if c.hasPassed(from) {
 		from = nil // no older record can reach the client, so there is no start to keep
 	}
+	fromEpochs := c.b.feed.startEpochs(from, ends, endEpochs)
 
 	// 2. Pause, and add the filters. The backlog ends at the lower of those two offsets.
 	backlogEnd := c.pauseDeliveries(ends)
@@ -55,6 +56,7 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 			err = c.subscribeShared(sub)
 		default:
 			sub.From = from
+			sub.FromEpochs = fromEpochs
 			sub.Epochs = epochs
 			sub.Backlog = backlogEnd
 			err = c.addSubscription(sub, asked.RetainHandling)
@@ -138,7 +140,8 @@ func (c *conn) hasPassed(offsets session.Offsets) bool {
 	defer f.mu.Unlock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.position.reader == &f.mu.tail && c.mu.session.QueuedBytes() == 0 && f.mu.tail.next.Reaches(offsets)
+	atTail := c.position.reader == &f.mu.tail && len(c.position.held) == 0
+	return atTail && c.mu.session.QueuedBytes() == 0 && f.mu.tail.next.Reaches(offsets)
 }
 
 // grantSubscription checks the limits for a filter that is new to the session, and counts its memory.
@@ -159,7 +162,7 @@ func (c *conn) grantSubscription(sub *session.Subscription) error {
 	}
 	if c.durable || isShared(sub.Filter) { // the subscription will be stored
 		bytes += session.StoredSize(sub.Filter)
-		if bytes > storedFilterBytesMax || bytes+startBytes+sub.From.StoredSize() > storedSubscriptionBytesMax {
+		if bytes > storedFilterBytesMax || bytes+startBytes+sub.StartSize() > storedSubscriptionBytesMax {
 			c.b.g.limits.Reached("StoredFilterBytes", storedFilterBytesMax, c.info.User, "client", c.info.ID, "cure", "wildcards, or a clean session")
 			return refusal(packet.QuotaExceeded, "the filters of a stored session take %d bytes at most", storedFilterBytesMax)
 		}
@@ -184,6 +187,7 @@ func (c *conn) addSubscription(sub *session.Subscription, handling packet.Retain
 	old := c.mu.session.Subscription(sub.Filter)
 	if old != nil {
 		sub.From = old.From
+		sub.FromEpochs = old.FromEpochs
 		sub.Epochs = old.Epochs
 		sub.Retained = old.Retained
 	}

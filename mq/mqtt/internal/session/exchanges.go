@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch"
 )
 
 // An exchange is the sequence of packets that transfers one message, under one packet id:
@@ -40,7 +41,10 @@ func (s *Session) beginFlight(d Delivery) uint16 {
 		s.lastPacketID++
 	}
 	s.flights = append(s.flights, flight{
-		Sent: Sent{Position: d.Message.Position, ID: s.lastPacketID, QoS: d.QoS, Retain: d.Retain, SubscriptionIDs: d.SubscriptionIDs},
+		Sent: Sent{
+			Position: d.Message.Position, Epoch: leaderepoch.Of(d.Message.Epoch),
+			ID: s.lastPacketID, QoS: d.QoS, Retain: d.Retain, SubscriptionIDs: d.SubscriptionIDs,
+		},
 		size: d.Message.Size, settle: d.Settle,
 	})
 

@@ -94,6 +94,8 @@ type Session struct {
 	startBytes  int                      // the stored size of their start offsets, at most
 	subsChanged bool                     // since the last Snapshot
 
+	lastStartEpochs OffsetEpochs // the last that startBytes has counted (start_epochs.go)
+
 	// The retained messages for new subscriptions (retained.go).
 	awaiting  []*Subscription // subscriptions that await retained messages; any but the first may be unsubscribed
 	retained  []*Message      // the retained messages for awaiting[0], after Supply
@@ -132,12 +134,12 @@ func Resume(state *State, messages map[Position]*Message, limits Limits) *Sessio
 	for _, sent := range state.Sent {
 		f := flight{Sent: sent, mustResend: true}
 		switch m := messages[sent.Position]; {
-		case m != nil && !sent.Released:
+		case m != nil && !sent.Released && !sent.Epoch.Precedes(m.Epoch): // a later record may have a lost one's offset
 			f.message = m
 			f.size = m.Size
 		case sent.QoS == 2: // the client may hold the id, and only PUBREL frees it
 			f.Released = true
-		default: // the log has deleted this message of QoS 1
+		default: // the log has deleted or lost this message of QoS 1
 			continue
 		}
 		s.flights = append(s.flights, f)
@@ -158,11 +160,18 @@ func (s *Session) Snapshot(state *State, offered Offsets) {
 		stored := *sub
 		if state.Next.Reaches(sub.From) { // the session has passed the subscription's start
 			stored.From = nil
+			stored.FromEpochs = nil
 		}
-		s.startBytes += stored.From.StoredSize()
+		s.startBytes += stored.StartSize()
 		state.Subscriptions = append(state.Subscriptions, stored)
 	}
 	s.subsChanged = false
+
+	state.listStartEpochs()
+	for _, epochs := range state.StartEpochs {
+		s.startBytes += epochs.storedSize()
+	}
+	s.lastStartEpochs = nil
 }
 
 // SnapshotProgress is Snapshot without the subscriptions.

@@ -59,7 +59,7 @@ func (s *Session) Subscribe(sub *Subscription) {
 	s.subs[sub.Filter] = sub
 	s.subsChanged = true
 	s.plain = nil
-	s.startBytes += sub.From.StoredSize()
+	s.countStart(sub)
 	s.filterBytes += StoredSize(sub.Filter)
 	if sub.Retained != (Span{}) { // it is owed retained messages, and stays in awaiting until it has got them
 		s.awaiting = append(s.awaiting, sub)
@@ -83,7 +83,8 @@ func (s *Session) Unsubscribe(filter string) bool {
 // before its start and, with NoLocal, the client's own. The start is an offset in From or, for a partition that had no
 // leader at the time, a leader epoch in Epochs. Covers means that the message lies before that.
 func (sub *Subscription) Takes(m *Message, clientID string) bool {
-	earlier := sub.From.Covers(m.Position) || sub.Epochs.Covers(m.Position, m.Epoch)
+	belowStart := sub.From.Covers(m.Position) && !sub.FromEpochs.At(m.Log, m.Partition).Precedes(m.Epoch)
+	earlier := belowStart || sub.Epochs.Covers(m.Position, m.Epoch)
 	echo := sub.NoLocal && m.Sender == clientID
 	return !earlier && !echo
 }
