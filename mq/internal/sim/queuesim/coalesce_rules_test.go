@@ -74,6 +74,21 @@ func TestRuleAnAcceptAfterALostLockMayBeFromTheEarlierRun(t *testing.T) {
 	}
 }
 
+func TestRuleAnAcceptMayBeFromTheRunBeforeAnotherMembers(t *testing.T) {
+	b := newBench(share.Settings{}, share.State{})
+	b.addCopies(1, "doc")
+	for _, holder := range []share.Holder{1, 2} {
+		b.p.Acquire(b.now, &share.Fetch{Holder: holder, Records: 1, Bytes: 1 << 20, Strict: true}, b.log.page(b.r, 0))
+		b.addCopies(1, "doc")
+		b.now += lockMillis
+		b.p.Tick(b.now)
+		b.accept()
+	}
+
+	runs, _ := b.drain(1) // as holder 1
+	require.Equal(t, 2, runs)
+}
+
 // The member's reclaim crosses a new Partition's delivery of the same record, even within one leader epoch.
 func TestRuleAReclaimedRunCoversNothing(t *testing.T) {
 	b := newBench(share.Settings{Renew: true}, share.State{})
