@@ -42,7 +42,7 @@ function messageCard(queue, title, none, columns, tools) {
     key: m => m.ref,
     none,
     columns: [
-      { title: 'Ref', cell: box, order: (a, b) => a.time - b.time },
+      { title: 'Ref', cell: box, order: (a, b) => a.time - b.time || a.ref.localeCompare(b.ref, undefined, { numeric: true }) },
       labelColumn('ID', 'id'),
       labelColumn('Subject', 'subject'),
       ...columns,
