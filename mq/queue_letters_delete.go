@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
-	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // A job queue's dead letters have no retention, so the queue itself deletes those that it has redriven or dropped.
@@ -18,7 +18,7 @@ import (
 
 // deleteLetters deletes the queue's dead letters below end, if their topic has share.KeyDeleteLetters. It only logs a
 // failure, because the letters are dealt with, and the next redrive or drop deletes them too.
-func (q *Queue) deleteLetters(ctx context.Context, tp TopicPartition, end int64, epoch leaderepoch.Optional) {
+func (q *Queue) deleteLetters(ctx context.Context, tp TopicPartition, end int64, epoch wire.OptionalEpoch) {
 	ctx, cancel := q.c.running().WithTimeout(ctx, q.c.cfg.RequestTimeout)
 	defer cancel()
 	entries, _ := q.c.DescribeTopicConfigs(ctx, tp.Topic) // a caller without this right just deletes nothing
@@ -31,7 +31,7 @@ func (q *Queue) deleteLetters(ctx context.Context, tp TopicPartition, end int64,
 	}
 }
 
-func (q *Queue) deleteOwnLetters(ctx context.Context, tp TopicPartition, end int64, epoch leaderepoch.Optional) error {
+func (q *Queue) deleteOwnLetters(ctx context.Context, tp TopicPartition, end int64, epoch wire.OptionalEpoch) error {
 	end, err := q.deletableEnd(ctx, tp, end, epoch)
 	if err != nil || end == 0 {
 		return err
@@ -42,7 +42,7 @@ func (q *Queue) deleteOwnLetters(ctx context.Context, tp TopicPartition, end int
 
 // deletableEnd lowers end to the first record that is not a letter of this queue, or is newer than the epoch in which
 // end was read. It returns 0 if another group uses the topic, or if there is nothing to delete.
-func (q *Queue) deletableEnd(ctx context.Context, tp TopicPartition, end int64, epoch leaderepoch.Optional) (int64, error) {
+func (q *Queue) deletableEnd(ctx context.Context, tp TopicPartition, end int64, epoch wire.OptionalEpoch) (int64, error) {
 	asked := queueadmin.Queue{Name: queueadmin.Name(q.cfg.Name), Topics: []string{tp.Topic}}
 	users, err := q.atCoordinator(ctx, "deleting dead letters", q.cfg.Name, queueadmin.Users, asked)
 	if err != nil || !slices.Contains(users.Unused, tp.Topic) {
@@ -73,7 +73,7 @@ func (q *Queue) deletableEnd(ctx context.Context, tp TopicPartition, end int64, 
 }
 
 // findDeletableEnd reads on for redrivePoll, and reports whether a record has decided the result of deletableEnd.
-func (q *Queue) findDeletableEnd(ctx context.Context, c *Consumer, end int64, epoch leaderepoch.Optional) (_ int64, found bool, _ error) {
+func (q *Queue) findDeletableEnd(ctx context.Context, c *Consumer, end int64, epoch wire.OptionalEpoch) (_ int64, found bool, _ error) {
 	poll, cancel := context.WithTimeout(ctx, redrivePoll)
 	defer cancel()
 	for r, err := range c.Records(poll) {

@@ -9,21 +9,21 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
-	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 func TestMergeOfMarksFollowsTheirEpochs(t *testing.T) {
 	const unknown = -1
 	below := func(offset int64, epoch int32) queueadmin.Position {
-		return queueadmin.Position{Offset: offset, Epoch: leaderepoch.Of(epoch)}
+		return queueadmin.Position{Offset: offset, Epoch: wire.EpochOf(epoch)}
 	}
 	withRanges := func(p queueadmin.Position, metadata string) queueadmin.Position {
 		p.Metadata = metadata
 		return p
 	}
 	cutting := below(5, 2)
-	cutting.Cut = queueadmin.Cut{Epoch: leaderepoch.Of(0), End: 10}
+	cutting.Cut = queueadmin.Cut{Epoch: wire.EpochOf(0), End: 10}
 
 	for name, c := range map[string]struct {
 		stored, added, want queueadmin.Position

@@ -4,9 +4,9 @@ import (
 	"context"
 
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // After an unclean election or a repair, a log may be shorter, and new records take the offsets of the lost ones. Say
@@ -16,8 +16,8 @@ import (
 
 // coveredEnd returns the offset at which progress from the epoch savedIn must be cut, or share.Never. It fails unless
 // the broker leads in epoch, and the caller must then not use the progress.
-func coveredEnd(log backend.Partition, epoch int32, savedIn leaderepoch.Optional) (int64, kerr.Code) {
-	if savedIn == leaderepoch.Unknown || savedIn.Epoch() == epoch {
+func coveredEnd(log backend.Partition, epoch int32, savedIn wire.OptionalEpoch) (int64, kerr.Code) {
+	if savedIn == wire.UnknownEpoch || savedIn.Epoch() == epoch {
 		return share.Never, kerr.None
 	}
 	code, _, end := log.EpochEnd(epoch, savedIn.Epoch())

@@ -6,9 +6,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
-	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // loggedStore is a store whose writes succeed at once, and whose calls and responses pass through their encodings.
@@ -60,7 +60,7 @@ func (s *loggedStore) prepareClaim(owner uint64, end int64) share.Call {
 func (s *loggedStore) requireState(next int64, epoch int32) {
 	s.t.Helper()
 	require.Equal(s.t, next, s.read().State.Next)
-	require.Equal(s.t, leaderepoch.Of(epoch), s.read().SavedIn())
+	require.Equal(s.t, wire.EpochOf(epoch), s.read().SavedIn())
 }
 
 func TestRuleClaimFailsIfTheEpochHasChangedSinceItsRead(t *testing.T) {

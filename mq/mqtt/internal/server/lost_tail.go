@@ -8,7 +8,6 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/backlog"
@@ -30,22 +29,22 @@ import (
 
 // tailEpoch is the tail's epoch in one partition.
 type tailEpoch struct {
-	epoch leaderepoch.Optional
-	ends  map[leaderepoch.Optional]int64 // of the earlier epochs that sessions have needed
+	epoch wire.OptionalEpoch
+	ends  map[wire.OptionalEpoch]int64 // of the earlier epochs that sessions have needed
 }
 
 // partitionEpoch names a leader epoch of a partition.
 type partitionEpoch struct {
 	backlog.Partition
-	epoch leaderepoch.Optional
+	epoch wire.OptionalEpoch
 }
 
 // enterEpochLocked notes that the tail has reached an epoch at an offset, unless it had reached that epoch before.
 func (f *feed) enterEpochLocked(p backlog.Partition, epoch int32, offset int64) {
-	if leaderepoch.Of(epoch) <= f.mu.epochs[p].epoch {
+	if wire.EpochOf(epoch) <= f.mu.epochs[p].epoch {
 		return
 	}
-	f.mu.epochs[p] = tailEpoch{leaderepoch.Of(epoch), map[leaderepoch.Optional]int64{}}
+	f.mu.epochs[p] = tailEpoch{wire.EpochOf(epoch), map[wire.OptionalEpoch]int64{}}
 	for c := range f.mu.clients {
 		at := partitionEpoch{p, c.position.readIn.At(p.Log, p.Number)}
 		if _, held := c.position.held[at]; !held && at.epoch.Precedes(epoch) {
@@ -180,7 +179,7 @@ func (f *feed) progressLocked(c *conn) (session.Offsets, session.OffsetEpochs) {
 func (f *feed) epochsOfLocked(offsets session.Offsets, readIn session.OffsetEpochs) session.OffsetEpochs {
 	epochs := make(session.OffsetEpochs, len(offsets))
 	for log, list := range offsets {
-		epochs[log] = make([]leaderepoch.Optional, len(list))
+		epochs[log] = make([]wire.OptionalEpoch, len(list))
 		for p := range int32(len(list)) {
 			epochs[log][p] = readIn.At(log, p)
 			if list[p] <= f.mu.tail.next.At(log, p) {

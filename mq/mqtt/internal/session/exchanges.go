@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
-	"github.com/vivarium-go/vivarium/mq/internal/core/leaderepoch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // An exchange is the sequence of packets that transfers one message, under one packet id:
@@ -42,7 +42,7 @@ func (s *Session) beginFlight(d Delivery) uint16 {
 	}
 	s.flights = append(s.flights, flight{
 		Sent: Sent{
-			Position: d.Message.Position, Epoch: leaderepoch.Of(d.Message.Epoch),
+			Position: d.Message.Position, Epoch: wire.EpochOf(d.Message.Epoch),
 			ID: s.lastPacketID, QoS: d.QoS, Retain: d.Retain, SubscriptionIDs: d.SubscriptionIDs,
 		},
 		size: d.Message.Size, settle: d.Settle,
