@@ -121,6 +121,24 @@ func TestIdleGatewayNoticesALostTail(t *testing.T) {
 	})
 }
 
+// Such a gateway has no consumer, and only asks where the logs end.
+func TestGatewayWithoutSubscribersNoticesALostTail(t *testing.T) {
+	withFragileLog(t, func(s *stage, g *gateway, c *client) {
+		c.receiveDoomed()
+		g.connect(clean("c")).disconnect() // deletes the session
+		require.NoError(s, g.Shutdown(s.ctx))
+		g = s.start(2, mqtt.Config{})
+		s.loseTail()
+		s.writeWords("t", "history")
+		testwait.Sleep(20 * time.Second)
+
+		c = g.connect(durable("c"))
+		c.subscribe("t", 1)
+		s.writeWords("t", "x")
+		c.receiveWords("t", "x")
+	})
+}
+
 func TestSessionResumesBeforeALostTailIsAccepted(t *testing.T) {
 	withFragileLog(t, func(s *stage, g *gateway, c *client) {
 		c.receiveDoomed()

@@ -158,7 +158,7 @@ func (s *Session) Snapshot(state *State, offered Offsets) {
 	s.startBytes = 0
 	for _, sub := range s.Subscriptions() {
 		stored := *sub
-		if state.Next.Reaches(sub.From) { // the session has passed the subscription's start
+		if state.hasPassedStart(sub) {
 			stored.From = nil
 			stored.FromEpochs = nil
 		}

@@ -25,6 +25,21 @@ func (sub *Subscription) StartSize() int {
 	return sub.From.StoredSize() + len(`,"fromIn":10`)
 }
 
+// hasPassedStart reports whether the session no longer needs a subscription's start. An offset that lies beyond the
+// start of a later epoch awaits its cut. An equal offset is usual in an idle partition after a change of leader, where
+// keeping every start would use up the session's size limit.
+func (s *State) hasPassedStart(sub *Subscription) bool {
+	for log, starts := range sub.From {
+		for p := range int32(len(starts)) {
+			olderEpoch := s.NextEpochs.At(log, p).Precedes(sub.FromEpochs.At(log, p).Epoch())
+			if olderEpoch && s.Next.At(log, p) > starts[p] {
+				return false
+			}
+		}
+	}
+	return s.Next.Reaches(sub.From)
+}
+
 // listStartEpochs sets StartEpochs, and the subscriptions' numbers in it.
 func (s *State) listStartEpochs() {
 	s.StartEpochs = nil

@@ -26,3 +26,22 @@ func TestStartEpochsAreStoredOnce(t *testing.T) {
 	_, err = Decode([]byte(`{"format":1,"subscriptions":[{"fromIn":1}]}`))
 	require.ErrorContains(t, err, "start epochs 1")
 }
+
+func TestStartIsKeptWhileTheOffsetAwaitsItsCut(t *testing.T) {
+	for name, c := range map[string]struct {
+		next   int64
+		readIn OffsetEpochs
+		kept   bool
+	}{
+		"before the start": {10, OffsetEpochs{"log": {5}}, true},
+		"in a lost tail":   {110, OffsetEpochs{"log": {4}}, true},
+		"idle partition":   {50, OffsetEpochs{"log": {4}}, false},
+		"after the start":  {110, OffsetEpochs{"log": {5}}, false},
+		"unknown epoch":    {110, nil, false},
+	} {
+		sub := Subscription{From: Offsets{"log": {50}}, FromEpochs: OffsetEpochs{"log": {5}}}
+		saved := State{NextEpochs: c.readIn}
+		Resume(&State{Subscriptions: []Subscription{sub}}, nil, Limits{}).Snapshot(&saved, Offsets{"log": {c.next}})
+		require.Equal(t, c.kept, saved.Subscriptions[0].From != nil, name)
+	}
+}
