@@ -99,6 +99,22 @@ func TestDeadLetterStandsForItsCopies(t *testing.T) {
 	})
 }
 
+func TestDeadLetterOfADeletedRecordStandsForNoCopies(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		q := t.Queue(mq.QueueConfig{DeliveriesMax: 1, DeadLetters: "dead"})
+		for range 5 {
+			require.NoError(t, q.Send(t.Ctx, copiesOf("index", 1)...))
+		}
+		deleteFirstAndFail := func(ctx context.Context, _ *mq.Message) error {
+			_, err := t.Client.DeleteRecords(ctx, "orders", map[int32]int64{0: 1})
+			return errors.Join(err, errors.New("the index is down"))
+		}
+		require.Len(t, t.Receive(q, 20*time.Second, deleteFirstAndFail), 2)
+		t.Redrive(q, 1)
+		require.Equal(t, []string{"index/1"}, t.Receive(q, 5*time.Second, nil))
+	})
+}
+
 // A gateway accepts the oldest copy when it has expired, or when its queue is too long.
 func TestGatewayGetsEveryCopy(t *testing.T) {
 	for credit, deliveries := range map[int]int{0: 1, 10: 3} {

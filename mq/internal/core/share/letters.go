@@ -89,8 +89,14 @@ func (p *Partition) AssignBatchID(n int, id BatchID) {
 	p.batchIDChange = p.ForceChange() // the number of the save that will carry the id
 }
 
-// LettersWritten records that the Letters with a batch id are written.
-func (p *Partition) LettersWritten() {
+// LettersWritten records that the Letters with a batch id are written. redrivable has the offsets of those that
+// include their record's payload. Only such a letter stands for the record's copies (coalesce.go).
+func (p *Partition) LettersWritten(redrivable []int64) {
+	for _, offset := range redrivable {
+		if run, found := p.coalescing.lastRuns[offset]; found {
+			p.coverCopies(p.entryAt(offset), run)
+		}
+	}
 	for _, offset := range p.dyingWithBatchID {
 		p.setFate(p.entryAt(offset), Done, noDue)
 	}

@@ -54,7 +54,7 @@ func (p *partition) writeLetters() {
 		}
 
 		n, err := p.countOrWriteLetters(set, letters, batchID)
-		p.noteLetterOutcome(n, batchID, err)
+		p.noteLetterOutcome(n, redrivableOffsets(set, letters), batchID, err)
 		if err != nil {
 			if running := p.pauseAfterLetterFailure(set, err); !running {
 				return
@@ -63,11 +63,24 @@ func (p *partition) writeLetters() {
 	}
 }
 
+// redrivableOffsets returns the offsets of the letters to which buildLetters has given a payload.
+func redrivableOffsets(set *share.Settings, letters []share.Letter) (offsets []int64) {
+	if set.DeadLetters == "" || !set.LetterCopies {
+		return nil
+	}
+	for _, l := range letters {
+		if l.Reason != share.ReasonGone {
+			offsets = append(offsets, l.Offset)
+		}
+	}
+	return offsets
+}
+
 // noBatchID is the batch id of letters that are still in step 1.
 const noBatchID share.BatchID = 0
 
 // noteLetterOutcome passes the result of countOrWriteLetters to the core. A batch that may have arrived keeps its id.
-func (p *partition) noteLetterOutcome(letters int, batchID share.BatchID, err error) {
+func (p *partition) noteLetterOutcome(letters int, redrivable []int64, batchID share.BatchID, err error) {
 	p.lock()
 	defer p.unlock() // unlike p.mu.Unlock, this wakes the goroutine that saves changes
 	core := p.mu.core
@@ -78,7 +91,7 @@ func (p *partition) noteLetterOutcome(letters int, batchID share.BatchID, err er
 		core.AssignBatchID(letters, p.nextBatchID)
 		p.nextBatchID++
 	case err == nil: // step 3 is done
-		core.LettersWritten()
+		core.LettersWritten(redrivable)
 		p.letterFailures = 0
 	case batchID == noBatchID || rejected: // step 1 has failed, or the topic has rejected the batch
 		core.PostponeLetters()               // back to step 1, behind the other letters
@@ -147,12 +160,14 @@ func (p *partition) countOrWriteLetters(set *share.Settings, letters []share.Let
 	return b.Count(), p.sendLetters(set, b, batchID, from, to)
 }
 
-// buildLetters builds a batch of as many letters as fit into bytesMax, and at least one.
+// buildLetters builds a batch of as many letters as fit into bytesMax, and at least one. It sets the Reason of a
+// letter whose record is gone.
 func (p *partition) buildLetters(set *share.Settings, letters []share.Letter, source string, bytesMax int) (*batch.Builder, error) {
 	var b batch.Builder
 	var pg *page // the records last read from the log; nil includes no offset
 	now := p.s.now()
-	for _, l := range letters {
+	for i := range letters {
+		l := &letters[i]
 		if set.LetterCopies && !pg.includes(l.Offset) {
 			var code kerr.Code
 			pg, code = readPage(p.log, p.epoch, l.Offset, pageBytes, readUncommitted)

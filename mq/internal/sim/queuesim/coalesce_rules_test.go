@@ -163,7 +163,11 @@ func TestRuleADeadLetterStandsForTheCopiesOfItsLastAttempt(t *testing.T) {
 		if b.p.HasLetters() {
 			b.p.AssignBatchID(1, 1)
 			b.accept()
-			b.p.LettersWritten()
+			var redrivable []int64
+			if c.settings.LetterCopies {
+				redrivable = []int64{0}
+			}
+			b.p.LettersWritten(redrivable)
 			b.accept()
 		}
 

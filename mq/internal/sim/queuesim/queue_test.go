@@ -245,7 +245,7 @@ func (q *queue) writeLetters(l *leader) {
 		l.partition.AssignBatchID(1+q.rng.IntN(len(letters)), l.batchID)
 		l.batchID++
 	case q.deadLetterProducers.send(q.world, batchID.Spec(0), len(letters), func() { q.deadLettered(letters) }) == delay.Arrived:
-		l.partition.LettersWritten()
+		l.partition.LettersWritten(nil)
 	}
 }
 
