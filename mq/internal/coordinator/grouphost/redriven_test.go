@@ -5,13 +5,35 @@ package grouphost
 import (
 	"math"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
+
+func TestMarksOfAnEpochThatTheTopicHasNotReachedAreRefused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, c := startHost(t, brokercfg.Config{})
+		c.AddTopic("dead", 1, 1)
+		marks := map[int32]queueadmin.Position{0: {Offset: 5, Epoch: wire.EpochOf(7)}}
+		q := &queueadmin.Queue{Name: "jobs", DeadLetters: "dead", Redriven: marks}
+		refusal := g.commitRedriven(t.Context(), q)
+		require.NotNil(t, refusal)
+		require.Equal(t, kerr.UnstableOffsetCommit, refusal.Code)
+		stored, _ := g.redriven(q)
+		require.Empty(t, stored)
+
+		c.Set(zklayout.StatePath("dead", 0), zklayout.EncodeState(zklayout.PartitionState{Leader: 1, LeaderEpoch: 7, ISR: []int32{1}}))
+		require.Nil(t, g.commitRedriven(t.Context(), q))
+		stored, _ = g.redriven(q)
+		require.Equal(t, marks, stored)
+	})
+}
 
 func TestMergeOfMarksFollowsTheirEpochs(t *testing.T) {
 	const unknown = -1
