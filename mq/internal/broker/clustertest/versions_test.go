@@ -70,7 +70,7 @@ func TestConsumerFetchSession(t *testing.T) {
 func TestConsumerFetchSessionsAreBounded(t *testing.T) {
 	cfg := localcluster.Config{Brokers: 1, Servers: 1, Broker: brokercfg.Config{QueuedRequestBytesMax: 2 << 20, SocketRequestBytesMax: 2 << 20}}
 	withTopic(t, cfg, 1, func(ctx context.Context, t *testing.T, c *localcluster.Cluster, r *rawClient) {
-		many := make([][2]int32, 3000)
+		many := make([][2]int32, 1500) // three eighths of the budget, of which consumers get half
 		for i := range many {
 			many[i][0] = int32(i)
 		}
