@@ -8,6 +8,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 )
 
 // sessionConsumer fetches in a session.
@@ -60,7 +62,7 @@ func TestSessionReadsQuietPartitionsOnlyNowAndThen(t *testing.T) {
 			require.Equal(s.t, []int32{3}, s.fetch(time.Second, 0))
 		},
 		"at a request": func(s *sessionConsumer, _ *tailing) {
-			<-time.After(FullReadPeriod)
+			testwait.Sleep(FullReadPeriod)
 			require.Equal(s.t, []int32{3}, s.fetch(0, 0))
 		},
 	} {
