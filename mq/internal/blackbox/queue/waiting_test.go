@@ -139,7 +139,7 @@ func TestFirstPageOfWaitingJobsCostsTheSameInALongQueue(t *testing.T) {
 		allocated := func(jobs int) uint64 {
 			q := t.Queue(mq.JobQueue(strconv.Itoa(jobs)))
 			require.NoError(t, q.Declare(t.Ctx))
-			some := slices.Repeat(harness.JobsOfSize(1, 20), min(jobs, 50_000))
+			some := slices.Repeat(harness.JobsOfSize(1, 20), 1000) // a page reads whole batches, so both queues get the same
 			for range jobs / len(some) {
 				require.NoError(t, q.Send(t.Ctx, some...))
 			}
