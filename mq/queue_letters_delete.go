@@ -18,7 +18,7 @@ import (
 
 // deleteLetters deletes the queue's dead letters below end, if their topic has share.KeyDeleteLetters. It only logs a
 // failure, because the letters are dealt with, and the next redrive or drop deletes them too.
-func (q *Queue) deleteLetters(ctx context.Context, tp TopicPartition, end int64, epoch wire.OptionalEpoch) {
+func (q *Queue) deleteLetters(ctx context.Context, tp TopicPartition, topicID [16]byte, end int64, epoch wire.OptionalEpoch) {
 	ctx, cancel := q.c.running().WithTimeout(ctx, q.c.cfg.RequestTimeout)
 	defer cancel()
 	entries, _ := q.c.DescribeTopicConfigs(ctx, tp.Topic) // a caller without this right just deletes nothing
@@ -26,14 +26,19 @@ func (q *Queue) deleteLetters(ctx context.Context, tp TopicPartition, end int64,
 		return
 	}
 
-	if err := q.deleteOwnLetters(ctx, tp, end, epoch); err != nil {
+	if err := q.deleteOwnLetters(ctx, tp, topicID, end, epoch); err != nil {
 		q.c.alerts.Warn("dead letters that were redriven or dropped keep their disk space", "topic", tp.Topic, "err", err)
 	}
 }
 
-func (q *Queue) deleteOwnLetters(ctx context.Context, tp TopicPartition, end int64, epoch wire.OptionalEpoch) error {
+func (q *Queue) deleteOwnLetters(ctx context.Context, tp TopicPartition, topicID [16]byte, end int64, epoch wire.OptionalEpoch) error {
 	end, err := q.deletableEnd(ctx, tp, end, epoch)
 	if err != nil || end == 0 {
+		return err
+	}
+
+	// DeleteRecords goes by the name, which may belong to a new topic by now.
+	if topic, err := q.c.DescribeTopic(ctx, tp.Topic); err != nil || topic.ID != topicID {
 		return err
 	}
 	_, err = q.c.DeleteRecords(ctx, tp.Topic, map[int32]int64{tp.Partition: end})
