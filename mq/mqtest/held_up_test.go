@@ -166,28 +166,53 @@ var stalls = map[string]func(s *stallStage){
 	},
 }
 
+func onStallStage(t *testing.T, story func(s *stallStage)) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 2, Servers: 1, Logger: loglimit.OrDefault(nil)})
+		s := &stallStage{T: t, ctx: ctx, cluster: cluster, client: cluster.Connect()}
+		defer s.work.Wait()
+		defer cluster.Heal()
+		defer cancel()
+		require.NoError(t, s.client.CreateTopic(ctx, mq.TopicSpec{Name: "t", Assignment: [][]int32{{1, 2}}}))
+		cluster.Produce("t", "tea")
+		story(s)
+	})
+}
+
 func TestStallsAreLoggedWithTheirCure(t *testing.T) {
 	for want, stall := range stalls {
 		t.Run(want, func(t *testing.T) {
 			log := testlog.Default(t)
-			synctest.Test(t, func(t *testing.T) {
-				ctx, cancel := context.WithCancel(t.Context())
-				cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 2, Servers: 1, Logger: loglimit.OrDefault(nil)})
-				s := &stallStage{T: t, ctx: ctx, cluster: cluster, client: cluster.Connect()}
-				defer s.work.Wait()
-				defer cluster.Heal()
-				defer cancel()
-				require.NoError(t, s.client.CreateTopic(ctx, mq.TopicSpec{Name: "t", Assignment: [][]int32{{1, 2}}}))
-				cluster.Produce("t", "tea")
-				require.Empty(t, log.String())
+			onStallStage(t, func(s *stallStage) {
+				require.Empty(s, log.String())
 
 				stall(s)
 				time.Sleep(70 * time.Second)
-				require.Regexp(t, want+".* cure=", log.String())
-				require.Equal(t, log.Count("\n"), log.Count(" cure="), log.String())
+				require.Regexp(s, want+".* cure=", log.String())
+				require.Equal(s, log.Count("\n"), log.Count(" cure="), log.String())
 			})
 		})
 	}
+}
+
+// Broker 1 fails all fetches, and leads twice for a short time. In between, broker 2 serves the receiver.
+func TestLeaderThatReturnsIsNoStall(t *testing.T) {
+	log := testlog.Default(t)
+	onStallStage(t, func(s *stallStage) {
+		require.NoError(s, s.client.CreateTopic(s.ctx, mq.TopicSpec{Name: "mail", Assignment: [][]int32{{1, 2}}}))
+		s.cluster.Inject(kmsg.ShareFetch, mqtest.Fault{Broker: 1, Drop: true, Times: mqtest.Always})
+		s.receive(mq.QueueConfig{Name: "mail", Topic: "mail"}, 0)
+		time.Sleep(time.Second)
+		s.cluster.MoveLeader("mail", 0, 2)
+		time.Sleep(10 * time.Second)
+
+		s.cluster.MoveLeader("mail", 0, 1)
+		time.Sleep(2 * time.Second)
+		require.NotContains(s, log.String(), "stalled")
+		time.Sleep(10 * time.Second)
+		require.Contains(s, log.String(), "a receiver is stalled")
+	})
 }
 
 func TestStartThatKeepsLosingItsSessionIsLogged(t *testing.T) {
