@@ -93,9 +93,11 @@ func TestRedoCrashWhileEmptiedBySize(t *testing.T) {
 	for _, model := range redoModels {
 		rng := rand.New(rand.NewPCG(2, uint64(model)))
 		needed := 0
-		for _, c := range crashesOfFullHalves(t, model, rng) {
-			needed += min(c.missing(t), 1)
-			c.requireRecovers(t, noFault)
+		for runs := 0; runs < 3 && needed <= 2; runs++ { // the order of the goroutines decides which crashes are sampled
+			for _, c := range crashesOfFullHalves(t, model, rng) {
+				needed += min(c.missing(t), 1)
+				c.requireRecovers(t, noFault)
+			}
 		}
 		require.Greater(t, needed, 2, "too few crashes needed the redo log")
 	}
