@@ -19,8 +19,8 @@ const (
 
 var rareStalls = condition{
 	name: "a sync of 3 s every 20 s", start: startNode, machines: 3, disk: usualDisk, event: stallNowAndThen,
-	// A leader that resigns cannot save which jobs it has handed out, so its successor counts a crash for them. In about
-	// one day of fifty, that happens twice to the same job.
+	// If the stall keeps a leader from saving its hand-over, its successor counts a crash for the jobs in flight. On a
+	// rare day that happens twice to the same job.
 	warnings: warningCounts{"this broker resigns": 45, "messages wait because of crashes": 4},
 }
 
