@@ -42,7 +42,7 @@ func TestBadRequests(t *testing.T) {
 }
 
 func FuzzParseRequest(f *testing.F) {
-	f.Add(JSON(&Request{CountDead, []Queue{{Name: "q", Redriven: map[int32]Position{0: {1, "v1.1.1", 2, Cut{1, 1}}}}}}))
+	f.Add(JSON(&Request{CountDead, []Queue{{Name: "q", Redriven: map[int32]Position{0: {1, "v1.1.1", 2, Cut{1, 1}, [16]byte{7}}}}}}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if r, err := ParseRequest(b); err == nil {
 			require.NotEmpty(t, r.Queues)
