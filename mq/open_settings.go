@@ -50,7 +50,7 @@ func (c *Config) applySettings(settings map[string]string, log *slog.Logger) err
 		return err
 	}
 
-	c.file = brokercfg.NewFile(parsed.Written(), c.internal(), withConfigDefaults)
+	c.file = brokercfg.NewAddressFile(parsed.Written(), c.internal())
 	for _, warning := range parsed.Warnings {
 		log.Warn("check a setting in the address", "setting", warning)
 	}

@@ -9,9 +9,9 @@
 // client stays open until the process exits. To give each test its own broker, or to shut down gracefully, use a
 // [URLOpener]. Shut subscriptions down before their client, which waits for the messages that Go CDK has fetched ahead.
 //
-// A subscription is an [mq.JobQueue], named "orders" or "orders--billing". A message is redelivered after a Nack, with
-// a growing wait, or when its subscription closes without an Ack. The topic keeps a message until all its subscriptions
-// have finished it, so a new subscription begins with what the others have left.
+// A subscription is an [mq.EventQueue], named "orders" or "orders--billing". A message is redelivered after a Nack,
+// with a growing wait, or when its subscription closes without an Ack. The topic keeps a message for its retention, and
+// until all its subscriptions have finished it. A new subscription begins with the oldest message that is left.
 //
 // As converts a topic and a subscription to *mq.Queue, a message to *mq.Message, and an error as errors.As does.
 package gocloud

@@ -86,8 +86,7 @@ func (o *URLOpener) openEndpoint(ctx context.Context, u *url.URL) (_ *endpoint, 
 	if e.client, err = o.client(ctx); err != nil {
 		return nil, err
 	}
-	cfg := mq.JobQueue(name)
-	cfg.Topic = u.Host
+	cfg := mq.EventQueue(name, u.Host)
 	cfg.Credit = unacknowledgedMax
 	cfg.IgnoreSuspects = true // a caller may wait for a second message before it acknowledges the first
 	e.queue, err = e.client.NewQueue(cfg)

@@ -79,7 +79,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	if n.hosts, err = n.cfg.complete(n.password); err != nil {
 		return nil, err
 	}
-	n.cfg.Broker.Owner = brokercfg.Owner{Token: rand.Text(), IsNode: n.isNode, RemoveNode: n.remove}
+	n.cfg.Broker.Owner = brokercfg.Owner{Token: rand.Text(), IsNode: n.isNode, RemoveNode: n.remove, NodeInMemory: n.cfg.Broker.Owner.NodeInMemory}
 	if n.cfg.FS == vfs.OS && n.cfg.inOneDir() {
 		n.cfg.Broker.Owner.Root = n.cfg.DataDir // the broker names it when it advises a repair
 	}

@@ -120,26 +120,14 @@ func (g *Host) Delete(ctx context.Context, name string, partitions []classicgrou
 // unread records. topics maps names to partition counts. covered lists the partitions of __consumer_offsets whose
 // groups were reported.
 //
-// exceptQueue, if not empty, names a queue whose redrive group does not count as a reader. The calls of keep then show
-// only which partitions other groups read, and their offsets must not be used.
-func (g *Host) Positions(topics map[string]int32, exceptQueue string, keep func(topic string, index int32, offset int64)) (covered []int32) {
+// exceptQueue, if not empty, names a queue whose redrive group does not count as a reader.
+func (g *Host) Positions(topics map[string]int32, exceptQueue string, keep func(group, topic string, index int32, offset int64)) (covered []int32) {
 	for _, s := range g.Shards() {
 		code := s.Do(func(groups *consumergroup.Groups, _ int64) {
-			// EachPosition reports a partition once for each group that reads it, but does not name the group. So for
-			// each partition of the redrive group the first report is skipped. A second one proves another reader.
-			skipOne := map[classicgroup.TopicPartition]bool{}
-			if exceptQueue != "" {
-				const requireStable = false
-				for _, o := range groups.Committed(exceptQueue+share.RedriveSuffix, allPartitions, requireStable) {
-					skipOne[o.TopicPartition] = true
+			groups.EachPosition(topics, func(group string, tp classicgroup.TopicPartition, offset int64) {
+				if exceptQueue == "" || group != exceptQueue+share.RedriveSuffix {
+					keep(group, tp.Topic, tp.Partition, offset)
 				}
-			}
-			groups.EachPosition(topics, func(tp classicgroup.TopicPartition, offset int64) {
-				if skipOne[tp] {
-					delete(skipOne, tp)
-					return
-				}
-				keep(tp.Topic, tp.Partition, offset)
 			})
 		})
 		if code == kerr.None {

@@ -50,7 +50,7 @@ func TestOffsetsBelongToTopicIDs(t *testing.T) {
 	for _, o := range groups.Committed("g", nil, false) {
 		fetched = append(fetched, o.Partition)
 	}
-	groups.EachPosition(map[string]int32{"t": 3}, func(tp classicgroup.TopicPartition, _ int64) { needed = append(needed, tp.Partition) })
+	groups.EachPosition(map[string]int32{"t": 3}, func(_ string, tp classicgroup.TopicPartition, _ int64) { needed = append(needed, tp.Partition) })
 	require.Equal(t, []int32{0, 2}, fetched)
 	require.ElementsMatch(t, fetched, needed)
 

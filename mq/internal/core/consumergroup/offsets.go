@@ -77,7 +77,7 @@ func (g *Group) Subscribed() (topics map[string]bool, since int64) {
 
 // EachPosition calls keep with the committed offsets that the groups of both protocols have in topics, which maps names
 // to partition counts. A subscribed partition without a commit is reported at offset 0.
-func (g *Groups) EachPosition(topics map[string]int32, keep func(classicgroup.TopicPartition, int64)) {
+func (g *Groups) EachPosition(topics map[string]int32, keep func(group string, _ classicgroup.TopicPartition, offset int64)) {
 	g.Groups.EachPosition(topics, keep)
 	for _, e := range g.sortedGroups {
 		subscribed, _ := e.Subscribed()

@@ -99,7 +99,7 @@ func (c *fakeCluster) Settings(_ *metadata.Image, group string) *share.Settings 
 
 func (*fakeCluster) Rules(_ *metadata.Image, t *metadata.Topic) Rules {
 	bytesMax, _ := strconv.Atoi(cmp.Or(t.Config["max.message.bytes"], "4096"))
-	return Rules{BatchBytesMax: bytesMax, NeedsKeys: t.Config["cleanup.policy"] == "compact", Deletes: true}
+	return Rules{BatchBytesMax: bytesMax, NeedsKeys: t.Config["cleanup.policy"] == "compact", Deletes: true, DeletesFinished: share.DeletesFinished(t.Config)}
 }
 
 func (*fakeCluster) Create(context.Context, string) kerr.Code { return kerr.PolicyViolation }
@@ -114,9 +114,9 @@ func (c *fakeCluster) RaiseBatchBytesMax(_ context.Context, topic string, size i
 	return kerr.None
 }
 
-func (c *fakeCluster) Positions(_ map[string]int32, _ string, keep func(string, int32, int64)) []int32 {
+func (c *fakeCluster) Positions(_ map[string]int32, _ string, keep func(string, string, int32, int64)) []int32 {
 	if offset := c.consumedTo.Load(); offset != nil {
-		keep("jobs", 0, *offset)
+		keep("readers", "jobs", 0, *offset)
 	}
 	return []int32{0}
 }

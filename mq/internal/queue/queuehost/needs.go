@@ -138,7 +138,9 @@ func (s *Service) addStoreNeeds(names map[zklayout.ID]string, q *share.NeedsQuer
 			if q.Progress != nil { // the query wants detail on one partition: all that each group has not finished
 				n.Groups = append(n.Groups, store.GroupNeeds(*q.Progress)...)
 			} else if len(names) > 0 { // report only the lowest offset that is needed of each partition
-				store.EachNeed(selected, func(part share.Part, offset int64) { n.Keep(names[part.Topic], part.Index, offset) })
+				store.EachNeed(selected, func(group string, part share.Part, offset int64) {
+					n.Keep(group, names[part.Topic], part.Index, offset)
+				})
 			}
 		})
 		if code == kerr.None {

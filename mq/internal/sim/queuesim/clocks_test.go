@@ -56,7 +56,7 @@ func (q *queue) noteID(id string, sent int64) bool {
 
 // sweep does what the leader's sweeper does, and checks what that would delete.
 func (q *queue) sweep() {
-	q.store.machine.EachNeed(func(string, share.Part) bool { return true }, func(_ share.Part, floor int64) {
+	q.store.machine.EachNeed(func(string, share.Part) bool { return true }, func(_ string, _ share.Part, floor int64) {
 		for offset, f := range q.facts[:floor] {
 			q.assert(f.finished || !f.wanted, "%d would be deleted, and is not finished", offset)
 		}
