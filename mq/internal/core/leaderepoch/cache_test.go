@@ -1,6 +1,7 @@
 package leaderepoch
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -28,4 +29,21 @@ func TestCache(t *testing.T) {
 	c = c.TruncateStart(12)
 	require.Equal(t, Cache{{5, 12}}, c)
 	require.Empty(t, c.TruncateEnd(12))
+}
+
+func TestStoredStartEpoch(t *testing.T) {
+	for _, c := range []Cache{{{4, 99}}, {{4, 99}, {5, 100}}, {{4, 99}, {5, 120}}, {{4, 100}}, {{4, 100}, {5, 101}}} {
+		stored := c.Stored(100)
+		require.EqualValues(t, 100, stored[0].Start, "a repair takes this for the log start")
+		require.Equal(t, c, FromStored(slices.Clone(stored)))
+		require.Equal(t, slices.Clone(c).TruncateStart(100), Cache(stored).TruncateStart(100), "as an earlier release opens it")
+	}
+}
+
+func TestDeletedEpochsEndAtTheLogStart(t *testing.T) {
+	c := Cache{{2, 9}, {5, 10}}
+	for asked := range int32(5) {
+		epoch, end := c.EndOffsetWithin(asked, 10, 20)
+		require.Equal(t, Entry{asked, 10}, Entry{epoch, end})
+	}
 }

@@ -26,7 +26,14 @@ type tailSaver struct {
 	total        *atomic.Int64 // how many records the broker has set aside
 	reportDamage func(error) bool
 
-	retryAt time.Time // when to try again after a failure
+	retryAt   time.Time // when to try again after a failure
+	lastSaved tailID    // by prepareTruncation
+}
+
+// tailID identifies the records at the end of a partition's log.
+type tailID struct {
+	from, end int64
+	lastEpoch int32
 }
 
 // paused reports whether an attempt has failed lately. The log must not be truncated meanwhile.
@@ -49,6 +56,10 @@ func (s *tailSaver) save(d *logdir.Dir, from setaside.Log, tail setaside.Tail) (
 	s.total.Add(saved.Records)
 	log.Error("dropping records that the leader lacks and that may have been acknowledged: they are set aside",
 		"records", saved.Records, "cure", "to read them, run vivarium dump-log --print-data-log --files "+saved.Path)
+	if saved.Omitted > 0 {
+		log.Error("the last of these records below the leader's log start are deleted: they exceed log.set.aside.bytes",
+			"offsets", saved.Omitted, "leader's start", tail.PreferredFrom)
+	}
 	for _, name := range saved.Evicted {
 		s.log.Warn("deleted older records that were set aside, for log.set.aside.bytes", "file", name)
 	}

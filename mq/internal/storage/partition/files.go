@@ -148,8 +148,9 @@ func (s *state) encode() []byte {
 		b = binary.BigEndian.AppendUint32(b, s.lastCRC)
 		b = binary.AppendVarint(b, s.maxTime)
 
-		b = binary.AppendUvarint(b, uint64(len(s.epochs)))
-		for _, e := range s.epochs {
+		epochs := s.epochs.Stored(s.start)
+		b = binary.AppendUvarint(b, uint64(len(epochs)))
+		for _, e := range epochs {
 			b = binary.AppendVarint(b, int64(e.Epoch))
 			b = binary.AppendVarint(b, e.Start)
 		}
@@ -213,6 +214,11 @@ func decodeState(b []byte) (*state, error) {
 	for range f.Count(2) {
 		s.epochs = append(s.epochs, leaderepoch.Entry{Epoch: int32(f.Varint()), Start: f.Varint()})
 	}
+	if len(s.epochs) > 0 {
+		s.start = s.epochs[0].Start
+	}
+	s.epochs = leaderepoch.FromStored(s.epochs)
+
 	var ids []int64
 	for range f.Count(6) {
 		ids = append(ids, f.Varint())

@@ -140,7 +140,7 @@ func decodeInherited(b []byte) (inherited, error) {
 }
 
 // ProducersBelow encodes the producers of the batches below an offset, or returns nil if there are none. A follower
-// that will not get those batches passes the result to TruncateFullyAndStartAt.
+// that will not get those batches passes the result to StartOver.
 func (p *Partition) ProducersBelow(offset int64) []byte {
 	if offset <= 0 {
 		return nil

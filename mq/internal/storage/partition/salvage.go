@@ -214,7 +214,7 @@ func (s *Salvage) readSideFiles() (checkpoint *state, _ error) {
 	if s.meta.logStart == logStartUnknown {
 		s.meta.logStart = 0
 		if checkpoint != nil && len(checkpoint.epochs) > 0 {
-			s.meta.logStart = checkpoint.epochs[0].Start // the first offset of the oldest leader epoch
+			s.meta.logStart = checkpoint.start
 		}
 	}
 

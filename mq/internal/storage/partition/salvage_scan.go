@@ -188,7 +188,7 @@ func (s *salvageScan) closeTailGap(plan *Salvage, intactEnd, knownEnd int64) (ta
 	if s.intactCount == 0 { // no batch can lend its time and epoch to the new ones
 		s.last.MaxTimestamp = time.Now().UnixMilli()
 		if s.checkpoint != nil {
-			s.last.LeaderEpoch = max(s.checkpoint.lastEpoch, 0)
+			s.last.LeaderEpoch = max(s.checkpoint.lastEpoch, s.checkpoint.epochs.At(s.checkpoint.end-1), 0)
 		}
 	}
 

@@ -22,15 +22,11 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/storage/writeback"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
 // DirName is the name of the directory within a data directory.
 const DirName = "set-aside"
-
-// chunkBytes is how much of a log is read at a time.
-const chunkBytes = 1 << 20
 
 // Log is what Save needs of a partition's log.
 type Log interface {
@@ -43,6 +39,8 @@ type Tail struct {
 	Topic     zklayout.ID
 	Partition int32
 	From, End int64
+	// PreferredFrom, if it lies within the tail, is the offset from which records get the store's budget first.
+	PreferredFrom int64
 }
 
 // Saved says what became of a tail.
@@ -50,6 +48,7 @@ type Saved struct {
 	Path    string
 	End     int64    // the file reaches to below this offset: the tail's end, unless the limit cut it short
 	Records int64    // in the file
+	Omitted int64    // how many offsets just below the preferred records did not fit
 	Evicted []string // older files that were deleted to stay within the limit
 }
 
@@ -87,8 +86,8 @@ func (s *Store) locked(do func() error) error {
 	return do()
 }
 
-// Save durably writes a tail to a new file. If the tail exceeds the limit, Save keeps its beginning, and at least one
-// batch.
+// Save durably writes a tail to a new file. If the tail exceeds the limit, Save keeps the beginning of its preferred
+// records, and at least one batch. The beginning of the tail gets the rest of the limit.
 func (s *Store) Save(log Log, tail Tail, now time.Time) (saved Saved, err error) {
 	err = s.locked(func() error {
 		f := file{topic: tail.Topic, millis: now.UnixMilli()}
@@ -102,7 +101,7 @@ func (s *Store) Save(log Log, tail Tail, now time.Time) (saved Saved, err error)
 			return err
 		}
 		err := vfs.ReplaceFile(s.fs, saved.Path, func(out vfs.File) (err error) {
-			f.bytes, err = s.copy(writeback.NewWriter(out), log, tail, &saved)
+			f.bytes, err = copyTail(writeback.NewWriter(out), log, tail, s.bytesMax, &saved)
 			return err
 		})
 		if err != nil {
@@ -114,44 +113,6 @@ func (s *Store) Save(log Log, tail Tail, now time.Time) (saved Saved, err error)
 		return nil
 	})
 	return saved, err
-}
-
-// copy writes the tail's batches within the limit, and returns their size. It sets saved.End and saved.Records.
-func (s *Store) copy(out *writeback.Writer, log Log, tail Tail, saved *Saved) (size int64, err error) {
-	var chunk []byte
-	saved.End = tail.From
-	for saved.End < tail.End {
-		if chunk, err = log.Read(chunk[:0], saved.End, chunkBytes, tail.End); err != nil {
-			return size, err
-		}
-		if len(chunk) == 0 {
-			return size, fmt.Errorf("the log has no batch at offset %d", saved.End)
-		}
-
-		fittingBytes := 0
-		for fittingBytes < len(chunk) {
-			h, err := batch.ParseHeader(chunk[fittingBytes:])
-			if err != nil {
-				return size, err
-			}
-			batchStart := size + int64(fittingBytes)
-			if isFirst := batchStart == 0; !isFirst && batchStart+int64(h.Size()) > s.bytesMax {
-				break
-			}
-			fittingBytes += h.Size()
-			saved.End = h.NextOffset()
-			saved.Records += int64(h.Count)
-		}
-
-		if _, err := out.WriteAt(chunk[:fittingBytes], size); err != nil {
-			return size, err
-		}
-		size += int64(fittingBytes)
-		if limitReached := fittingBytes < len(chunk); limitReached {
-			break
-		}
-	}
-	return size, nil
 }
 
 // excess returns a predicate for the oldest files that must go so that the rest fit the limit. The newest file stays.

@@ -136,3 +136,27 @@ func TestErrorWalk(t *testing.T) {
 		}
 	}
 }
+
+func TestPreferredRecordsGetTheLimitFirst(t *testing.T) {
+	log := newLog(t, 9)
+	for _, c := range []struct {
+		limit                  int
+		preferredFrom, omitted int64
+		kept                   batches
+	}{
+		{9, 6, 0, log[1:]},
+		{5, 6, 3, slices.Concat(log[1:3], log[6:])},
+		{2, 6, 5, log[6:8]},
+		{0, 6, 5, log[6:7]},
+		{2, 9, 0, log[1:3]},
+	} {
+		disk := vfs.NewMem()
+		store := New(disk, "data", int64(c.limit*len(log[0])), time.Hour)
+		saved, err := store.Save(log, Tail{From: 1, End: 9, PreferredFrom: c.preferredFrom}, day)
+		require.NoError(t, err)
+		data, err := vfs.ReadFile(disk, saved.Path, 1<<20)
+		require.NoError(t, err)
+		require.Equal(t, slices.Concat(c.kept...), data, c.limit)
+		require.Equal(t, c.omitted, saved.Omitted, c.limit)
+	}
+}
