@@ -105,8 +105,8 @@ func (d *directory) checkSpace() error {
 	return errors.Join(err, removeFile(d.cfg.FS, d.path(name)))
 }
 
-// resetWAL empties l. If l had no batches and has failed for lack of space, nothing is in doubt but its first offset, so
-// the next change opens it anew.
+// resetWAL empties l. If l had no batches and has failed for lack of space, nothing is in doubt but its first offset.
+// The next change opens it anew.
 func (ls *logStore) resetWAL(l *wal.Log, offset int64) error {
 	_, hadBatches := l.First()
 	err := l.Reset(uint64(offset))
