@@ -99,5 +99,6 @@ func (s *store) watch(ctx context.Context, prefix string, yield func(row) bool) 
 	if ctx.Err() != nil {
 		return nil
 	}
+	s.source.EndLoop(ctx)
 	return cmp.Or(s.client.Err(), mq.ErrClosed)
 }

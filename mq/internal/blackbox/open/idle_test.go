@@ -257,7 +257,8 @@ func TestWaitIdleLeavesWhatIsNotReady(t *testing.T) {
 
 		require.NoError(t, t.client.Shutdown(t.ctx))
 		require.Equal(t, 1, t.log.Count("Shutdown discards"))
-		require.Contains(t, t.log.String(), `count=15 left="group billing on topic orders has 7, of which 7 are not ready; queue ordered has 3, of which 3`)
+		require.Contains(t, t.log.String(), `count=15 left="group billing on topic orders has 7 waiting for a retry; `+
+			"queue ordered has 2 waiting for a retry and 1 waiting for the end of a delay; queue paused has 5 waiting because the queue is paused")
 		require.Contains(t, t.log.String(), "to keep delayed or paused work, open a file: address")
 	})
 }

@@ -23,9 +23,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/zk/recipes"
 )
 
 // Whenever the signal comes, a run returns in time, and each order is finished once, kept, or counted in the error.
+// A leader saves its cursor during the stop, and a service outlasts the closing of one queue.
 func TestRunsAgreeWithALedger(t *testing.T) {
 	for _, seed := range sim.Seeds(t, "0-11", "0-5") {
 		for _, scheme := range []string{"mem:", "file:", "node:"} {
@@ -46,6 +48,8 @@ type ledgerShop struct {
 	*ledger
 	mailTime time.Duration
 	mails    atomic.Int64
+	// terms counts the calls of the leader, and saves its last writes.
+	terms, saves atomic.Int64
 }
 
 // open sets the client, and returns a function that replaces it with one on the same data.
@@ -93,6 +97,32 @@ func (s *ledgerShop) startLoops() {
 	})
 }
 
+// startLeader starts a leader that receives, and takes a moment to save its cursor when its context ends.
+func (s *ledgerShop) startLeader() {
+	reports := s.queue(mq.JobQueue("reports"))
+	s.lead(func(ctx context.Context, session *zk.Client, grant *recipes.Grant) error {
+		s.terms.Add(1)
+		if err := reports.Receive(ctx, s.job); err != nil {
+			return err
+		}
+		<-ctx.Done()
+		testwait.Sleep(requestTime)
+		_, err := session.Multi(context.WithoutCancel(ctx), grant.Check(), zk.CreateOp("/cursor", nil, zk.PersistentSequential))
+		if err == nil {
+			s.saves.Add(1)
+		}
+		return err
+	})
+}
+
+// startTenant starts the loop of a queue that is closed after a while.
+func (s *ledgerShop) startTenant(closeAfter time.Duration) {
+	tenant := s.queue(mq.JobQueue("tenant"))
+	s.client.Go(func(ctx context.Context) error { return tenant.Receive(ctx, s.job) })
+	closing := time.AfterFunc(closeAfter, func() { _ = tenant.Close() })
+	s.Cleanup(func() { closing.Stop() })
+}
+
 const (
 	ledgerOrders = 15
 	requestTime  = 100 * time.Millisecond
@@ -117,6 +147,7 @@ func (s *ledgerShop) check(scheme string, seed uint64) {
 	openNext := s.open(scheme)
 	s.topic("orders", ledgerPartitions)
 	s.startLoops()
+	s.startLeader()
 
 	ctx, signal := context.WithCancel(s.ctx)
 	defer signal()
@@ -128,6 +159,9 @@ func (s *ledgerShop) check(scheme string, seed uint64) {
 	}
 	var placed []string
 	err := run(ctx, func(ctx context.Context) error {
+		if !isCommand {
+			s.startTenant(signalAfter / 2)
+		}
 		placed = s.placeOrders(ctx)
 		if isCommand {
 			return nil
@@ -140,9 +174,11 @@ func (s *ledgerShop) check(scheme string, seed uint64) {
 	s.Logf("signal after %v, %d of %d orders left: %v", signalAfter, len(left), orders, err)
 	require.LessOrEqual(s, time.Since(signalAt), requestTime+25*time.Second)
 	require.NotErrorIs(s, err, context.Canceled)
+	require.Equal(s, s.terms.Load(), s.saves.Load())
+	require.True(s, isCommand || ctx.Err() != nil, "the service has run until its signal")
 	lost := scheme == "mem:" && len(left) > 0
 	if lost {
-		require.ErrorContains(s, err, fmt.Sprintf("lost %d of the records", len(left)))
+		require.ErrorContains(s, err, fmt.Sprintf("lost %d unfinished record", len(left)))
 	}
 	switch incomplete := orders < ledgerOrders || len(left) > 0; {
 	case isCommand && (incomplete || err != nil):

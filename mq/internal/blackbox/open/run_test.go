@@ -107,13 +107,13 @@ func TestRunsReportUndoneWork(t *testing.T) {
 			t.produce("orders", 3)
 			t.process(0, func(*mq.Transaction, *mq.Record, *int) error { return mq.Reject(errFailed) })
 		}, "dropped 3 ", "dead-lettered"},
-		"failed sends": {failSends, "2 of the records that were sent", "without a callback"},
+		"failed sends": {failSends, "without a callback has failed for 2 records", "without a callback"},
 		"failed sends with a hook": {func(t *runTest) {
 			onSend := func(context.Context, *mq.Operation) func(error) { return nil }
 			t.client = harness.Must(mq.OpenWith(t.ctx, "mem:", mq.ClientConfig{Logger: t.log.Logger(), OnSend: onSend}))
 			failSends(t)
-		}, "2 of the records that were sent", "without a callback"},
-		"delayed job": {func(t *runTest) { t.worker(t.job, &mq.Message{Delay: time.Hour}) }, "lost 1 of the delayed", "count=1 "},
+		}, "without a callback has failed for 2 records", "without a callback"},
+		"delayed job": {func(t *runTest) { t.worker(t.job, &mq.Message{Delay: time.Hour}) }, "lost 1 delayed", "count=1 "},
 		"a table's timers": {func(t *runTest) {
 			t.topic("orders", 1)
 			t.produce("orders", 3)
@@ -124,20 +124,20 @@ func TestRunsReportUndoneWork(t *testing.T) {
 				}
 				return timers.SendIn(tx, &mq.Message{Key: r.Key, Delay: time.Hour})
 			})
-		}, "lost 2 of the delayed", "count=2 "},
+		}, "lost 2 delayed", "count=2 "},
 		"hopeless job": {setUp: func(t *runTest) {
 			t.worker(func(context.Context, *mq.Message) error { return errFailed }, &mq.Message{})
-		}, err: "lost 1 of the records"},
+		}, err: "lost 1 unfinished record"},
 		"no worker": {setUp: func(t *runTest) {
 			t.queue(mq.JobQueue("open"), harness.Numbered(1)...)
 			require.NoError(t, t.queue(mq.JobQueue("closed"), harness.Numbered(2)...).Close())
 			t.topic("created", 1)
 			t.queue(mq.JobQueue("created"), harness.Numbered(4)...)
-		}, err: "lost 7 of the records"},
+		}, err: "lost 7 unfinished records"},
 		"one module has no worker": {setUp: func(t *runTest) {
 			require.NoError(t, t.queue(mq.QueueConfig{Name: "audit", Topic: "mail"}).Declare(t.ctx))
 			t.worker(t.job, harness.Numbered(2)...)
-		}, err: "unfinished: queue audit has 2"},
+		}, err: "messages: queue audit has 2"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			eachRun(t, func(t *runTest) {
@@ -358,5 +358,34 @@ func TestMainsOwnLimitBoundsAHungLoop(t *testing.T) {
 		testwait.Sleep(time.Second)
 		require.ErrorContains(t, t.run(func(context.Context) error { return t.within(2*time.Second, t.client.Shutdown) }), "cut short")
 		require.Less(t, t.took, 3*time.Second)
+	})
+}
+
+func TestMainsOwnStopIsNoSlowMain(t *testing.T) {
+	for _, stop := range []func(*mq.Client, context.Context) error{(*mq.Client).Shutdown, (*mq.Client).ShutdownWhenIdle} {
+		inMemory(t, "mem:", func(t *idleTest) {
+			t.worker(func(ctx context.Context, _ *mq.Message) error { return retry.Sleep(ctx, time.Minute) }, &mq.Message{})
+			signal, cancel := context.WithTimeout(t.ctx, time.Second)
+			defer cancel()
+			require.NoError(t, t.client.Run(signal, func(ctx context.Context) error {
+				<-ctx.Done()
+				return stop(t.client, t.ctx)
+			}))
+			require.NotContains(t, t.log.String(), "waits for main")
+		})
+	}
+}
+
+func TestLossNamesItsReasonsTheLimitAndTheRemedy(t *testing.T) {
+	eachRun(t, func(t *runTest) {
+		t.worker(func(context.Context, *mq.Message) error { return errors.New("down") }, &mq.Message{})
+		paused := t.queue(mq.JobQueue("paused"), &mq.Message{}, &mq.Message{})
+		require.NoError(t, paused.Declare(t.ctx))
+		require.NoError(t, paused.Pause(t.ctx))
+
+		err := t.run(returnAtOnce)
+		require.ErrorContains(t, err, "lost 3 unfinished records or messages: queue mail has 1 waiting for a retry; queue paused has 2 waiting because the queue is paused")
+		require.ErrorContains(t, err, map[bool]string{false: "for 20s", true: "waits 30s"}[t.isCommand])
+		require.ErrorContains(t, err, "open a file: address")
 	})
 }
