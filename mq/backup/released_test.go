@@ -43,6 +43,10 @@ var archives = map[string][]storedState{
 		gatewaysVersion1, amqpVersion2, mqttVersion2, offsetTrailer, jobsInEveryState, thinnedLog, queueTrailer, crashCounts,
 		recipeZnodes, processedTable, deadInput, coalescedJobs,
 	},
+	"bus-1c5f01bd.zip": {
+		gatewaysVersion1, amqpVersion2, mqttVersion2, offsetTrailer, jobsInEveryState, thinnedLog, queueTrailer, crashCounts,
+		recipeZnodes, processedTable, deadInput, coalescedJobs, redriveMarks,
+	},
 }
 
 var writeArchive = flag.String("write-archive", "", "the name of an archive to write, in a checkout of its release")

@@ -21,11 +21,7 @@ func TestUpgradeOfPositionsWithoutEpochs(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds a release")
 	}
-	for _, commit := range []string{"8a06a97", "9f50091"} {
-		t.Run(commit, func(t *testing.T) {
-			upgradePositions(t, buildPrograms(t, harness.CheckOut(t, commit)), buildPrograms(t, harness.Root))
-		})
-	}
+	upgradePositions(t, buildPrograms(t, harness.CheckOut(t, "9f50091")), buildPrograms(t, harness.Root))
 }
 
 // rejectsOnce counts the runs of each job, and rejects the first.

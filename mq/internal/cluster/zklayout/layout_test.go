@@ -282,3 +282,10 @@ func TestFlagsTellTheRelease(t *testing.T) {
 		require.Equal(t, want, again.Release, flags)
 	}
 }
+
+func TestStateWithAnAwaitedLog(t *testing.T) {
+	const stored = `{"controller_epoch":1,"leader":2,"version":1,"leader_epoch":3,"isr":[2],"awaited":{"broker":1,"last_epoch":2,"end":70}}`
+	state, err := DecodeState([]byte(stored))
+	require.NoError(t, err)
+	require.Equal(t, ReportedLog{Broker: 1, LastEpoch: 2, End: 70}, state.Awaited)
+}
