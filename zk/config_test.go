@@ -285,6 +285,7 @@ func TestConfigsInUse(t *testing.T) {
 		},
 		{name: "metrics", text: "clientPort=1\nmetricsProvider.className=org.example.Mine", id: 1, client: ":1", warning: "has no org.example.Mine"},
 		{name: "no syncing", text: "clientPort=1\nforceSync=no", id: 1, client: ":1", warning: "always synced"},
+		{name: "mistyped refusal", text: "clientPort=1\nquorum.auth.enableSasl=ture", id: 1, client: ":1", warning: "counts as false"},
 		{name: "audit", text: "clientPort=1\naudit.enable=true", id: 1, client: ":1", warning: "no audit log"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -453,4 +454,11 @@ func FuzzParseConfig(f *testing.F) {
 			require.Equal(t, m, again)
 		}
 	})
+}
+
+func TestMistypedSwitchLeavesNoClientInPlainText(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "client.properties")
+	require.NoError(t, os.WriteFile(path, []byte("zookeeper.client.secure=yes"), 0o600))
+	_, err := zk.ClientTLSFromProperties(path)
+	require.ErrorContains(t, err, `zookeeper.client.secure: "yes" is neither true nor false`)
 }

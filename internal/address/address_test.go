@@ -6,6 +6,7 @@ import (
 	"net/url"
 	"os"
 	"runtime"
+	"strings"
 	"testing"
 	"time"
 
@@ -160,5 +161,36 @@ func TestHostsInPlaceOfTheDirectory(t *testing.T) {
 	if runtime.GOOS != "windows" { // whose names have no colons
 		require.NoError(t, os.MkdirAll("a:9092,b:9092/mq-1", 0o700))
 		require.NoError(t, check("node:a:9092,b:9092"), "the directory has data")
+	}
+}
+
+func TestSlipsBeforeTheOptions(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("Windows allows few of these names")
+	}
+	for _, separator := range []string{`\?`, "%3F", "%3f", "#", ":"} {
+		for _, form := range []string{"file:data?num.partitions=3", "node:data?port=9093", "node:data?num.partitions=3&secret-file=/run/secret"} {
+			t.Chdir(t.TempDir())
+			text := strings.Replace(form, "?", separator, 1)
+			a, err := MQ.Parse(text)
+			if err != nil {
+				require.ErrorContains(t, err, "write ?", text)
+				require.Contains(t, text, "node:")
+				continue
+			}
+			require.ErrorContains(t, a.CheckSpelling(slog.New(slog.DiscardHandler)), "looks mistyped", text)
+			require.NoError(t, os.MkdirAll(a.Dir+"/mq-1", 0o700))
+			require.NoError(t, a.CheckSpelling(slog.New(slog.DiscardHandler)), "%s has data", text)
+		}
+	}
+}
+
+func TestFoldedOptions(t *testing.T) {
+	for _, text := range []string{"file:data? num.partitions=3& log.retention.hours=48", "node:data? hosts=a,b,c& secret-file=s", "kafka://a:1? tls=true"} {
+		want, err := MQ.Parse(strings.ReplaceAll(text, " ", ""))
+		require.NoError(t, err)
+		got, err := MQ.Parse(text)
+		require.NoError(t, err)
+		require.Equal(t, want, got)
 	}
 }

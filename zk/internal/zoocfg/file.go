@@ -273,7 +273,7 @@ func (f *FileConfig) warnOfJava(name, value string) {
 	switch {
 	case strings.HasPrefix(name, "authProvider.") && !slices.Contains([]string{"DigestAuthenticationProvider", "IPAuthenticationProvider", "X509AuthenticationProvider", "SASLAuthenticationProvider"}, class):
 		f.warn("%s: vivarium has no %s; Config.AuthSchemes takes custom schemes", name, class)
-	case name == "audit.enable" && strings.EqualFold(value, "true"):
+	case name == "audit.enable" && !meansOff(value):
 		f.warn("audit.enable: vivarium has no audit log")
 	}
 }

@@ -3,6 +3,7 @@ package zoocfg
 import (
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"strconv"
 	"strings"
 
@@ -73,6 +74,16 @@ func (f *FileConfig) tlsKeyError(prefix string, err error) error {
 	return err
 }
 
+// checkPlainText returns an error if a client's file leaves TLS off only because of a mistyped value.
+func (f *FileConfig) checkPlainText(path string) error {
+	for _, key := range []string{"zookeeper.ssl.client.enable", "zookeeper.client.secure"} {
+		if value := f.Properties[key]; !meansOff(value) {
+			return fmt.Errorf("%s: %s: %.60q is neither true nor false", path, key, value)
+		}
+	}
+	return nil
+}
+
 // ClientTLS reads a client's TLS settings from a properties file of zkCli or of Kafka's scripts. It returns nil if the
 // file does not enable TLS. It implements zk.ClientTLSFromProperties.
 func ClientTLS(path string) (*tls.Config, error) {
@@ -89,7 +100,7 @@ func ClientTLS(path string) (*tls.Config, error) {
 		return nil, errors.Join(f.errs...)
 	}
 	if !kafka && !strings.EqualFold(f.Properties["zookeeper.client.secure"], "true") {
-		return nil, nil
+		return nil, f.checkPlainText(path)
 	}
 
 	c, err := f.tls.Client()

@@ -203,3 +203,10 @@ func TestZeroThatCountsAsOneIsNamed(t *testing.T) {
 	require.Len(t, f.Warnings, 1)
 	require.Contains(t, f.Warnings[0], "connections.max.idle.ms: 0 counts as 1")
 }
+
+func TestMistypedChoiceIsReported(t *testing.T) {
+	f, err := mq.ParseConfig("server.properties", strings.NewReader("log.shared.syncs=alwyas"))
+	require.NoError(t, err)
+	require.Len(t, f.Warnings, 1)
+	require.Contains(t, f.Warnings[0], "counts as never")
+}
