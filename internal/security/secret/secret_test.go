@@ -201,3 +201,10 @@ func FuzzParse(f *testing.F) {
 		}
 	})
 }
+
+func TestRefusalGivesTheFormat(t *testing.T) {
+	_, err := read(save(t, strings.TrimPrefix(New(), prefix)))
+	require.ErrorContains(t, err, "write vivarium_secret_v1_ before them")
+	_, err = read(save(t, "hunter2"))
+	require.ErrorContains(t, err, "echo vivarium_secret_v1_$(openssl rand -hex 32)")
+}
