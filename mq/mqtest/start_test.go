@@ -184,3 +184,17 @@ func TestCleanupLeavesNoGoroutineOfClientsAndGateways(t *testing.T) {
 	defer e.Close()
 	e.Connect()
 }
+
+func TestDeadClusterRestartsInTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 3})
+		c.CreateTopic("orders", 3)
+		for _, id := range c.IDs() {
+			c.Kill(id)
+		}
+		for _, id := range c.IDs() {
+			c.Restart(id)
+		}
+		require.NoError(t, c.Settle(t.Context()))
+	})
+}

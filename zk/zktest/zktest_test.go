@@ -144,3 +144,20 @@ func TestSelectorsLeaderCanBeCutOff(t *testing.T) {
 		require.NotEqual(t, e.ClientHost(first), e.ClientHost(<-leaders))
 	})
 }
+
+func TestDeadEnsembleRestartsInTurn(t *testing.T) {
+	for _, servers := range []int{1, 2, 3, 5} {
+		synctest.Test(t, func(t *testing.T) {
+			e := zktest.Start(t, zk.EnsembleConfig{Servers: servers})
+			e.Put("/colour", "green")
+			for _, id := range e.IDs() {
+				e.Kill(id)
+			}
+			for i, id := range e.IDs() {
+				e.Restart(id)
+				require.Equal(t, i >= servers/2, e.Server(id).Status().Serving)
+			}
+			e.WaitData("/colour", "green")
+		})
+	}
+}

@@ -403,14 +403,6 @@ func (e *Ensemble) Stop(ctx context.Context, id int64) error {
 	return s.Shutdown(ctx)
 }
 
-// Restart starts a server that was killed or stopped, on the disk it had, and waits until it serves clients.
-func (e *Ensemble) Restart(ctx context.Context, id int64) error {
-	if err := e.start(ctx, id); err != nil {
-		return err
-	}
-	return e.Server(id).Ready(ctx)
-}
-
 // Shutdown stops every server gracefully, the leader last. It returns when all have stopped. ctx bounds the wait for
 // requests.
 func (e *Ensemble) Shutdown(ctx context.Context) error {
