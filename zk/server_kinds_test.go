@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"strconv"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -191,5 +192,33 @@ func TestQuotas(t *testing.T) {
 			synctest.Wait() // a follower may be ahead of its leader in applying
 			require.EqualValues(t, 1, log.count.Load())
 		}
+	})
+}
+
+// With the default limit, a burst of expired znodes goes within seconds of the scan, and delays no write by more than a
+// few syncs (R32).
+func TestReaperKeepsUpBesideWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1, Server: zk.Config{ExtendedTypes: true}})
+		ctx := t.Context()
+		c := e.Connect()
+		e.Put("/seen", "")
+		for i := range 5000 {
+			_, err := c.Create(ctx, "/seen/"+strconv.Itoa(i), nil, zk.PersistentTTL(time.Second))
+			require.NoError(t, err)
+		}
+
+		const diskTime = 20 * time.Millisecond
+		e.SlowDisk(1, diskTime)
+		for end := time.Now().Add(12 * time.Second); time.Now().Before(end); {
+			began := time.Now()
+			_, err := c.Create(ctx, "/new"+strconv.FormatInt(began.UnixNano(), 10), nil, zk.PersistentTTL(time.Hour))
+			require.NoError(t, err)
+			require.Less(t, time.Since(began), 10*diskTime)
+		}
+		e.Heal()
+		left, err := c.CountDescendants(ctx, "/seen")
+		require.NoError(t, err)
+		require.Zero(t, left)
 	})
 }

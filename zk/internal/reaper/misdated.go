@@ -14,7 +14,7 @@ import (
 //
 // Every later leader can detect this from the tree alone. Timestamps ("dates") should rise with zxids, so a write is
 // misdated if a write with a lower zxid has a later date. A misdated znode ages from the next write whose date is in
-// order again. If there is no such write, Reaper.findOverdue times the znode by the leader's uptime.
+// order again. If there is no such write, scanner.findOverdue times the znode by the leader's uptime.
 //
 // For example:
 //
@@ -26,7 +26,7 @@ import (
 const (
 	// disorderMax is by how many milliseconds the dates of leaders with sound clocks may be out of order.
 	disorderMax = 5000
-	// sampleMax bounds the ordinary znodes whose dates are compared, since the server's loop waits for that.
+	// sampleMax bounds the ordinary znodes whose dates are compared, since the server's loop may wait for that.
 	sampleMax = 5000
 )
 

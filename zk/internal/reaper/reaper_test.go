@@ -1,6 +1,10 @@
 package reaper
 
 import (
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -16,18 +20,14 @@ import (
 func newReaper(t *testing.T, date int64, proposed *[]jute.OpCode) *Reaper {
 	znodes := tree.New(tree.Config{})
 	for _, path := range []string{"/a", "/b", "/c"} {
-		op := jute.Op{Type: jute.OpCreateTTL, Path: path, ACL: jute.OpenACL(), Flags: jute.FlagTTL, TTL: 1000}
-		txn := tree.Txn{Kind: tree.KindOp, Features: tree.FeatureInternal | tree.FeatureExtendedTypes, Time: 10_000, Op: op}
-		var result tree.Result
-		znodes.Apply(znodes.Applied()+1, &txn, &result)
-		require.Equal(t, jute.CodeOK, result.Err)
+		createExpiring(t, znodes, path)
 	}
-	znodes.Publish(znodes.Applied())
 
 	r := New(Host{
 		Config:  &servercfg.Config{ContainerCheckInterval: time.Minute, ContainersPerMinute: 12_000},
 		Tree:    func() *tree.Tree { return znodes },
 		Date:    func() int64 { return date },
+		Log:     slog.New(slog.DiscardHandler),
 		Propose: func(txn *tree.Txn) { *proposed = append(*proposed, txn.Op.Type) },
 	})
 	r.Tick(0, true)
@@ -56,4 +56,74 @@ func TestZnodesExpireAlthoughTheClockWasSetBack(t *testing.T) {
 	require.Empty(t, proposed)
 	r.Tick(reapGrace+time.Minute, true)
 	require.Equal(t, []jute.OpCode{jute.OpDelete, jute.OpDelete}, proposed)
+}
+
+func apply(t *testing.T, znodes *tree.Tree, op jute.Op) {
+	op.ACL = jute.OpenACL()
+	txn := tree.Txn{Kind: tree.KindOp, Features: tree.FeatureInternal | tree.FeatureExtendedTypes, Time: 10_000, Op: op}
+	var result tree.Result
+	znodes.Apply(znodes.Applied()+1, &txn, &result)
+	require.Equal(t, jute.CodeOK, result.Err)
+	znodes.Publish(znodes.Applied())
+}
+
+func createExpiring(t *testing.T, znodes *tree.Tree, path string) {
+	apply(t, znodes, jute.Op{Type: jute.OpCreateTTL, Path: path, Flags: jute.FlagTTL, TTL: 1000})
+}
+
+func TestLargeScanRunsBesideWrites(t *testing.T) {
+	for _, keptLeading := range []bool{true, false} {
+		var proposed []jute.OpCode
+		r := newReaper(t, 20_000, &proposed)
+		znodes := r.host.Tree()
+		for i := range inlineScanMax {
+			createExpiring(t, znodes, fmt.Sprint("/n", i))
+		}
+		var scan func()
+		r.host.Go = func(f func()) { scan = f }
+		r.Tick(reapGrace, true)
+		require.Empty(t, proposed)
+		require.Zero(t, r.IdleFor(reapGrace))
+		r.Tick(reapGrace, keptLeading)
+
+		var scanning sync.WaitGroup
+		scanning.Go(scan)
+		for i := range inlineScanMax {
+			apply(t, znodes, jute.Op{Type: jute.OpDelete, Path: fmt.Sprint("/n", i)})
+			apply(t, znodes, jute.Op{Type: jute.OpCreate, Path: fmt.Sprint("/n", i)})
+		}
+		scanning.Wait()
+		r.Tick(reapGrace, true)
+		require.Equal(t, keptLeading, len(proposed) > 0)
+	}
+}
+
+func TestFallingBehindIsLogged(t *testing.T) {
+	for limit, warnings := range map[int]int{1: 1, 3: 0} {
+		var log strings.Builder
+		r := newReaper(t, 20_000, new([]jute.OpCode))
+		r.host.Log = slog.New(slog.NewTextHandler(&log, nil))
+		r.host.Config.ContainersPerMinute = limit
+		r.Tick(reapGrace, true)
+		r.Tick(reapGrace+time.Second, true)
+		require.Equal(t, warnings, strings.Count(log.String(), "falling behind"))
+	}
+}
+
+func TestLossOfAContainersDataIsLogged(t *testing.T) {
+	var log strings.Builder
+	r := newReaper(t, 20_000, new([]jute.OpCode))
+	r.host.Log = slog.New(slog.NewTextHandler(&log, nil))
+	r.host.Config.ContainersPerMinute = 600_000
+	znodes := r.host.Tree()
+	for _, path := range []string{"/created", "/set1", "/set2"} {
+		apply(t, znodes, jute.Op{Type: jute.OpCreateContainer, Path: path, Flags: jute.FlagContainer, Data: []byte("1")})
+		apply(t, znodes, jute.Op{Type: jute.OpCreate, Path: path + "/child"})
+		apply(t, znodes, jute.Op{Type: jute.OpDelete, Path: path + "/child"})
+	}
+	for _, path := range []string{"/a", "/set1", "/set2"} {
+		apply(t, znodes, jute.Op{Type: jute.OpSetData, Path: path, Data: []byte("2")})
+	}
+	r.Tick(reapGrace, true)
+	require.Regexp(t, "^.*WARN.*path=/set1 .*\n$", log.String())
 }

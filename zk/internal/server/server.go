@@ -133,6 +133,8 @@ func (s *loop) initLoop() {
 		// The earlier date, so that a clock that is ahead expires no TTL node early.
 		Date:    func() int64 { return min(s.leaderTime(), s.wallClock.Earliest()) },
 		Propose: s.proposeInternal,
+		Go:      s.goroutines.Go,
+		Log:     s.log,
 	})
 	s.leases = renewer{front: s.front, hasLeader: s.hasLeader, submit: s.submitTouch} // keeps the clients' sessions alive
 	s.snapshots = snapshotter{env: s.env, disk: s.disk, digests: s.digests, fail: s.fail}
