@@ -38,8 +38,7 @@ type liveness struct {
 // keepAlive runs until the connection ends. It pings an idle connection at least every third of the session timeout.
 // It fails a silent connection after two thirds, which leaves one third to resume the session on another server.
 func (cn *clientConn) keepAlive(ctx context.Context) {
-	third := cn.timeout / 3
-	l := liveness{cn: cn, pingPeriod: min(third, 10*time.Second), silenceMax: 2 * third}
+	l := liveness{cn: cn, pingPeriod: min(cn.timeout/3, 10*time.Second), silenceMax: cn.silenceMax()}
 	timer := time.NewTimer(min(l.pingPeriod-cn.leaseAge(cn.age(), 0), checkPeriod))
 	defer timer.Stop()
 	defer l.probe.Stop()

@@ -150,8 +150,9 @@ func (c *Client) AddAuth(ctx context.Context, auth Auth) error {
 }
 
 // AddWatch sets a persistent watch: fn is called for every change until the watch is removed or the session ends. The
-// znode need not exist. After a reconnect fn gets an EventResync. See Watch for the order of callbacks and the rules
-// for them. It needs ZooKeeper 3.6 or later.
+// znode need not exist. After a reconnect fn gets an EventResync. An event has no data, so the values of quick changes
+// are merged, however fast the reader is. To see every value, use an uncompacted topic of package mq. See Watch for the
+// order of callbacks and the rules for them. It needs ZooKeeper 3.6 or later.
 func (c *Client) AddWatch(ctx context.Context, path string, mode AddWatchMode, fn func(Event)) error {
 	if fn == nil {
 		return badOp("add watch", path, "a nil callback")

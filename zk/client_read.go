@@ -47,7 +47,7 @@ func (cn *clientConn) read(turn uint64, worker *workers.Worker) {
 			leaseErr := cn.checkLease() // fails if the server has not confirmed the session for too long
 			err = cmp.Or(parseErr, err, leaseErr)
 			if cn.gotReply || cn.midFrame() {
-				cn.lastRead.Store(cn.age()) // complete events alone do not prove that the server hears the client
+				cn.recordRead() // complete events alone do not prove that the server hears the client
 			}
 			cn.compact()
 		}

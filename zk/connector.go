@@ -12,7 +12,8 @@ import (
 const releaseWait = 3 * time.Second
 
 // Connector hands out sessions with the ensemble that [Open] has opened, and owns the server that Open has started. Its
-// methods are safe for concurrent use.
+// methods are safe for concurrent use. Close the Connector after the functions that use it have returned. Its sessions
+// and their recipes end with it, and need no Close of their own.
 type Connector struct {
 	cfg     ClientConfig
 	server  *Server   // nil for a zk:// address, whose servers run elsewhere

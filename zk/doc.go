@@ -17,13 +17,11 @@
 //		ctx := context.Background()
 //		ensemble, err := zk.Open(ctx, "mem:") // or file:DIR, node:DIR?hosts=a,b,c&secret-file=FILE, zk://a,b,c
 //		check(err)
-//		defer ensemble.Shutdown(ctx)
+//		defer ensemble.Close()
 //		client, err := ensemble.Connect(ctx)
 //		check(err)
-//		defer client.Close()
 //
-//		_, err = client.Create(ctx, "/colour", []byte("blue"), zk.Persistent)
-//		check(err)
+//		check(client.Put(ctx, "/colour", []byte("blue")))
 //		changed := make(chan zk.Event, 1)
 //		data, stat, err := client.Get(ctx, "/colour", zk.Watch(func(e zk.Event) { changed <- e }))
 //		check(err)
