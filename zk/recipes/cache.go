@@ -15,8 +15,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Cache is a live copy of a znode and its descendants, kept by a persistent recursive watch (ZooKeeper 3.6). Reads
-// are local, and lag by the time that events take. Successive reads of one znode never go back in time.
+// Cache is a live copy of a znode and its descendants, kept by a persistent recursive watch (ZooKeeper 3.6). Reads are
+// local, and lag by the time that events take. Successive reads of one znode never go back in time. Quick changes are
+// merged, however fast the reader is. To see every value, use an uncompacted topic of package mq.
 //
 // A znode is listed among its parent's children exactly when it is in the copy. The copy omits a znode that an ACL
 // hides from the client, and that znode's descendants. The fields Cversion, NumChildren and Pzxid of a Stat date

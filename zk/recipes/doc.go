@@ -4,9 +4,10 @@
 //
 // # Common rules
 //
-// A recipe is created by NewX(client, path). It needs a path of its own, and creates that path if it is missing. Create
-// a recipe once and keep it: an abandoned wait leaves a watch behind until the znode changes, and only the same recipe
-// value reuses that watch. Set exported fields before the first use. All methods are safe for concurrent use.
+// A recipe is created by NewX(client, path). It needs a path of its own, and creates that path if it is missing. Keep
+// no data at the path of a lock or an election, which the servers delete when it is unused. Create a recipe once and
+// keep it: an abandoned wait leaves a watch behind until the znode changes, and only the same recipe value reuses that
+// watch. Set exported fields before the first use. All methods are safe for concurrent use.
 //
 // A call returns when its context ends. The recipe then deletes the znodes that the call has created, in the background
 // if necessary, for as long as the client lives.
@@ -24,6 +25,7 @@
 //   - an ephemeral that is recreated after a deletion: [PersistentEphemeral]
 //   - a service that stays in an election, or stays registered: [LeaderSelector], [Registrar]
 //   - a working client at any time: [SharedSession]
+//   - a lock around a function: [SharedSession.WithLock]
 //   - running a function again in each new session: [RunSessions]
 //   - a replicated map: "ReplicatedMap"
 //   - a rate limit that all replicas share: [RateLimiter]
@@ -55,8 +57,9 @@
 // it end. [RunSessions] then calls your function again with a new client. [LeaderSelector] and [Registrar] take a
 // function that connects instead of a client, and run until their context ends.
 //
-// A [SharedSession] takes the same function, and returns a working client whenever the program asks. [NewLastingCache],
-// [NewLastingService] and [NewRateLimiter] take a SharedSession instead of a client, and last as long as it does.
+// A [SharedSession] takes the same function, and returns a working client whenever the program asks.
+// [NewLastingConfigWatch], [NewLastingCache], [NewLastingService] and [NewRateLimiter] take a SharedSession instead of
+// a client, and last as long as it does.
 //
 // # Callbacks
 //

@@ -38,20 +38,17 @@ func Example_replicatedMap() {
 	}
 	members := []*zk.Connector{<-opened, <-opened, <-opened}
 	for _, member := range members {
-		defer member.Shutdown(ctx)
+		defer member.Close()
 	}
 
 	session := recipes.NewSharedSession(members[0].Connect)
-	defer session.Close()
 	prices := recipes.NewLastingCache(session, "/prices")
 	prices.OnEvent = func(e recipes.CacheEvent) { fmt.Printf("%v %q %q\n", e.Type, e.Node.Path, e.Node.Data) }
 	check(prices.Start(ctx))
-	defer prices.Close()
 
 	client, err := session.Client(ctx)
 	check(err)
-	_, err = client.Multi(ctx, zk.CreateOp("/prices", nil, zk.Persistent), zk.CreateOp("/prices/tea", []byte("3"), zk.Persistent))
-	check(err)
+	check(client.Put(ctx, "/prices/tea", []byte("3")))
 	check(prices.Sync(ctx)) // the copy shows that write
 	tea, _ := prices.Node("/prices/tea")
 
@@ -73,10 +70,9 @@ func ExampleRateLimiter() {
 	ctx := context.Background()
 	ensemble, err := zk.Open(ctx, "mem:")
 	check(err)
-	defer ensemble.Shutdown(ctx)
+	defer ensemble.Close()
 
 	session := recipes.NewSharedSession(ensemble.Connect) // or bus.ConnectZookeeper
-	defer session.Close()
 	limit := recipes.NewRateLimiter(session, "/limits/mail", time.Second/100)
 	for _, to := range []string{"ann", "bob"} {
 		check(limit.Wait(ctx))
@@ -85,4 +81,41 @@ func ExampleRateLimiter() {
 	// Output:
 	// mail to ann
 	// mail to bob
+}
+
+func ExampleSharedSession_WithLock() {
+	ctx := context.Background()
+	ensemble, err := zk.Open(ctx, "mem:")
+	check(err)
+	defer ensemble.Close()
+	session := recipes.NewSharedSession(ensemble.Connect)
+
+	check(session.WithLock(ctx, "/locks/orders/17", func(held context.Context, client *zk.Client, _ *recipes.Grant) error {
+		fmt.Println("shipping order 17")
+		return client.Put(held, "/orders/17", []byte("shipped"))
+	}))
+	// Output: shipping order 17
+}
+
+func ExampleNewLastingConfigWatch() {
+	ctx := context.Background()
+	ensemble, err := zk.Open(ctx, "mem:")
+	check(err)
+	defer ensemble.Close()
+	session := recipes.NewSharedSession(ensemble.Connect)
+
+	for config, err := range recipes.NewLastingConfigWatch(session, "/config/stars").Values(ctx) {
+		check(err)
+		fmt.Printf("%v %q\n", config.Exists, config.Data)
+		if len(config.Data) == 2 {
+			break
+		}
+		client, err := session.Client(ctx)
+		check(err)
+		check(client.Update(ctx, "/config/stars", func(old []byte) ([]byte, error) { return append(old, '*'), nil }))
+	}
+	// Output:
+	// false ""
+	// true "*"
+	// true "**"
 }

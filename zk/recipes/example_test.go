@@ -286,10 +286,10 @@ func ExampleConfigWatch() {
 			log.Fatal(err)
 		case !config.Exists:
 			fmt.Println("not configured")
-			client.Create(ctx, "/config", []byte("level=info"), zk.Persistent)
+			check(client.Put(ctx, "/config", []byte("level=info")))
 		case config.Version == 0:
 			fmt.Println(string(config.Data))
-			client.Set(ctx, "/config", []byte("level=debug"), config.Version)
+			check(client.Put(ctx, "/config", []byte("level=debug")))
 		default:
 			fmt.Println(string(config.Data))
 			return

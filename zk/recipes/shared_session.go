@@ -18,7 +18,8 @@ import (
 // SharedSession gives a whole program one client, and replaces that client when its session has expired.
 //
 // No ephemeral, watch or lock carries over to the new client, and a call that has failed on the old client is not
-// repeated. [NewLastingCache], [NewLastingService] and [RateLimiter] continue on the new client by themselves.
+// repeated. [NewLastingConfigWatch], [NewLastingCache], [NewLastingService] and [RateLimiter] continue on the new
+// client by themselves.
 type SharedSession struct {
 	// Logger receives the errors of connect that are retried, and the warnings of NewRateLimiter. Nil: slog.Default.
 	Logger *slog.Logger
@@ -46,7 +47,8 @@ type connectAttempt struct {
 }
 
 // NewSharedSession returns a SharedSession that calls connect for each session, the first time when a client is needed.
-// connect may be the method Connect of a zk.Connector, or ConnectZookeeper of an mq.Client. The caller must close the
+// connect may be the method Connect of a zk.Connector, or ConnectZookeeper of an mq.Client. The SharedSession and its
+// recipes then end with that Connector or Client, and need no Close. With any other function, the caller must close the
 // SharedSession.
 func NewSharedSession(connect func(context.Context) (*zk.Client, error)) *SharedSession {
 	s := &SharedSession{connect: connect}

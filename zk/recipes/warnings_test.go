@@ -80,3 +80,17 @@ func TestLongWaitIsLoggedForALockButNoElection(t *testing.T) {
 		require.Contains(t, log.String(), "path=/lock")
 	})
 }
+
+func TestExpiryBlamesNoMajority(t *testing.T) {
+	log := testlog.Default(t)
+	bubble(t, func(w *world) {
+		defer w.service(recipes.NewRegistrar(w.connectService, "/s", recipes.Instance{Service: "web", ID: "a"}).Run)()
+		w.WaitChildren("/s/web", 1)
+		stat, err := w.Connect().Exists(w.ctx, "/s/web/a")
+		require.NoError(w.t, err)
+		w.ExpireSession(stat.EphemeralOwner)
+		w.WaitChildren("/s/web", 1)
+		require.Contains(w.t, log.String(), "the session has expired")
+		require.NotContains(w.t, log.Take(), "majority")
+	})
+}

@@ -2,6 +2,7 @@ package zkclients
 
 import (
 	"bufio"
+	"context"
 	"io"
 	"os"
 	"os/exec"
@@ -12,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
+	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/recipes"
 )
 
@@ -107,6 +109,10 @@ func mutexWith(t *testing.T, tg *harness.ZKTarget, program ...string) {
 		require.NoError(t, err)
 		require.Equal(t, want+"\n", got)
 	}
+	require.NoError(t, sharedSession(tg.Connect(t)).WithLock(ctx, "/k", func(context.Context, *zk.Client, *recipes.Grant) error {
+		ask("try", "taken") // the lock's znode is new, and was created together with its first child
+		return nil
+	}))
 	ours := recipes.NewMutex(tg.Connect(t), "/k")
 	ask("acquire", "acquired")
 	_, err = ours.TryLock(ctx)

@@ -38,6 +38,7 @@ var recipeFlows = []flow{
 	{"counter under cuts", recipeCounterCuts},
 	{"membership", recipeMembership},
 	{"config", recipeConfig},
+	{"service", recipeService},
 	{"cache", recipeCache},
 	{"registry", recipeRegistry},
 }
