@@ -112,6 +112,8 @@ func zkRows() []Row {
 			oursInMemory, nullInMemory),
 		disk("set-1", "set, 1 client, p50", "µs", oneOnEach(doSet)),
 		disk("set-64", "set, 64 goroutines", rate, goroutines(64, doSet)),
+		disk("lock-1", "lock and release a new key, 1 goroutine", rate, locksByKey(1)),
+		disk("lock-64", "lock and release a new key, 64 goroutines", rate, locksByKey(64)),
 		disk("set-256", "set, 256 goroutines", rate, goroutines(256, doSet)),
 	}
 }
