@@ -155,7 +155,7 @@ func (f *faultyService) lock(s *recipes.SharedSession) {
 	var interruption error
 	err := s.WithLock(f.ctx, "/doomed/locks/17", func(held context.Context, _ *zk.Client, g *recipes.Grant) error {
 		calls++
-		<-time.After(10 * time.Millisecond)
+		testwait.Sleep(10 * time.Millisecond)
 		interruption = errors.Join(g.Confirm(held), held.Err())
 		return nil
 	})
