@@ -96,7 +96,7 @@ func (s *State) NoteShutdownCall(ctx context.Context, goroutine uint64) (byLeade
 	for _, l := range s.leaders.running {
 		if l.goroutine == goroutine || ctx.Value(leaderKey{}) == l {
 			l.mu.Lock()
-			l.callsShutdown = true
+			l.callsShutdown = l.callsShutdown || l.goroutine == goroutine // from another goroutine, it may still be working
 			l.mu.Unlock()
 			l.closeDone()
 			return true
@@ -107,6 +107,12 @@ func (s *State) NoteShutdownCall(ctx context.Context, goroutine uint64) (byLeade
 
 // IsLeaders reports whether ctx derives from the context of a leader.
 func IsLeaders(ctx context.Context) bool { return ctx.Value(leaderKey{}) != nil }
+
+// StopHasBegun reports whether ctx comes from Client.Go, and the client's Shutdown has begun.
+func StopHasBegun(ctx context.Context) bool {
+	s, ok := ctx.Value(key{}).(*State)
+	return ok && s.untilShutdown.Err() != nil
+}
 
 // StepDown cancels the function's leaders and returns them. Later ones do not start.
 func (s *State) StepDown() []*Leader {
