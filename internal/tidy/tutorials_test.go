@@ -31,6 +31,7 @@ func TestTutorialsRun(t *testing.T) {
 		{page: "mq/docs/start/cluster-by-hand.md", file: "main.go", build: "build"},
 		{page: "mq/docs/start/cluster-by-hand.md", file: "main.go", build: "build", onTCP: true},
 		{page: "zk/docs/start/leader-election.md", file: "main.go", build: "build"},
+		{page: "zk/docs/guides/service.md", file: "main.go", build: "build", serves: true},
 		{page: "wal/docs/guide.md", file: "account_test.go", build: "test -c -vet=off"},
 	} {
 		t.Run(tutorial.page, func(t *testing.T) {
