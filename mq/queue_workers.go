@@ -55,8 +55,14 @@ func (w *workers) run() {
 // mutex once for both steps, since those are much of the cost of a short job.
 func (w *workers) handleAndTakeNext(l *lease) *lease {
 	r := w.r
+	failure := w.call(l)
+	if failure != nil && r.apache != nil {
+		l.settleAsync(failure)
+		next, _ := r.next(l)
+		return next
+	}
 	const awaited = false
-	o, failure := l.prepareVerdict(w.call(l), awaited)
+	o, failure := l.prepareVerdict(failure, awaited)
 
 	now := r.now()
 	r.lock()
@@ -98,7 +104,9 @@ func (w *workers) handleTimed(l *lease) bool {
 		}
 	})
 	defer overrun.Stop()
-	l.settleAsync(w.call(l))
+	failure := w.call(l)
+	overrun.Stop() // on Apache Kafka the verdict may take long
+	l.settleAsync(failure)
 
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -4,14 +4,15 @@
 //
 // A Receiver is one call of Queue.Receive or Queue.Messages. It has a member of the share group for each priority, and
 // a member has a Session (KIP-932) with each broker that leads one of its partitions. A Lease is a message whose lock
-// the receiver holds. A Verdict ends or renews that lock.
+// the receiver holds. A Verdict ends or renews that lock. Where retries return through topics of their own, as on
+// Apache Kafka, each priority has a second member for its retry topic.
 //
 // # The caller's duties
 //
 // The caller serializes all calls. After each one it takes the Events, and acts on them.
 //
 //	when                               it calls
-//	a priority is found                AddMember
+//	a priority is found                AddMember, and then AddRetryMember if it has a retry topic
 //	partitions or leaders change       Route, and runs the sessions that come with EventOpen
 //	a connection opens or fails        Session.Connect, or Session.Disconnect and RemoveIfUnassigned
 //	a session is woken                 Session.NextRequest until that is nil, and sends each request
@@ -54,5 +55,6 @@
 //	reclaim.go    locks that outlive a leader or a connection
 //	last_try.go   one last try of a suspect at a time
 //	empty.go      finds out that the queue is empty
+//	held.go       what the receiver holds, for brokers that do not report it
 //	encode.go     requests in Kafka's protocol
 package receive

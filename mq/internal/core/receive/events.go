@@ -21,7 +21,7 @@ const (
 	EventWakeHandlers
 	// EventWakeHandlersLater is EventWakeHandlers when After has passed. It replaces an earlier event of its kind.
 	EventWakeHandlersLater
-	// EventRefresh asks for new metadata about the topic of a Priority.
+	// EventRefresh asks for new metadata about the topic of a Member.
 	EventRefresh
 
 	// The remaining kinds are about leases.
@@ -43,13 +43,13 @@ const (
 
 // Event is something that the caller has to do or to know.
 type Event struct {
-	Kind     EventKind
-	Session  *Session
-	Lease    *Lease
-	After    int64
-	Priority int
-	Outcome  Outcome
-	Err      error
+	Kind    EventKind
+	Session *Session
+	Lease   *Lease
+	After   int64
+	Member  int
+	Outcome Outcome
+	Err     error
 }
 
 // NextEvent removes and returns the oldest event. The result is valid until the next call of any method.

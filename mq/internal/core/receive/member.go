@@ -10,6 +10,7 @@ import (
 // member is the receiver's part for the topic of one priority.
 type member struct {
 	r        *Receiver
+	index    int // in Receiver.members
 	priority int
 	started  int64
 	topic    Topic
@@ -19,6 +20,9 @@ type member struct {
 	ready           []*Lease // the fetched messages, oldest first, and some that have ended since
 	awaitingHandler int      // the leases in the state fetched
 	balance         share.Balance
+
+	retries     *member // reads the retry topic of this member's priority; may be nil
+	retriesNext bool    // it is the turn of that member
 }
 
 // Topic is what the caller knows of the topic of one priority.
@@ -43,18 +47,52 @@ const NoLeader = -1
 
 // AddMember adds the member for the next higher priority.
 func (r *Receiver) AddMember(now int64) {
-	r.advance(now)
-	m := &member{r: r, priority: len(r.members), started: r.now, orphans: map[Key]*orphan{}}
-	r.members = append(r.members, m)
+	r.levels = append(r.levels, r.addMember(now, len(r.levels)))
 }
 
-// Route gives each partition of a priority to the session with its leader.
-func (r *Receiver) Route(now int64, priority int, topic Topic) {
+// AddRetryMember adds the member for the retry topic of the highest priority.
+func (r *Receiver) AddRetryMember(now int64) {
+	priority := len(r.levels) - 1
+	r.levels[priority].retries = r.addMember(now, priority)
+}
+
+func (r *Receiver) addMember(now int64, priority int) *member {
+	r.advance(now)
+	m := &member{r: r, index: len(r.members), priority: priority, started: r.now, orphans: map[Key]*orphan{}}
+	r.members = append(r.members, m)
+	return m
+}
+
+// Priorities returns how many priorities have a member.
+func (r *Receiver) Priorities() int { return len(r.levels) }
+
+// countSessions adds to Receiver.sessionCount. A retry topic is empty most of the time, so its sessions take no share
+// of the prefetching from the others.
+func (m *member) countSessions(n int) {
+	if m.r.levels[m.priority] == m {
+		m.r.sessionCount += n
+	}
+}
+
+func (m *member) hasReadyRetry() bool { return m.retries != nil && len(m.retries.ready) > 0 }
+
+// takeTurn returns the member or its retry member. They alternate while both have messages.
+func (m *member) takeTurn() *member {
+	if m.hasReadyRetry() && (m.retriesNext || len(m.ready) == 0) {
+		m.retriesNext = false
+		return m.retries
+	}
+	m.retriesNext = true
+	return m
+}
+
+// Route gives each partition of a member to the session with its leader. Members are numbered as they were added.
+func (r *Receiver) Route(now int64, member int, topic Topic) {
 	r.advance(now)
 	if r.stage == closing {
 		return
 	}
-	m := r.members[priority]
+	m := r.members[member]
 	m.topic = topic
 	for _, s := range m.sessions {
 		s.assigned = nil
@@ -75,10 +113,10 @@ func (m *member) sessionWith(broker int32) *Session {
 		return m.sessions[i]
 	}
 
-	s := &Session{Priority: m.priority, Broker: broker, r: m.r, member: m, leases: map[Key]*Lease{}}
+	s := &Session{Member: m.index, Priority: m.priority, Broker: broker, r: m.r, member: m, leases: map[Key]*Lease{}}
 	s.expectBacklog() // until the first response, the broker may have messages
 	m.sessions = slices.Insert(m.sessions, i, s)
-	m.r.sessionCount++
+	m.countSessions(1)
 	m.r.emit(Event{Kind: EventOpen, Session: s})
 	return s
 }
