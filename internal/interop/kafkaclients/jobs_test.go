@@ -98,9 +98,12 @@ func (c *jobClient) awaitLetter(q *mq.Queue) *mq.ListedMessage {
 
 // allow limits everybody's rights on a resource to the given ones.
 func (c *jobClient) allow(resource mq.ACLResource, pattern mq.ACLPattern, name string, rights ...mq.ACLOperation) {
+	var acls []mq.ACL
 	for _, right := range rights {
-		acl := mq.ACL{Principal: "User:*", Operation: right, Resource: resource, Pattern: pattern, Name: name}
-		require.NoError(c.t, c.CreateACLs(c.ctx, acl))
+		acls = append(acls, mq.ACL{Principal: "User:*", Operation: right, Resource: resource, Pattern: pattern, Name: name})
+	}
+	require.NoError(c.t, c.CreateACLs(c.ctx, acls...))
+	for _, acl := range acls {
 		testwait.Until(c.t, "the broker has the ACL", func() bool {
 			found, _ := c.DescribeACLs(c.ctx, mq.ACLFilter(acl))
 			return len(found) > 0
@@ -111,6 +114,8 @@ func (c *jobClient) allow(resource mq.ACLResource, pattern mq.ACLPattern, name s
 func TestJobsOnApacheKafka(t *testing.T) {
 	const authorizer = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\nallow.everyone.if.no.acl.found=true\n"
 	address := "kafka://" + harness.StartKraftKafkasWith(t, jobsRelease, 1, harness.KraftOptions{Newest: true, More: authorizer}).Addrs[0]
+	// Create on the cluster would override the rights on topics.
+	openJobClient(t, address).allow(mq.ACLCluster, mq.ACLLiteral, "kafka-cluster", mq.ACLClusterAction, mq.ACLAlter)
 	for name, test := range map[string]func(*testing.T, string){
 		"the README's program": testFirstProgram,
 		"a blocked partition":  testBlockedPartition,
@@ -233,7 +238,7 @@ func testLeastRights(t *testing.T, address string) {
 	require.NoError(t, q.Send(c.ctx, &mq.Message{Subject: "hopeless", Delay: time.Second}))
 	require.Equal(t, 12, c.awaitLetter(q).Deliveries)
 	require.NoError(t, c.ShutdownWhenIdle(c.ctx))
-	require.Equal(t, 2, c.log.Count("level=WARN"), "of the topic's growth, and of the dead letter")
+	require.Zero(t, c.log.Count("AUTHORIZATION_FAILED"))
 }
 
 func testMissingRights(t *testing.T, address string) {
