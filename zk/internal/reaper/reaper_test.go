@@ -3,6 +3,7 @@ package reaper
 import (
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -126,4 +127,21 @@ func TestLossOfAContainersDataIsLogged(t *testing.T) {
 	}
 	r.Tick(reapGrace, true)
 	require.Regexp(t, "^.*WARN.*path=/set1 .*\n$", log.String())
+}
+
+func TestZnodeWrittenDuringAScanLivesItsWholeTime(t *testing.T) {
+	z := newReaper(t, 0, new([]jute.OpCode)).host.Tree()
+	beforeWrite := z.Published()
+	create := jute.Op{Type: jute.OpCreateTTL, Path: "/lease", ACL: jute.OpenACL(), Flags: jute.FlagTTL, TTL: 60_000}
+	z.Apply(z.Applied()+1, &tree.Txn{Kind: tree.KindOp, Features: tree.FeatureExtendedTypes, Time: 800, Op: create}, new(tree.Result))
+	z.Publish(z.Applied())
+
+	var s scanner
+	deletesAt := func(zxid int64, now time.Duration) bool {
+		found := s.scan(z, zxid, now, now.Milliseconds(), 0)
+		return len(found.overdue) > 0 || slices.Contains(found.due, "/lease")
+	}
+	require.False(t, deletesAt(beforeWrite, 0))
+	require.False(t, deletesAt(z.Published(), 60100*time.Millisecond))
+	require.True(t, deletesAt(z.Published(), 61*time.Second))
 }

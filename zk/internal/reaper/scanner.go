@@ -35,9 +35,9 @@ type scanner struct {
 	clockOffset int64    // wall clock minus uptime, in ms; a change reveals a jump
 }
 
-// scan searches the tree at the uptime now and the given date. neverUsed is the age in ms at which a container that
-// never had a child expires.
-func (s *scanner) scan(t *tree.Tree, now time.Duration, date, neverUsed int64) findings {
+// scan searches the tree. It was started at the uptime now and the given date, when the tree had reached zxid.
+// neverUsed is the age in ms at which a container that never had a child expires.
+func (s *scanner) scan(t *tree.Tree, zxid int64, now time.Duration, date, neverUsed int64) findings {
 	offset := date - now.Milliseconds()
 	clockJumped := max(offset-s.clockOffset, s.clockOffset-offset) > disorderMax // by more than sound clocks differ
 	if clockJumped {
@@ -45,13 +45,12 @@ func (s *scanner) scan(t *tree.Tree, now time.Duration, date, neverUsed int64) f
 		s.misdated = nil
 	}
 
-	// Reapable comes first, so that the check below covers all of its znodes, although the tree changes meanwhile.
-	due := t.Reapable(nil, date, neverUsed)
+	due, expiring := t.Reapable(date, neverUsed)
 
-	// ExpiringNodes lists the znodes that go by age. n.Due judges by the mtime alone, so check for misdated ones.
+	// n.Due judges by the mtime alone, so check for misdated ones.
 	var notDue []tree.ExpiringNode
 	spared := map[string]bool{}
-	for _, n := range t.ExpiringNodes(date, neverUsed) {
+	for _, n := range expiring {
 		if !n.Due {
 			notDue = append(notDue, n)
 			continue
@@ -64,6 +63,8 @@ func (s *scanner) scan(t *tree.Tree, now time.Duration, date, neverUsed int64) f
 	}
 
 	due = slices.DeleteFunc(due, func(path string) bool { return spared[path] })
+	// A later write has not been there since now, and would be overdue too early.
+	notDue = slices.DeleteFunc(notDue, func(n tree.ExpiringNode) bool { return n.Mzxid > zxid })
 	return findings{due: due, overdue: s.findOverdue(notDue, now)}
 }
 

@@ -233,7 +233,8 @@ func (s *story) read(f []string) (string, bool) {
 		if len(f) > 1 {
 			never = s.num(f[1])
 		}
-		return fmt.Sprint(s.tr.Reapable(nil, s.txn.Time, never)), true
+		due, _ := s.tr.Reapable(s.txn.Time, never)
+		return fmt.Sprint(due), true
 	case "quotas":
 		return fmt.Sprintf("%+v", s.tr.QuotaSums(int(s.num(f[1])), int(s.num(f[2])))), true
 	case "stat", "get", "ls", "acl", "masked", "count":
