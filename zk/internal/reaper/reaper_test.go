@@ -130,10 +130,10 @@ func TestLossOfAContainersDataIsLogged(t *testing.T) {
 }
 
 func TestZnodeWrittenDuringAScanLivesItsWholeTime(t *testing.T) {
-	z := newReaper(t, 0, new([]jute.OpCode)).host.Tree()
+	z := tree.New(tree.Config{})
 	beforeWrite := z.Published()
 	create := jute.Op{Type: jute.OpCreateTTL, Path: "/lease", ACL: jute.OpenACL(), Flags: jute.FlagTTL, TTL: 60_000}
-	z.Apply(z.Applied()+1, &tree.Txn{Kind: tree.KindOp, Features: tree.FeatureExtendedTypes, Time: 800, Op: create}, new(tree.Result))
+	z.Apply(z.Applied()+1, &tree.Txn{Kind: tree.KindOp, Features: tree.FeatureInternal | tree.FeatureExtendedTypes, Time: 800, Op: create}, new(tree.Result))
 	z.Publish(z.Applied())
 
 	var s scanner
