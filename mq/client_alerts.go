@@ -24,8 +24,8 @@ const panicsKept = 1024
 // alerts is the client's logger, with a memory of the mistakes and panics that it logs only once.
 type alerts struct {
 	*slog.Logger
-	usesDefaultLogger bool     // the logger is slog's default
-	loggedMistakes    sync.Map // the set of mistakes that were logged
+	usesDefaultLogger bool // the logger is slog's default
+	loggedMistakes    mistakeSet
 
 	mu     sync.Mutex
 	seed   maphash.Seed
@@ -35,9 +35,32 @@ type alerts struct {
 // mistake names a field whose value is doubtful, such as "QueueConfig.HandlerTimeout".
 type mistake string
 
+// mistakeSet is safe for concurrent use. The zero value is empty.
+type mistakeSet struct {
+	mu  sync.Mutex
+	all map[mistake]bool
+}
+
+func (s *mistakeSet) has(m mistake) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.all[m]
+}
+
+func (s *mistakeSet) add(m mistake) (isNew bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.all == nil {
+		s.all = map[mistake]bool{}
+	}
+	isNew = !s.all[m]
+	s.all[m] = true
+	return isNew
+}
+
 // warnOnce logs a mistake, unless the client has logged it before.
 func (c *Client) warnOnce(m mistake, text string, args ...any) {
-	if _, logged := c.alerts.loggedMistakes.LoadOrStore(m, true); !logged {
+	if isNew := c.alerts.loggedMistakes.add(m); isNew {
 		c.alerts.Warn(string(m)+" "+text, args...)
 	}
 }
