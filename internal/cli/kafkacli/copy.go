@@ -26,7 +26,7 @@ var copyTool = &tool{
 		{"replication-factor", "INT", "of the topics that are created; without it the source's"},
 		{"follow", "", "keep copying new records, topics and positions until interrupted"},
 		{"verify", "", "copy nothing: compare what was copied"},
-		{"accept", "KINDS", "what --verify allows to be left behind, of delayed,queues,records,security,settings"},
+		{"accept", "KINDS", "what --verify allows to be left behind, of delayed,groups,queues,records,security,settings"},
 		{"timeout-ms", "INT", "give up when there is no progress for this many milliseconds; 120000"},
 	},
 }
@@ -122,6 +122,9 @@ func (c *call) copyConfig() (transfer.Config, error) {
 	c.timeout = milliseconds(c.flagNumber("timeout-ms", 120_000))
 	topics, errTopics := c.chooser("topics")
 	groups, errGroups := c.chooser("groups")
+	if c.hasFlag("groups") && c.flagText("groups") == "" {
+		groups = nil
+	}
 	accept, errAccept := c.accepted()
 	cfg := transfer.Config{
 		Dir: c.flagText("state"), Topics: topics, Groups: groups, Replicas: int(c.flagNumber("replication-factor", 0)), Follow: c.hasFlag("follow"),

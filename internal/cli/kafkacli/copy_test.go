@@ -39,7 +39,7 @@ func TestCopy(t *testing.T) {
 		require.Equal(t, "two\n", sh.ok("console-consumer --bootstrap-server other:9092 --topic a --group g --max-messages 1"))
 
 		sh.fails(line+" --accept delayed", "goes with --verify")
-		sh.fails(line+" --verify --accept all", `"all" is none of [delayed queues records security settings]`)
+		sh.fails(line+" --verify --accept all", `"all" is none of [delayed groups queues records security settings]`)
 		q, err := sh.Connect().NewQueue(mq.QueueConfig{Name: "mail", Topic: "a"})
 		require.NoError(t, err)
 		require.NoError(t, q.Send(t.Context(), &mq.Message{Delay: time.Hour}))

@@ -19,7 +19,8 @@
 //     reads the target, and corrects the map (reconcile.go).
 //
 // A queue (a share group) has a list of unfinished records besides its position, and each of their offsets is
-// translated (queues.go, queue_state.go). Whatever cannot be copied is counted for the user (left.go).
+// translated (queues.go, queue_state.go). So are the marks of its redriven dead letters (marks.go). Whatever cannot be
+// copied is counted for the user (left.go).
 //
 // The copier could also avoid duplicates by writing in transactions. But their markers take offsets, so even a topic
 // without gaps would get other offsets in the target.

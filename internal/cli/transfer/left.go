@@ -16,6 +16,7 @@ type Kind string
 // The kinds, as --accept names them.
 const (
 	Delayed  Kind = "delayed"
+	Groups   Kind = "groups"
 	Queues   Kind = "queues"
 	Records  Kind = "records"
 	Security Kind = "security"
@@ -23,7 +24,7 @@ const (
 )
 
 // Kinds lists every Kind.
-var Kinds = []Kind{Delayed, Queues, Records, Security, Settings}
+var Kinds = []Kind{Delayed, Groups, Queues, Records, Security, Settings}
 
 // Left is data of the source that the target lacks.
 type Left struct {

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -256,6 +257,42 @@ func TestFinishedJobsAreRemovedDuringACopy(t *testing.T) {
 				require.Positive(t, sum.Removed)
 				require.Len(t, p.records(thinned, ""), int(sum.Records))
 			})
+		})
+	}
+}
+
+func TestUnfinishedEventsOutlastTheRetention(t *testing.T) {
+	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
+		p.create(p.Source, 1, map[string]string{"queue.keep.unfinished": "true", "retention.ms": "3600000"})
+		p.send(p.Source, numbered(0, 0, 3)...)
+		require.Empty(t, p.copy().Left)
+		require.Contains(t, p.log.String(), "the topic gets retention.ms=-1")
+		has, err := describeSettings(t.Context(), p.Target, "t")
+		require.NoError(t, err)
+		require.Equal(t, "-1", has["retention.ms"].Value)
+		p.equal()
+
+		require.NoError(t, p.Target.AlterTopicConfigs(t.Context(), "t", mq.ConfigChange{Name: "retention.ms", Value: "3600000"}))
+		synctest.Wait()
+		p.fails(Verify, `retention.ms should be "-1", and is "3600000" in the target`)
+	})
+}
+
+func TestWaitingJobsAreReported(t *testing.T) {
+	for topic, warns := range map[string]bool{"t.vivarium-waiting": true, "mail.vivarium-waiting.t": true, "other.vivarium-waiting": false} {
+		withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
+			p.Topics = func(name string) bool { return name == "t" }
+			p.create(p.Source, 1, nil)
+			require.NoError(t, p.Source.CreateTopic(t.Context(), mq.TopicSpec{Name: topic, Partitions: 6}))
+			p.send(p.Source, &mq.Record{Topic: topic, Partition: 4})
+			p.copy()
+			require.Equal(t, warns, strings.Contains(p.log.String(), "jobs still wait"), topic)
+
+			_, err := p.Source.DeleteRecords(t.Context(), topic, map[int32]int64{4: 1})
+			require.NoError(t, err)
+			p.log.Reset()
+			p.copy()
+			require.Empty(t, p.log.String())
 		})
 	}
 }

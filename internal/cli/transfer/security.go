@@ -20,7 +20,7 @@ func (c *copier) countSecurity(ctx context.Context) error {
 				return false
 			}
 			otherTopic := a.Resource == mq.ACLTopic && !c.Topics(a.Name)
-			otherGroup := a.Resource == mq.ACLGroup && !c.Groups(a.Name)
+			otherGroup := a.Resource == mq.ACLGroup && !c.choosesGroup(a.Name)
 			return otherTopic || otherGroup
 		}), err
 	}

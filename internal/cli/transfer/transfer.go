@@ -25,13 +25,13 @@ import (
 // which a later run resumes. A handover is the journal's note that a delayed message, which is not due yet, is being
 // sent to the target.
 
-// Config says what to copy or verify. Only FS, Replicas, Compression, Follow and Accept may be zero.
+// Config says what to copy or verify. Only FS, Groups, Replicas, Compression, Follow and Accept may be zero.
 type Config struct {
 	Source, Target *mq.Client
 	// Dir holds the journal, on FS; nil is the operating system's.
 	Dir string
 	FS  vfs.FS
-	// Topics and Groups choose by name. Internal topics are never copied.
+	// Topics and Groups choose by name. Internal topics are never copied. Without Groups no group is even listed.
 	Topics, Groups func(name string) bool
 	// Replicas is the replication factor of new topics. 0 means the source's, limited to the target's number of
 	// brokers.
@@ -71,9 +71,9 @@ type copier struct {
 	summary         Summary
 	journal         *journal
 	topics          map[string]*topic
-	producers       map[int]*mq.Producer // by the size of their batches
-	committedByCopy map[position]int64   // what this run has committed in the target
-	finishedByCopy  map[position]int64   // how many offsets this run has marked as finished in the target's queues
+	producers       map[int]*mq.Producer            // by the size of their batches
+	committedByCopy map[position]mq.CommittedOffset // what this run has committed in the target
+	finishedByCopy  map[position]int64              // how many offsets this run has marked as finished in the target's queues
 	leftBehind      leftBehindCounts
 	verifyOnly      bool // set by Verify
 	delays
@@ -117,6 +117,10 @@ func (c *copier) copyPasses(ctx context.Context) error {
 	if err := c.countSecurity(ctx); err != nil {
 		return err
 	}
+	if err := c.countHiddenGroups(ctx); err != nil {
+		return err
+	}
+
 	for {
 		if err := c.copyPass(ctx); err != nil || !c.Follow {
 			return err
@@ -141,7 +145,7 @@ func withCopier(ctx context.Context, cfg Config, mode runMode, fn func(context.C
 		Config:          cfg,
 		topics:          map[string]*topic{},
 		producers:       map[int]*mq.Producer{},
-		committedByCopy: map[position]int64{},
+		committedByCopy: map[position]mq.CommittedOffset{},
 		finishedByCopy:  map[position]int64{},
 		leftBehind:      leftBehindCounts{},
 		verifyOnly:      mode == verifying,

@@ -27,6 +27,7 @@ import (
 type pair struct {
 	Config
 	t      *testing.T
+	source *mqtest.Cluster
 	target *mqtest.Cluster
 	log    strings.Builder
 }
@@ -35,8 +36,9 @@ func withPair(t *testing.T, source, target mq.Config, fn func(*testing.T, *pair)
 	synctest.Test(t, func(t *testing.T) {
 		all := func(string) bool { return true }
 		p := &pair{t: t, target: mqtest.Start(t, mq.ClusterConfig{Brokers: 2, Servers: 1, Broker: target, Seed: 1})}
+		p.source = mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1, Broker: source, Seed: 2})
 		p.Config = Config{
-			Source: mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1, Broker: source, Seed: 2}).Connect(), Target: p.target.Connect(),
+			Source: p.source.Connect(), Target: p.target.Connect(),
 			Dir: "state", FS: vfs.NewMem(), Topics: all, Groups: all, Timeout: time.Minute, Progress: func(_, _ int64) {},
 			Logger: slog.New(slog.NewTextHandler(&p.log, nil)),
 		}

@@ -59,6 +59,7 @@ func Verify(ctx context.Context, cfg Config) (Summary, error) {
 
 		errs = append(errs, c.verifyHandovers(waiting)...)
 		errs = append(errs, c.verifyPositions(ctx)...)
+		errs = append(errs, c.countHiddenGroups(ctx))
 		errs = append(errs, c.countSecurity(ctx)) // ACLs, SCRAM users and quotas are never copied
 		for _, left := range c.leftBehind.list() {
 			if !slices.Contains(c.Accept, left.Kind) {
@@ -101,9 +102,12 @@ func (c *copier) verifySettings(topic string, s *settings) (errs []error) {
 		}
 
 		values := fmt.Sprintf("%q in the source and %q in the target", want, actual)
-		if slices.Contains(vitalSettings, name) {
+		switch {
+		case name == "retention.ms" && s.retentionLifted:
+			errs = append(errs, fmt.Errorf("%s should be %q, and is %q in the target, which may delete unfinished records", name, want, actual))
+		case slices.Contains(vitalSettings, name):
 			errs = append(errs, fmt.Errorf("%s is %s", name, values))
-		} else {
+		default:
 			c.reportSettingLeft(topic, name, "it is "+values)
 		}
 	}
@@ -210,9 +214,12 @@ func (c *copier) verifyPositions(ctx context.Context) (errs []error) {
 			return append(errs, inTarget(err))
 		}
 		for tp, o := range want {
+			_, isMarks := parseMarks(g.name, o)
 			switch actual, ok := committed[tp]; {
 			case !ok:
 				errs = append(errs, fmt.Errorf("group %q has no position in %s in the target", g.name, tp))
+			case isMarks && (actual.Offset != o.Offset || actual.Metadata != o.Metadata):
+				errs = append(errs, fmt.Errorf("group %q marks other dead letters of %s as redriven or dropped in the target", g.name, tp))
 			case actual.Offset != o.Offset:
 				errs = append(errs, fmt.Errorf("group %q is at offset %d of %s in the target; its place in the source is offset %d there", g.name, actual.Offset, tp, o.Offset))
 			case actual.Metadata != o.Metadata:
