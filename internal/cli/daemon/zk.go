@@ -74,7 +74,7 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 		return reportCheck(stdout, errors.Join(refuseUnimportedData(file, cfg, *isNew), cfg.Validate()))
 	}
 	if exports.dir != "" {
-		return exports.write(cfg, stdout)
+		return exports.write(file, cfg, stdout)
 	}
 	if imports.given() {
 		return imports.createDataDir(file, cfg, stdout)

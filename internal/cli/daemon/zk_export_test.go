@@ -5,13 +5,17 @@ package daemon_test
 import (
 	"bytes"
 	"fmt"
+	"io"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/vivarium-go/vivarium/internal/cli/command"
+	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -64,4 +68,75 @@ func TestExport(t *testing.T) {
 		_, said = zkCommand(2, wrong...)
 		require.Contains(t, said, "-export can only be used with")
 	}
+}
+
+// exportFrom runs the export with a dataDir, and returns the directory that it was to write, and its log.
+func exportFrom(t *testing.T, dataDir string, status int) (exported, said string) {
+	t.Helper()
+	config := filepath.Join(t.TempDir(), "zoo.cfg")
+	require.NoError(t, os.WriteFile(config, fmt.Appendf(nil, "dataDir=%s\nclientPort=2181\n", dataDir), 0o600))
+	exported = t.TempDir()
+	var log bytes.Buffer
+	require.Equal(t, status, command.Run(t.Context(), []string{"zk", "-config", config, "-export", exported}, io.Discard, &log), log.String())
+	return exported, log.String()
+}
+
+func TestExportOfAService(t *testing.T) {
+	t.Parallel()
+	secret := filepath.Join(t.TempDir(), "secret")
+	require.Zero(t, command.Run(t.Context(), []string{"secret", secret}, io.Discard, io.Discard))
+	for scheme, count := range map[string]int{"file": 1, "node": 3} {
+		t.Run(scheme, func(t *testing.T) {
+			network := zk.NewMemoryNetwork()
+			clients := make([]*mq.Client, count)
+			var dataDirs []string
+			var opening errgroup.Group
+			for i := range clients {
+				dir := t.TempDir()
+				dataDirs = append(dataDirs, dir, filepath.Join(dir, fmt.Sprint("zk-", i+1)))
+				address := scheme + ":" + dir
+				if scheme == "node" {
+					address += fmt.Sprintf("?hosts=a,b,c&network=custom&id=%d&secret-file=%s", i+1, secret)
+				}
+				opening.Go(func() (err error) {
+					clients[i], err = mq.OpenWith(t.Context(), address, mq.ClientConfig{Network: network, Logger: slog.New(slog.DiscardHandler)})
+					return err
+				})
+			}
+			require.NoError(t, opening.Wait())
+			session, err := clients[0].ConnectZookeeper(t.Context())
+			require.NoError(t, err)
+			require.NoError(t, session.EnsurePath(t.Context(), "/config"))
+			require.NoError(t, session.Close())
+
+			for _, dir := range dataDirs {
+				_, said := exportFrom(t, dir, 1)
+				require.Contains(t, said, "stop the server")
+			}
+			for _, client := range clients {
+				require.NoError(t, client.Close())
+			}
+
+			withZnode := 0
+			for _, dir := range dataDirs {
+				exported, _ := exportFrom(t, dir, 0)
+				snapshots, err := filepath.Glob(filepath.Join(exported, "version-2", "snapshot.*"))
+				require.NoError(t, err)
+				require.Len(t, snapshots, 1)
+				data, err := os.ReadFile(snapshots[0])
+				require.NoError(t, err)
+				withZnode += bytes.Count(data, []byte("/application/config"))
+			}
+			require.Greater(t, withZnode, len(dataDirs)/2, "a quorum has the znode")
+		})
+	}
+}
+
+func TestExportDoesNotGuessAServer(t *testing.T) {
+	dir := t.TempDir()
+	first, second := filepath.Join(dir, "zk-1"), filepath.Join(dir, "zk-2")
+	require.NoError(t, os.Mkdir(first, 0o700))
+	require.NoError(t, os.Mkdir(second, 0o700))
+	_, said := exportFrom(t, dir, 1)
+	require.Contains(t, said, "the highest zxid, of "+first+", "+second)
 }
