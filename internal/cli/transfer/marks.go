@@ -44,7 +44,8 @@ func translateMarks(m *offsetMap, marks redriven.Set) (translated redriven.Set) 
 }
 
 // cutLostMarks removes a group's marks beyond the end of the leader epoch in which they were stored. The source has
-// lost those dead letters, and new ones may have their offsets (R36). The target could not tell, since it has other epochs.
+// lost those dead letters, and new ones may have their offsets (R36). The target, which has other epochs, could not
+// tell.
 func (c *copier) cutLostMarks(ctx context.Context, g group) error {
 	for tp, o := range g.offsets {
 		marks, ok := parseMarks(g.name, o)

@@ -541,6 +541,17 @@ func TestEmptyGroupsAreForgotten(t *testing.T) {
 	})
 }
 
+// A stopping broker retires its shards while the metadata still names it, so no other broker lists their groups.
+func TestRetiredCoordinatorRefusesToList(t *testing.T) {
+	withTopic(t, localcluster.Config{Brokers: 1, Servers: 1}, 1, func(_ context.Context, t *testing.T, c *localcluster.Cluster, r *rawClient) {
+		require.Equal(t, kerr.None, r.commit("billing", "", -1, 5))
+		groups := c.Broker(1).Groups()
+		groups.Retire()
+		_, code := groups.List()
+		require.Equal(t, kerr.CoordinatorLoadInProgress, code)
+	})
+}
+
 // The partitions of __consumer_offsets say where each group lives: with more of them groups would be looked for where
 // they are not.
 func TestGroupsAreNotMoved(t *testing.T) {
