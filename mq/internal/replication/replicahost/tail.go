@@ -53,13 +53,17 @@ func (s *tailSaver) save(d *logdir.Dir, from setaside.Log, tail setaside.Tail) (
 		return 0, errSetAsideLater
 	}
 
+	if saved.Omitted > 0 {
+		log.Error("records below the leader's log start offset, which the leader may never have had, are deleted: they exceed log.set.aside.bytes",
+			"deleted below", tail.From+saved.Omitted)
+	}
+	if saved.Path == "" {
+		return saved.End, nil
+	}
+
 	s.total.Add(saved.Records)
 	log.Error("dropping records that the leader lacks and that may have been acknowledged: they are set aside",
 		"records", saved.Records, "cure", "to read them, run vivarium dump-log --print-data-log --files "+saved.Path)
-	if saved.Omitted > 0 {
-		log.Error("the last of these records below the leader's log start are deleted: they exceed log.set.aside.bytes",
-			"offsets", saved.Omitted, "leader's start", tail.PreferredFrom)
-	}
 	for _, name := range saved.Evicted {
 		s.log.Warn("deleted older records that were set aside, for log.set.aside.bytes", "file", name)
 	}

@@ -47,6 +47,14 @@ func (p *Partition) StartOver(epoch int32, offset, erased int64, producers []byt
 	}
 
 	p.Retention.leadersStart.Store(0)
+	// A crash just after the log start is lowered would make an empty log's deleted batches readable, so they go first.
+	if end := p.LEO(); offset < end && p.LogStart() == end && p.live.state.lastBatchOffset >= 0 {
+		unchanged := p.originAt(end)
+		unchanged.erased = p.store.meta.erased
+		if err := p.startAt(unchanged); err != nil {
+			return err
+		}
+	}
 	return p.startAt(logOrigin{offset: offset, epoch: startEpoch, erased: erased, producers: p.leadersProducers(offset, producers)})
 }
 
@@ -83,6 +91,17 @@ func (p *Partition) resetFiles(o logOrigin) error {
 		return err
 	}
 
+	before := p.store.meta
+	err = p.emptyFiles(l, o)
+	if vfs.Exhausted(err) && !errors.Is(err, wal.ErrPoisoned) { // the log stays as it was, and needs these files back
+		p.Checkpoints.saveStartEpoch()
+		return errors.Join(err, p.store.setMeta(before))
+	}
+	return err
+}
+
+// emptyFiles lowers the files beside the log, and then empties l.
+func (p *Partition) emptyFiles(l *wal.Log, o logOrigin) error {
 	if err := p.store.dir.saveInherited(o.producers); err != nil {
 		return err
 	}
@@ -122,8 +141,7 @@ func (ls *logStore) resetWAL(l *wal.Log, offset int64) error {
 	return fmt.Errorf("the manifest cannot be written: %w", syscall.ENOSPC)
 }
 
-// raiseMeta stores the offsets of a log that was reset. If the meta file cannot be written yet, prepareWrite writes it
-// before the next change.
+// raiseMeta stores the offsets of a log that was reset.
 func (ls *logStore) raiseMeta(o logOrigin) error {
 	m := ls.meta
 	m.logStart = o.offset
@@ -131,6 +149,11 @@ func (ls *logStore) raiseMeta(o logOrigin) error {
 	if m == ls.meta {
 		return nil
 	}
+	return ls.setMeta(m)
+}
+
+// setMeta is like writeMeta. But if the file cannot be written yet, prepareWrite writes it before the next change.
+func (ls *logStore) setMeta(m meta) error {
 	ls.meta = m
 	ls.erased.Store(m.erased)
 	if !ls.dirExists {

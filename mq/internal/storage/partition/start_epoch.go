@@ -46,7 +46,7 @@ func (cp *Checkpointer) recoverStartEpoch(st *state, logStart int64) {
 	}
 }
 
-// dropRefutedStartEpoch forgets the start epoch of an empty follower if the first fetched batch has a lower one. The
+// dropRefutedStartEpoch forgets the start epoch of an empty follower if the first fetched batch refutes it. The
 // follower has then deleted other records than its leader, which had no start epoch to compare. The wal is emptied too,
 // since a replay would refuse the fetched batch after the last deleted one.
 func (p *Partition) dropRefutedStartEpoch(epoch int32, records []byte) error {
@@ -64,12 +64,20 @@ func (p *Partition) dropRefutedStartEpoch(epoch int32, records []byte) error {
 	return p.startAt(logOrigin{offset: p.LEO(), epoch: noEpoch, erased: p.store.meta.erased})
 }
 
-// refutesStartEpoch reports whether the log is empty, and records continue it in an epoch below its start epoch.
+// refutesStartEpoch reports whether the log is empty, and records cannot follow its deleted ones: they have an epoch
+// below the start epoch, or begin inside the last deleted batch.
 func (p *Partition) refutesStartEpoch(records []byte) bool {
 	end := p.LEO()
 	if p.LogStart() < end {
 		return false
 	}
 	h, err := batch.ParseHeader(records)
-	return err == nil && h.NextOffset() > end && h.LeaderEpoch < p.EpochAt(end-1)
+	if err != nil || h.NextOffset() <= end {
+		return false
+	}
+
+	p.live.mu.Lock()
+	defer p.live.mu.Unlock()
+	overlaps := h.BaseOffset < end && p.live.state.lastBatchOffset >= 0
+	return overlaps || h.LeaderEpoch < p.live.state.epochs.At(end-1)
 }

@@ -39,7 +39,7 @@ type Tail struct {
 	Topic     zklayout.ID
 	Partition int32
 	From, End int64
-	// PreferredFrom, if it lies within the tail, is the offset from which records get the store's budget first.
+	// PreferredFrom is the offset from which records get the store's budget first.
 	PreferredFrom int64
 }
 
@@ -48,7 +48,7 @@ type Saved struct {
 	Path    string
 	End     int64    // the file reaches to below this offset: the tail's end, unless the limit cut it short
 	Records int64    // in the file
-	Omitted int64    // how many offsets just below the preferred records did not fit
+	Omitted int64    // how many offsets at the tail's beginning did not fit; if all, there is no file
 	Evicted []string // older files that were deleted to stay within the limit
 }
 
@@ -87,9 +87,20 @@ func (s *Store) locked(do func() error) error {
 }
 
 // Save durably writes a tail to a new file. If the tail exceeds the limit, Save keeps the beginning of its preferred
-// records, and at least one batch. The beginning of the tail gets the rest of the limit.
+// records, and at least one batch. Earlier records only get free space.
 func (s *Store) Save(log Log, tail Tail, now time.Time) (saved Saved, err error) {
 	err = s.locked(func() error {
+		from, err := firstToSave(log, tail, s.freeBytes())
+		if err != nil {
+			return err
+		}
+		saved.Omitted = from - tail.From
+		saved.End = from
+		tail.From = from
+		if saved.Omitted > 0 && from == tail.End {
+			return nil
+		}
+
 		f := file{topic: tail.Topic, millis: now.UnixMilli()}
 		if n := len(s.files); n > 0 {
 			f.millis = max(f.millis, s.files[n-1].millis+1) // makes the name unique, and the file the newest
@@ -100,7 +111,7 @@ func (s *Store) Save(log Log, tail Tail, now time.Time) (saved Saved, err error)
 		if err := vfs.MakeDir(s.fs, s.dir); err != nil {
 			return err
 		}
-		err := vfs.ReplaceFile(s.fs, saved.Path, func(out vfs.File) (err error) {
+		err = vfs.ReplaceFile(s.fs, saved.Path, func(out vfs.File) (err error) {
 			f.bytes, err = copyTail(writeback.NewWriter(out), log, tail, s.bytesMax, &saved)
 			return err
 		})
@@ -113,6 +124,15 @@ func (s *Store) Save(log Log, tail Tail, now time.Time) (saved Saved, err error)
 		return nil
 	})
 	return saved, err
+}
+
+// freeBytes returns how much of the limit the files leave.
+func (s *Store) freeBytes() int64 {
+	free := s.bytesMax
+	for _, f := range s.files {
+		free -= f.bytes
+	}
+	return free
 }
 
 // excess returns a predicate for the oldest files that must go so that the rest fit the limit. The newest file stays.

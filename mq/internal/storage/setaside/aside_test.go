@@ -144,11 +144,11 @@ func TestPreferredRecordsGetTheLimitFirst(t *testing.T) {
 		preferredFrom, omitted int64
 		kept                   batches
 	}{
-		{9, 6, 0, log[1:]},
-		{5, 6, 3, slices.Concat(log[1:3], log[6:])},
+		{13, 6, 0, log[1:]},
+		{7, 6, 3, log[4:]},
 		{2, 6, 5, log[6:8]},
 		{0, 6, 5, log[6:7]},
-		{2, 9, 0, log[1:3]},
+		{4, 9, 6, log[7:]},
 	} {
 		disk := vfs.NewMem()
 		store := New(disk, "data", int64(c.limit*len(log[0])), time.Hour)
@@ -159,4 +159,15 @@ func TestPreferredRecordsGetTheLimitFirst(t *testing.T) {
 		require.Equal(t, slices.Concat(c.kept...), data, c.limit)
 		require.Equal(t, c.omitted, saved.Omitted, c.limit)
 	}
+}
+
+func TestEarlierRecordsDisplaceNoFile(t *testing.T) {
+	disk, log := vfs.NewMem(), newLog(t, 9)
+	store := New(disk, "data", int64(5*len(log[0])), time.Hour)
+	first, err := store.Save(log, Tail{End: 4}, day)
+	require.NoError(t, err)
+	saved, err := store.Save(log, Tail{End: 9, PreferredFrom: 12}, day)
+	require.NoError(t, err)
+	require.Equal(t, Saved{End: 9, Omitted: 9}, saved)
+	require.Equal(t, []string{path.Base(first.Path)}, names(t, disk))
 }

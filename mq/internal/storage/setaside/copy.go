@@ -11,43 +11,19 @@ import (
 // chunkBytes is how much of a log is read at a time.
 const chunkBytes = 1 << 20
 
-// copyTail writes the tail's batches that fit into bytesMax, and returns their size. It sets saved.End, saved.Records
-// and saved.Omitted.
+// copyTail writes the tail's first batches that fit into bytesMax, and returns their size. It sets saved.End and
+// saved.Records.
 func copyTail(file io.WriterAt, log Log, tail Tail, bytesMax int64, saved *Saved) (size int64, _ error) {
 	out := bufio.NewWriterSize(io.NewOffsetWriter(file, 0), chunkBytes)
-	write := func(h *batch.Header, b []byte) bool {
+	err := eachBatch(log, tail.From, tail.End, func(h *batch.Header, b []byte) bool {
+		if size > 0 && size+int64(len(b)) > bytesMax {
+			return false
+		}
 		size += int64(len(b))
 		saved.End = h.NextOffset()
 		saved.Records += int64(h.Count)
 		_, err := out.Write(b) // Flush returns the error
 		return err == nil
-	}
-
-	saved.End = tail.From
-	if tail.From < tail.PreferredFrom && tail.PreferredFrom < tail.End {
-		base, preferredBytes, err := measurePreferred(log, tail, bytesMax)
-		if err != nil {
-			return 0, err
-		}
-		err = eachBatch(log, tail.From, tail.End, func(h *batch.Header, b []byte) bool {
-			if h.BaseOffset >= base {
-				return false
-			}
-			if size+int64(len(b))+preferredBytes > bytesMax {
-				saved.Omitted = base - saved.End
-				return false
-			}
-			return write(h, b)
-		})
-		if err != nil {
-			return 0, err
-		}
-		saved.End = tail.PreferredFrom
-	}
-
-	err := eachBatch(log, saved.End, tail.End, func(h *batch.Header, b []byte) bool {
-		fits := size == 0 || size+int64(len(b)) <= bytesMax
-		return fits && write(h, b)
 	})
 	if err != nil {
 		return 0, err
@@ -55,16 +31,37 @@ func copyTail(file io.WriterAt, log Log, tail Tail, bytesMax int64, saved *Saved
 	return size, out.Flush()
 }
 
-// measurePreferred returns the offset at which the batches with preferred records begin, and their size. It stops
-// counting at bytesMax.
-func measurePreferred(log Log, tail Tail, bytesMax int64) (base, size int64, err error) {
-	base = tail.PreferredFrom
-	err = eachBatch(log, tail.PreferredFrom, tail.End, func(h *batch.Header, b []byte) bool {
-		base = min(base, h.BaseOffset)
-		size += int64(len(b))
-		return size < bytesMax
+// firstToSave returns the offset from which a tail is saved. The batches before the preferred ones get half of the free
+// bytes that those leave, so that they displace no file, and leave space for other partitions. The last of them are
+// kept, since logs differ at their ends.
+func firstToSave(log Log, tail Tail, freeBytes int64) (int64, error) {
+	from := tail.From
+	if tail.PreferredFrom <= from {
+		return from, nil
+	}
+
+	var earlierBytes int64
+	err := eachBatch(log, from, tail.End, func(h *batch.Header, b []byte) bool {
+		if h.NextOffset() <= tail.PreferredFrom {
+			earlierBytes += int64(len(b))
+		} else {
+			freeBytes -= int64(len(b))
+		}
+		return freeBytes > 0
 	})
-	return base, size, err
+	if err != nil || freeBytes <= 0 {
+		return min(tail.PreferredFrom, tail.End), err
+	}
+
+	err = eachBatch(log, from, tail.End, func(h *batch.Header, b []byte) bool {
+		if earlierBytes <= freeBytes/2 {
+			return false
+		}
+		earlierBytes -= int64(len(b))
+		from = h.NextOffset()
+		return true
+	})
+	return from, err
 }
 
 // eachBatch passes the batches that hold the offsets from from to below end to visit, until that returns false.
