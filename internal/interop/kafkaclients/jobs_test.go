@@ -69,6 +69,8 @@ func (c *jobClient) work(cfg mq.QueueConfig) *mq.Queue {
 			case m.Subject == "long":
 				<-ctx.Done()
 				return ctx.Err()
+			case m.Subject == "rejected":
+				return mq.Reject(errNoMailbox)
 			case m.Subject == "stuck":
 				return mq.RetryAfter(time.Hour, errNoMailbox)
 			case m.Subject == "hopeless":
@@ -127,6 +129,16 @@ func TestJobsOnApacheKafka(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) { test(t, address) })
 	}
+}
+
+func TestRetryTopicsOnApacheKafkaThatIsTooOld(t *testing.T) {
+	c := openJobClient(t, "kafka://"+harness.StartKraftKafkasAs(t, "4.2.1", 1, true).Addrs[0]+withRetryTopics)
+	q := c.work(mq.JobQueue("mail"))
+	require.ErrorIs(t, q.Send(c.ctx, &mq.Message{Delay: time.Second}), errors.ErrUnsupported)
+	require.NoError(t, q.Send(c.ctx, &mq.Message{Subject: "failing"}))
+	require.NoError(t, c.ShutdownWhenIdle(c.ctx))
+	require.EqualValues(t, 1, c.done.Load())
+	require.Equal(t, 1, c.log.Count("cannot use retry topics"))
 }
 
 func testFirstProgram(t *testing.T, address string) {
