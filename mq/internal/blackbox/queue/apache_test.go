@@ -369,6 +369,115 @@ func TestApacheRetriesAndNewJobsTakeTurns(t *testing.T) {
 	})
 }
 
+func TestApacheLetterHasTheFetchedBytes(t *testing.T) {
+	withDisguisedBroker(t, func(d *disguised) {
+		_, q := d.work(mq.JobQueue("mail"), func(m *mq.Message) error {
+			clear(m.Value)
+			return mq.Reject(errMailbox)
+		})
+		d.send(q, &mq.Message{Value: []byte("tea")})
+		require.Equal(d, []string{"tea"}, mqtest.Values(d.cluster.WaitRecords("dlq.mail", 1)))
+	})
+}
+
+func TestApacheSettleAfterTheBodyKeepsItsLock(t *testing.T) {
+	withDisguisedBroker(t, func(d *disguised) {
+		outage := d.refuse(kmsg.Produce, "dlq.mail", mq.ErrNotEnoughReplicas)
+		time.AfterFunc(100*time.Second, outage.Remove)
+		_, q := d.open(mq.JobQueue("mail"), false)
+		d.send(q, &mq.Message{})
+		ctx, cancel := context.WithTimeout(d.Context(), 2*time.Minute)
+		defer cancel()
+		settled := make(chan error, 1)
+		for m, err := range q.Messages(ctx) {
+			require.NoError(d, err)
+			go func() { settled <- m.Settle(ctx, mq.Reject(errMailbox)) }()
+		}
+		require.NoError(d, <-settled)
+		require.Len(d, d.letters(q), 1)
+	})
+}
+
+func TestApacheIdleIgnoresTheStepsOfDelays(t *testing.T) {
+	withDisguisedBroker(t, func(d *disguised) {
+		client, q := d.work(mq.JobQueue("mail"), failOnce)
+		for range 128 {
+			d.send(q, &mq.Message{Delay: 470 * time.Second})
+			testwait.Sleep(time.Second / 2)
+		}
+		d.send(q, &mq.Message{ID: "a"})
+		require.NoError(d, client.ShutdownWhenIdle(d.Context()))
+		require.Equal(d, []string{"a/1", "a/2"}, d.ranAfter(0))
+	})
+}
+
+func TestApacheIdleWaitsForRetriesWhileTheySucceed(t *testing.T) {
+	withDisguisedBroker(t, func(d *disguised) {
+		client, q := d.work(mq.JobQueue("mail"), func(*mq.Message) error {
+			testwait.Sleep(2 * time.Second)
+			return mq.RetryAfter(2*time.Second, errMailbox)
+		})
+		d.send(q, harness.Numbered(5)...)
+		require.ErrorIs(d, client.ShutdownWhenIdle(d.Context()), context.DeadlineExceeded)
+		require.Less(d, len(d.ranAfter(0)), 30)
+
+		d.cluster.Inject(kmsg.Heartbeat, mqtest.Fault{Delay: 2 * time.Second}) // the first counts find no receiver
+		client, _ = d.work(mq.JobQueue("mail"), func(*mq.Message) error {
+			testwait.Sleep(20 * time.Second)
+			return nil
+		})
+		require.NoError(d, client.ShutdownWhenIdle(d.Context()))
+	})
+}
+
+func TestApacheMissingRetryTopicCountsAsEmpty(t *testing.T) {
+	withDisguisedBroker(t, func(d *disguised) {
+		cfg := mq.JobQueue("mail")
+		_, q := d.open(cfg, true)
+		require.NoError(d, q.Declare(d.Context()))
+		cfg.Priorities = 2
+		cfg.WaitMax = time.Second
+		_, q = d.open(cfg, true)
+		ctx, cancel := context.WithTimeout(d.Context(), 10*time.Second)
+		defer cancel()
+		var last error
+		for _, err := range q.Messages(ctx) {
+			last = err
+		}
+		require.ErrorIs(d, last, mq.ErrNoMessage)
+	})
+}
+
+func TestApacheNoJobEntersARetryTopicThatFails(t *testing.T) {
+	withDisguisedBroker(t, func(d *disguised) {
+		d.cluster.Inject(kmsg.ShareGroupHeartbeat, mqtest.Fault{Group: retryTopic, Err: mq.ErrGroupMaxSizeReached})
+		client, q := d.work(mq.JobQueue("mail"), failOnce)
+		testwait.Sleep(time.Second)
+		d.send(q, &mq.Message{ID: "a"})
+		require.Equal(d, []string{"a/1", "a/2"}, d.ranAfter(30*time.Second))
+
+		for _, topic := range []string{"mail", waitingTopic} {
+			require.NoError(d, client.AlterTopicConfigs(d.Context(), topic, mq.ConfigChange{Name: "max.message.bytes", Value: "5000000"}))
+		}
+		require.ErrorContains(d, q.Send(d.Context(), &mq.Message{Delay: time.Second}), retryTopic+" needs max.message.bytes=5000000")
+	})
+}
+
+func TestApacheReceiveStopsInTimeDuringAnOutage(t *testing.T) {
+	withDisguisedBroker(t, func(d *disguised) {
+		for _, key := range []kmsg.Key{kmsg.DeleteRecords, kmsg.LeaveGroup} {
+			d.cluster.Inject(key, mqtest.Fault{Hold: true, Times: mqtest.Always, Optional: key == kmsg.LeaveGroup})
+		}
+		_, q := d.open(mq.JobQueue("mail"), true)
+		d.send(q, &mq.Message{Delay: time.Second})
+		ctx, cancel := context.WithTimeout(d.Context(), 8*time.Second)
+		defer cancel()
+		began := time.Now()
+		require.NoError(d, q.Receive(ctx, func(context.Context, *mq.Message) error { return nil }))
+		require.Less(d, time.Since(began), 11*time.Second)
+	})
+}
+
 func TestOurBrokersNeedNoRetryTopics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &disguised{T: t, cluster: mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})}

@@ -7,12 +7,22 @@ type Held struct {
 	// Active leases are fetched or handed out. BackingOff leases wait for a retry, the first of them for RetryIn.
 	Active, BackingOff int64
 	RetryIn            int64
+	// Repeated counts the leases outside the retry topics that are redelivered or back off.
+	Repeated int64
+	// LongestRun is for how long the program has had its oldest message.
+	LongestRun int64
 }
 
 // CountHeld counts the leases of all sessions.
 func (r *Receiver) CountHeld(now int64) (held Held) {
 	for s := range r.Sessions() {
 		for _, l := range s.leases {
+			if !s.member.readsRetries() && (l.Redelivered || l.state == backingOff) {
+				held.Repeated++
+			}
+			if l.HandedOut() {
+				held.LongestRun = max(held.LongestRun, now-l.handedOutAt)
+			}
 			if l.state != backingOff || l.backoff.until <= now {
 				held.Active++
 				continue

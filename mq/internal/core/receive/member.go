@@ -69,10 +69,12 @@ func (r *Receiver) Priorities() int { return len(r.levels) }
 // countSessions adds to Receiver.sessionCount. A retry topic is empty most of the time, so its sessions take no share
 // of the prefetching from the others.
 func (m *member) countSessions(n int) {
-	if m.r.levels[m.priority] == m {
+	if !m.readsRetries() {
 		m.r.sessionCount += n
 	}
 }
+
+func (m *member) readsRetries() bool { return m.r.levels[m.priority] != m }
 
 func (m *member) hasReadyRetry() bool { return m.retries != nil && len(m.retries.ready) > 0 }
 

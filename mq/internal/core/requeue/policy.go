@@ -52,6 +52,9 @@ const (
 type Plan struct {
 	Write   Replacement
 	Outcome receive.Outcome
+	// Unsupported says that the receiver must end, because it cannot postpone the message. Releases would use up the
+	// deliveries of a healthy job.
+	Unsupported bool
 
 	policy  Policy
 	failure Failure
@@ -59,6 +62,10 @@ type Plan struct {
 
 // Plan returns the first step for a failure.
 func (p Policy) Plan(f Failure) Plan {
+	if f.Postponed && !p.Waits {
+		return Plan{Outcome: receive.Outcome{Kind: share.Release}, Unsupported: true}
+	}
+
 	plan := Plan{Outcome: f.Outcome, policy: p, failure: f}
 	spent := p.RecordDeliveriesMax > 0 && f.RecordDeliveries >= p.RecordDeliveriesMax // a release would give the record up
 	cannotStay := spent || f.Postponed || f.Wait > HeldWaitMax

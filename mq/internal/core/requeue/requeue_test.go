@@ -45,6 +45,7 @@ func TestPlanChoosesTheReplacement(t *testing.T) {
 		require.Equal(t, c.without, Policy{Letters: true, RecordDeliveriesMax: 10}.Plan(c.failure).Write, name)
 		if plan.Write == WaitingCopy {
 			require.Equal(t, c.without, plan.After(Refused).Write, name)
+			require.Equal(t, c.failure.Postponed, plan.After(Refused).Unsupported, name)
 		}
 	}
 }
@@ -103,7 +104,7 @@ func TestHeadersRoundTrip(t *testing.T) {
 	eachSeed(t, func(seed uint64, r *rand.Rand) {
 		w := Wait{r.Int64() >> r.IntN(64), r.IntN(share.PrioritiesMax)}
 		o := Origin{r.Int32N(share.Unlimited), r.Int32()>>r.IntN(32) - 1, r.Int64(), int64(r.Uint64()), w.Priority}
-		require.Less(t, len(HeaderWait+HeaderRetry)+len(w.Encode())+len(o.Encode()), headerBytesMax/2+32)
+		require.Less(t, len(HeaderWait+HeaderRetry)+len(w.Encode())+len(o.Encode()), HeaderBytesMax/2+32)
 		for _, later := range []string{"", " a later field"} {
 			gotWait, _ := ParseWait(append(w.Encode(), later...))
 			gotOrigin, _ := ParseOrigin(append(o.Encode(), later...))
