@@ -20,3 +20,12 @@ func TestPauseOfTheProcessTakesNoTimeFromRetries(t *testing.T) {
 		require.Equal(t, retryWaitMax-time.Second, w.timeForRetries(onlyRetries))
 	})
 }
+
+func TestProgressBelowZeroRestartsTheWaitForRetries(t *testing.T) {
+	w := allWork{finished: map[progressKey]int64{}}
+	key := progressKey{tp: TopicPartition{Topic: "jobs"}}
+	w.noteFinished(&backlog{finished: map[progressKey]int64{key: -5}})
+	w.retryWait = time.Second
+	w.noteFinished(&backlog{finished: map[progressKey]int64{key: -4}})
+	require.Zero(t, w.retryWait)
+}

@@ -53,6 +53,11 @@ func TestGroupsOfAStartingCluster(t *testing.T) {
 					running.Wait()
 					return err
 				}
+				if restricted { // it cannot see that coordinators are missing
+					p.Accept = nil
+					require.ErrorContains(t, whileStarting(Verify), "--accept groups")
+					return
+				}
 				require.ErrorContains(t, whileStarting(Verify), `group "billing" has no position`)
 				require.NoError(t, whileStarting(Copy))
 				require.Equal(t, []string{"2"}, p.values(p.Target, "billing"))

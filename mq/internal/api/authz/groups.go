@@ -8,9 +8,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
 
 // The ACL rules for groups and their offsets. A rule runs before its request's handler, and returns whether the handler
@@ -140,17 +138,7 @@ func (a *Access) listGroups(_ *kmsg.ListGroupsRequest, _ *kmsg.ListGroupsRespons
 			resp.Groups = slices.DeleteFunc(resp.Groups, func(g kmsg.ListGroupsResponseGroup) bool { return !a.Can(acl.Describe, acl.Group, g.Group) })
 		})
 	}
-	// Other clients see in the metadata that some groups have no coordinator, and so are missing from every list.
-	if a.lacksCoordinator() && !a.Can(acl.Describe, acl.Topic, topicname.Offsets) {
-		amend(a, func(resp *kmsg.ListGroupsResponse) { resp.ErrorCode = int16(kerr.CoordinatorNotAvailable) })
-	}
 	return true
-}
-
-// lacksCoordinator reports whether a partition of the offsets topic has no leader.
-func (a *Access) lacksCoordinator() bool {
-	t := a.img.Topics.Get(topicname.Offsets)
-	return t != nil && slices.ContainsFunc(t.Partitions, func(p metadata.Partition) bool { return a.img.Leader(&p) < 0 })
 }
 
 func (a *Access) deleteGroups(req *kmsg.DeleteGroupsRequest, denied *kmsg.DeleteGroupsResponse) bool {
