@@ -44,8 +44,9 @@
 // A temporary shortage of resources does not poison the log. If an Append finds no free space, no file descriptor or no
 // memory, it is rolled back and returns an error that is vfs.Exhausted and not ErrPoisoned; the caller may retry. An
 // operation that must write the manifest (Sync after a roll, truncations, Close) waits instead. It waits indefinitely
-// for a file descriptor, and two seconds for free space, after which the log is poisoned. Before it waits for space,
-// it deletes index files, which are only caches. A failed sync is never retried, whatever its cause.
+// for a file descriptor, and two seconds for free space, after which the log is poisoned; [Log.Reset] then fails like
+// an Append instead. Before an operation waits for space, it deletes index files, which are only caches. A failed sync
+// is never retried, whatever its cause.
 //
 // # Optional file system features
 //

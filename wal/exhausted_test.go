@@ -234,3 +234,45 @@ func TestFullLogFreesItsVolume(t *testing.T) {
 		})
 	}
 }
+
+// A Reset without space leaves the log usable, and still owing its manifest, unless the new manifest has its name.
+func TestResetWithoutSpace(t *testing.T) {
+	noWait(t)
+	for _, kind := range []vfs.OpKind{vfs.OpCreate, vfs.OpWrite, vfs.OpSync, vfs.OpRename, vfs.OpSyncDir} {
+		var full atomic.Bool
+		mem := vfs.NewMem()
+		l := openT(t, vfs.Inject(mem, func(op vfs.Op) error {
+			if op.Kind == kind && full.Load() {
+				return syscall.ENOSPC
+			}
+			return nil
+		}), Config{Flusher: closedFlusher()}) // a flush in the background would meet the full disk too
+		require.NoError(t, l.Append(recs(0, 10, 1, 2)...))
+		require.NoError(t, l.Sync())
+		if kind != vfs.OpSyncDir { // without a new segment, the directory is synced only after the rename
+			require.NoError(t, l.Roll())
+			require.NoError(t, l.Append(recs(0, 10, 3)...))
+		}
+		before := contents(t, l)
+
+		full.Store(true)
+		err := l.Reset(100)
+		full.Store(false)
+		require.ErrorIs(t, err, syscall.ENOSPC, kind)
+		if kind == vfs.OpSyncDir {
+			require.ErrorIs(t, err, ErrPoisoned)
+			require.ErrorIs(t, l.Close(), ErrPoisoned)
+			continue
+		}
+
+		require.NoError(t, l.Sync(), kind)
+		for seed := range uint64(10) {
+			crashed := openT(t, mem.CrashClone(rand.New(rand.NewPCG(seed, 0))), Config{})
+			require.Equal(t, before, contents(t, crashed), kind)
+			require.NoError(t, crashed.Close())
+		}
+		require.NoError(t, l.Reset(100))
+		require.Empty(t, contents(t, l))
+		require.NoError(t, l.Close())
+	}
+}

@@ -11,8 +11,36 @@ import (
 // The manifest is the file that lists a log's segments, and a segment leaves the log when a manifest without it is
 // durable. This file writes manifests, and then recycles or removes the files of the segments that were dropped.
 
-func (l *Log) writeManifest(m *manifest) error {
-	return vfs.WriteFile(l.fs, filepath.Join(l.dir, manifestName), m.encode())
+// storeManifest makes the log's directory and the names in it durable if they are not, and then writes m. renamed says
+// whether m has taken the manifest's name in any attempt.
+func (l *Log) storeManifest(m *manifest, unsyncedNames bool) (renamed bool, _ error) {
+	if !l.dirDurable { // only the running flush changes it
+		if err := l.retryWhileExhausted(l.makeDir); err != nil {
+			return false, err
+		}
+	}
+
+	if unsyncedNames {
+		if err := l.retryWhileExhausted(func() error { return l.syncDir(l.dir) }); err != nil {
+			return false, err
+		}
+	}
+
+	fsys := &renameObserver{FS: l.fs}
+	err := l.retryWhileExhausted(func() error { return vfs.WriteFile(fsys, filepath.Join(l.dir, manifestName), m.encode()) })
+	return fsys.renamed, err
+}
+
+// renameObserver notes that a rename has succeeded.
+type renameObserver struct {
+	vfs.FS
+	renamed bool
+}
+
+func (o *renameObserver) Rename(oldName, newName string) error {
+	err := o.FS.Rename(oldName, newName)
+	o.renamed = o.renamed || err == nil
+	return err
 }
 
 // manifestLocked describes segments as they are now.
@@ -37,12 +65,27 @@ func (l *Log) flushManifestLocked() error {
 // replaceManifestLocked writes m, releasing the lock meanwhile. The caller has exclusive access, and has synced the
 // segments that m lists. A failure poisons the log.
 func (l *Log) replaceManifestLocked(m *manifest) error {
-	unsyncedNames := l.unsyncedNames
+	if err := l.tryReplaceManifestLocked(m); err != nil {
+		l.poisonLocked(err)
+		return l.poisonErr
+	}
+	return nil
+}
+
+// tryReplaceManifestLocked is like replaceManifestLocked. But if a lack of space leaves the old manifest in place, it
+// returns that error, and the log stays usable.
+func (l *Log) tryReplaceManifestLocked(m *manifest) error {
+	manifestDirty, unsyncedNames := l.manifestDirty, l.unsyncedNames
 	l.manifestDirty = false
 	l.unsyncedNames = false
 	l.mu.Unlock()
-	err := l.storeManifest(m, unsyncedNames)
+	renamed, err := l.storeManifest(m, unsyncedNames)
 	l.mu.Lock()
+	if retriable(err) && !renamed {
+		l.manifestDirty = l.manifestDirty || manifestDirty
+		l.unsyncedNames = l.unsyncedNames || unsyncedNames
+		return err
+	}
 	if err != nil {
 		l.poisonLocked(err)
 		return l.poisonErr

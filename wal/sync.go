@@ -216,23 +216,8 @@ func (l *Log) syncFiles(dirty []dirtySegment, m *manifest, unsyncedNames bool) e
 	if m == nil {
 		return nil
 	}
-	return l.storeManifest(m, unsyncedNames)
-}
-
-// storeManifest makes the log's directory and the names in it durable if they are not, and then writes m.
-func (l *Log) storeManifest(m *manifest, unsyncedNames bool) error {
-	if !l.dirDurable { // only the running flush changes it
-		if err := l.retryWhileExhausted(l.makeDir); err != nil {
-			return err
-		}
-	}
-
-	if unsyncedNames {
-		if err := l.retryWhileExhausted(func() error { return l.syncDir(l.dir) }); err != nil {
-			return err
-		}
-	}
-	return l.retryWhileExhausted(func() error { return l.writeManifest(m) })
+	_, err := l.storeManifest(m, unsyncedNames)
+	return err
 }
 
 // Checkpoint syncs, and records in the manifest how far the log is durable. After a crash Open reads only the records

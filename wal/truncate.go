@@ -125,7 +125,8 @@ func (l *Log) TruncateBefore(key uint64) error {
 }
 
 // Reset removes all records and sets Next. The change is durable on return. After a crash the log is either unchanged
-// or empty.
+// or empty. If it finds no free space, it returns an error that is vfs.Exhausted. Unless that error is also
+// ErrPoisoned, the log is unchanged, and the caller may retry.
 func (l *Log) Reset(next uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -140,10 +141,10 @@ func (l *Log) Reset(next uint64) error {
 		return nil
 	}
 
-	l.needsCleanClose = true
-	if err := l.replaceManifestLocked(&manifest{nextKey: next}); err != nil {
+	if err := l.tryReplaceManifestLocked(&manifest{nextKey: next}); err != nil {
 		return err
 	}
+	l.needsCleanClose = true
 
 	// A concurrent TruncateBefore may have marked segments. A reader at the end of a marked one would go on as if it
 	// had missed nothing, but after a Reset it must get ErrGone.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
 const (
@@ -63,8 +64,13 @@ func (s *Scheduler) Used(p *Replica) {
 func (s *Scheduler) checkpoint() {
 	for p := range s.toCheckpoint.Take() {
 		p.awaitsCheckpoint.Store(false)
-		if err := p.Log.Checkpoint(); p.isNewError(err) {
+		err := p.Log.Checkpoint()
+		if p.isNewError(err) && !p.checkpointOwed {
 			s.log.Warn("a checkpoint failed", "topic", p.Topic, "partition", p.Key.Index, "err", err)
+		}
+		p.checkpointOwed = p.isNewError(err) && vfs.Exhausted(err)
+		if p.checkpointOwed { // even an idle log must try again
+			s.Used(p)
 		}
 		p.Log.Txns.LastStable(p.UpkeepStatus().HighWatermark) // makes the log forget the transactions that have ended
 	}

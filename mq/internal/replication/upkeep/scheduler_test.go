@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -31,6 +32,8 @@ type testReplica struct {
 	status            Status
 	leads, unfinished atomic.Bool
 	visits, syncs     atomic.Int64
+
+	refusesCheckpoints atomic.Bool
 }
 
 func (p *testReplica) Dir() *logdir.Dir        { return p.dir }
@@ -61,6 +64,9 @@ func withScheduler(t *testing.T, settings brokercfg.TopicSettings, fn func(t *te
 		disk := vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
 			if op.Kind == vfs.OpSync {
 				p.syncs.Add(1)
+			}
+			if op.Kind == vfs.OpCreate && strings.HasPrefix(op.Name, "log/state") && p.refusesCheckpoints.Load() {
+				return syscall.ENOSPC
 			}
 			return nil
 		})
@@ -130,6 +136,21 @@ func TestCheckpointsVisitUsedReplicasOnly(t *testing.T) {
 		s.Used(&p.Replica)
 		pass(2 * CheckpointPeriod)
 		require.EqualValues(t, 1, p.visits.Load())
+	})
+}
+
+func TestIdleLogRepeatsACheckpointThatLackedSpace(t *testing.T) {
+	withScheduler(t, brokercfg.TopicSettings{}, func(t *testing.T, s *Scheduler, p *testReplica) {
+		p.refusesCheckpoints.Store(true)
+		require.NoError(t, p.Log.Flush())
+		require.NoError(t, p.Log.Retention.DeleteRecordsBefore(1))
+		s.Used(&p.Replica)
+		pass(2 * CheckpointPeriod)
+
+		p.refusesCheckpoints.Store(false)
+		pass(CheckpointPeriod)
+		_, err := vfs.ReadFile(s.cfg.Broker.FS, "log/state", 1<<20)
+		require.NoError(t, err)
 	})
 }
 

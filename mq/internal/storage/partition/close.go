@@ -1,6 +1,8 @@
 package partition
 
 import (
+	"cmp"
+
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -24,7 +26,11 @@ func (p *Partition) shut() (l *wal.Log, ok bool) {
 // Close syncs and closes the log, writes a checkpoint, and clears the meta file's dirty flag. After a failed write or
 // sync it only closes the log, and returns that failure. A second Close returns nil.
 func (p *Partition) Close() error {
-	failed := p.Err()
+	p.store.upkeepMu.lock()
+	restoreErr := p.retryRestore()
+	p.store.upkeepMu.unlock()
+
+	failed := cmp.Or(p.Err(), restoreErr)
 	l, ok := p.shut()
 	if !ok {
 		return nil

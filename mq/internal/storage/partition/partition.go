@@ -39,6 +39,9 @@ type Partition struct {
 	pins    pinSet
 	unclean bool // set by Open only
 
+	// restoreOwed says that the files beside the log are still those of a refused reset. store.upkeepMu guards it.
+	restoreOwed bool
+
 	// store.changeMu guards these fields.
 	epoch    int32
 	role     role

@@ -3,7 +3,6 @@ package partition
 import (
 	"errors"
 	"fmt"
-	"syscall"
 
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -86,18 +85,45 @@ func (p *Partition) resetFiles(o logOrigin) error {
 	if err != nil {
 		return err
 	}
-	if err := p.store.dir.checkSpace(); err != nil { // the wal would fail without space for its manifest
+	if err := p.store.dir.checkSpace(); err != nil { // the wal would wait for space, and so delay other partitions
 		l.RemoveSpare() // for the next attempt
 		return err
 	}
 
 	before := p.store.meta
 	err = p.emptyFiles(l, o)
-	if vfs.Exhausted(err) && !errors.Is(err, wal.ErrPoisoned) { // the log stays as it was, and needs these files back
-		p.Checkpoints.saveStartEpoch()
-		return errors.Join(err, p.store.setMeta(before))
+	if isShortage(err) {
+		p.restoreOwed = true
+		return errors.Join(err, p.store.setMeta(before), p.restoreFiles())
 	}
 	return err
+}
+
+// restoreFiles undoes emptyFiles for a log that has kept its records. The reset may never be repeated, since the leader
+// can change. The caller holds upkeepMu and changeMu.
+func (p *Partition) restoreFiles() error {
+	st := p.live.state
+	if err := p.store.dir.saveInherited(st.producersBelow(p.LogStart())); err != nil {
+		return err
+	}
+	if _, err := p.store.prepareWrite(0); err != nil { // writes the meta file, if setMeta could not
+		return err
+	}
+	if err := p.Checkpoints.files.write(st.encode(), st.end); err != nil {
+		return err
+	}
+	p.restoreOwed = false
+	return nil
+}
+
+// retryRestore calls restoreFiles if the shortage has made that fail too. The caller holds upkeepMu.
+func (p *Partition) retryRestore() error {
+	if !p.restoreOwed || p.store.usable() != nil {
+		return nil
+	}
+	p.store.changeMu.lock()
+	defer p.store.changeMu.unlock()
+	return p.restoreFiles()
 }
 
 // emptyFiles lowers the files beside the log, and then empties l.
@@ -111,7 +137,7 @@ func (p *Partition) emptyFiles(l *wal.Log, o logOrigin) error {
 	if err := p.Checkpoints.files.dropAll(); err != nil {
 		return err
 	}
-	return p.store.resetWAL(l, o.offset)
+	return l.Reset(uint64(o.offset))
 }
 
 // checkSpace returns an error unless a small file can be written.
@@ -122,23 +148,6 @@ func (d *directory) checkSpace() error {
 	}
 	err := d.writeUnsynced(name, []byte(stateMagic))
 	return errors.Join(err, removeFile(d.cfg.FS, d.path(name)))
-}
-
-// resetWAL empties l. If l had no batches and has failed for lack of space, nothing is in doubt but its first offset.
-// The next change opens it anew.
-func (ls *logStore) resetWAL(l *wal.Log, offset int64) error {
-	_, hadBatches := l.First()
-	err := l.Reset(uint64(offset))
-	if hadBatches || !vfs.Exhausted(err) {
-		return err
-	}
-
-	ls.openMu.lock()
-	defer ls.openMu.unlock()
-	ls.log.Store(nil)
-	ls.needsReset = true
-	_ = l.Close() // returns the same failure
-	return fmt.Errorf("the manifest cannot be written: %w", syscall.ENOSPC)
 }
 
 // raiseMeta stores the offsets of a log that was reset.
