@@ -60,6 +60,8 @@ func (a *Access) NeedQueue(img *metadata.Image, op queueadmin.Op, q *queueadmin.
 		checks = append(checks, needGroup(acl.Read), needTopics(acl.Read))
 	case queueadmin.Create:
 		checks = append(checks, needGroup(acl.Read), needGroup(acl.DescribeConfigs), needGroup(acl.AlterConfigs), needTopics(acl.Read))
+	case queueadmin.Delete: // Topics may have settings that wait for the queue
+		q.Topics = slices.DeleteFunc(q.Topics, func(topic string) bool { return !a.Can(acl.Read, acl.Topic, topic) })
 	case queueadmin.DeleteOrphan:
 		checks = append(checks, needGroup(acl.Read), needGroup(acl.Delete), needGroup(acl.AlterConfigs), needTopics(acl.Read))
 	case queueadmin.MarkLetters:

@@ -47,7 +47,11 @@ func (g *Host) Manage(ctx context.Context, r *queueadmin.Request, rights backend
 	case queueadmin.MarkLetters: // stores which dead letters were dropped, or "redriven": sent back to the queue
 		return []queueadmin.Result{{Name: q.Name, Error: g.commitRedriven(ctx, q), RedrivenBytesMax: share.RedrivenBytesMax}}
 	case queueadmin.Delete:
-		return outcome(g.deleteQueue(ctx, string(q.Name)))
+		if err := g.deleteQueue(ctx, string(q.Name)); err != nil {
+			return outcome(err)
+		}
+		g.releaseUndeclared(ctx, q)
+		return outcome(nil)
 	case queueadmin.Create:
 		return outcome(g.createQueue(ctx, q))
 	case queueadmin.DeleteOrphan: // deletes a queue only if its topics are gone

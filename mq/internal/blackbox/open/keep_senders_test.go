@@ -1,0 +1,238 @@
+//go:build integration
+
+package open_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+)
+
+// These tests show that the jobs of a JobQueue on another's topic wait for its first receiver (R38).
+
+const awaitedWarning = "a JobQueue has only sent"
+
+// keepAddresses are the places in which a finished record is deleted in different ways.
+var keepAddresses = map[string]struct{ address, options string }{
+	"on disk":                     {"file:", ""},
+	"in memory":                   {"mem:", ""},
+	"in memory, with a retention": {"mem:", "?retention=1m"},
+}
+
+// outlastRetention returns when the default retention has ended, and has been applied.
+func (t *keepTest) outlastRetention() {
+	if t.address == "mem:" {
+		t.pass(twoChecks)
+		return
+	}
+	t.restartAfter(8*keepDay, "")
+}
+
+func (t *keepTest) send(cfg mq.QueueConfig, messages ...*mq.Message) {
+	require.NoError(t, t.queue(cfg).Send(t.ctx, messages...))
+}
+
+func TestJobsWaitForTheirFirstReceiverBesideOtherQueues(t *testing.T) {
+	mailers := renamedJobQueue("mail, 100% *", "mail")
+	mailers.DeadLetters = "dlq.mailers"
+	mailers.Priorities = 2
+	for kind, audit := range map[string]mq.QueueConfig{"plain": {Name: "audit", Topic: "mail"}, "events": mq.EventQueue("audit", "mail")} {
+		for place, at := range keepAddresses {
+			for _, auditIsFirst := range []bool{false, true} {
+				t.Run(fmt.Sprint(kind, " ", place, " ", auditIsFirst), func(t *testing.T) {
+					withService(t, at.address, at.options, func(t *keepTest) {
+						t.create("mail")
+						if auditIsFirst {
+							t.declare(audit)
+						}
+						t.send(mailers, &mq.Message{}, &mq.Message{Priority: 1})
+						require.Equal(t, 2, t.work(audit))
+						t.outlastRetention()
+						require.Equal(t, 2, t.log.Count(awaitedWarning), "one for each priority")
+						require.Contains(t, t.log.String(), `queue="mail, 100% *"`)
+
+						require.Equal(t, 2, t.work(mailers))
+						require.Zero(t, t.left("mail")+t.left("mail.priority1"))
+					})
+				})
+			}
+		}
+	}
+}
+
+func TestOnlyAJobQueueEndsTheWaitForOthers(t *testing.T) {
+	withService(t, "mem:", "", func(t *keepTest) {
+		t.create("mail")
+		t.send(renamedJobQueue("mailers", "mail"), &mq.Message{})
+		t.send(renamedJobQueue("audit", "mail"), &mq.Message{})
+		require.Equal(t, 2, t.work(mq.QueueConfig{Name: "audit", Topic: "mail"}))
+		require.Equal(t, 2, t.work(mq.EventQueue("mailers", "mail")))
+		require.Zero(t, t.left("mail"))
+	})
+}
+
+// In 1c5f01b these subscribers deleted what they had finished, so the publisher's name must not fill the topic.
+func TestNameThatOnlyPublishesHoldsNothingBesideAJobQueue(t *testing.T) {
+	publisher := renamedJobQueue("publisher", "orders")
+	shipping := renamedJobQueue("shipping", "orders")
+	for place, at := range keepAddresses {
+		for _, shippingIsFirst := range []bool{false, true} {
+			t.Run(fmt.Sprint(place, " ", shippingIsFirst), func(t *testing.T) {
+				withService(t, at.address, at.options, func(t *keepTest) {
+					t.create("orders")
+					if shippingIsFirst {
+						t.declare(shipping)
+					}
+					t.send(publisher, &mq.Message{})
+					require.Equal(t, 1, t.work(shipping))
+					t.outlastRetention()
+					require.Zero(t, t.left("orders"))
+
+					audit := mq.QueueConfig{Name: "audit", Topic: "orders"}
+					t.declare(audit)
+					harness.Must(t.queue(shipping).Delete(t.ctx))
+					t.send(publisher, &mq.Message{})
+					require.Equal(t, 1, t.work(audit))
+					t.outlastRetention()
+					require.Zero(t, t.left("orders"))
+					require.Zero(t, t.log.Count(awaitedWarning))
+				})
+			})
+		}
+	}
+}
+
+func TestWaysToEndTheWaitForAJobQueue(t *testing.T) {
+	publisher := renamedJobQueue("publisher", "orders")
+	publisher.Priorities = 2
+	for name, end := range map[string]func(t *keepTest){
+		"deleted": func(t *keepTest) { harness.Must(t.queue(publisher).Delete(t.ctx)) },
+		"deleted as a plain queue": func(t *keepTest) {
+			harness.Must(t.queue(mq.QueueConfig{Name: "publisher", Topic: "orders"}).Delete(t.ctx))
+		},
+		"the list is deleted": func(t *keepTest) {
+			require.NoError(t, t.client.AlterTopicConfigs(t.ctx, "orders", mq.ConfigChange{Name: "queue.awaited", Delete: true}))
+		},
+		"the topics delete finished records": func(t *keepTest) {
+			for _, topic := range []string{"orders", "orders.priority1"} {
+				require.NoError(t, t.client.AlterTopicConfigs(t.ctx, topic, mq.ConfigChange{Name: "queue.delete.finished", Value: "true"}))
+			}
+		},
+		"the topics get a retention": func(t *keepTest) {
+			for _, topic := range []string{"orders", "orders.priority1"} {
+				require.NoError(t, t.client.AlterTopicConfigs(t.ctx, topic, mq.ConfigChange{Name: "retention.ms", Value: "60000"}))
+			}
+		},
+	} {
+		for place, at := range keepAddresses {
+			t.Run(name+" "+place, func(t *testing.T) {
+				withService(t, at.address, at.options, func(t *keepTest) {
+					t.create("orders")
+					t.send(publisher, &mq.Message{}, &mq.Message{Priority: 1})
+					require.Equal(t, 2, t.work(mq.EventQueue("shipping", "orders")))
+					t.outlastRetention()
+					require.Equal(t, 2, t.left("orders")+t.left("orders.priority1"))
+
+					end(t)
+					t.pass(twoChecks)
+					require.Zero(t, t.left("orders")+t.left("orders.priority1"))
+					require.Equal(t, "true", t.setting("orders", "queue.keep.unfinished"))
+				})
+			})
+		}
+	}
+}
+
+func TestDeletingAnotherQueueLeavesTheJobsOfASender(t *testing.T) {
+	mailers := renamedJobQueue("mailers", "mail")
+	mailers.Priorities = 2
+	for kind, other := range map[string]mq.QueueConfig{"jobs": renamedJobQueue("other", "mail"), "events": mq.EventQueue("other", "mail")} {
+		for _, declared := range []bool{false, true} {
+			if declared && kind == "jobs" { // its declaration ends the wait
+				continue
+			}
+			t.Run(fmt.Sprint(kind, " ", declared), func(t *testing.T) {
+				withService(t, "file:", "", func(t *keepTest) {
+					t.create("mail")
+					t.send(mailers, &mq.Message{}, &mq.Message{Priority: 1})
+					queue := t.queue(other)
+					require.NoError(t, queue.Send(t.ctx, &mq.Message{}))
+					if declared {
+						require.NoError(t, queue.Declare(t.ctx))
+					}
+					harness.Must(queue.Delete(t.ctx))
+					require.Equal(t, "mailers", t.setting("mail", "queue.awaited"))
+					t.outlastRetention()
+					require.Equal(t, 3, t.left("mail")+t.left("mail.priority1"))
+
+					harness.Must(t.queue(mailers).Delete(t.ctx))
+					t.pass(twoChecks)
+					require.Empty(t, t.setting("mail", "queue.awaited")+t.setting("mail", "queue.keep.unfinished"))
+					require.Zero(t, t.left("mail")+t.left("mail.priority1"))
+				})
+			})
+		}
+	}
+}
+
+func TestJobQueuesThatStartAtOnceAreAllListed(t *testing.T) {
+	harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+		cluster := harness.StartCluster(ctx, t, mq.ClusterConfig{Brokers: 3})
+		service := &keepTest{T: t, ctx: ctx, log: new(testlog.Buffer)}
+		service.client = harness.Must(cluster.ConnectWith(ctx, mq.ClientConfig{Logger: service.log.Logger()}))
+		service.create("mail")
+		names := strings.Split("a,b,c,d,e,f,g,h", ",")
+		atOnce := func(names []string, call func(*mq.Queue) error) {
+			var calls errgroup.Group
+			for _, name := range names {
+				calls.Go(func() error { return call(service.queue(renamedJobQueue(name, "mail"))) })
+			}
+			require.NoError(t, calls.Wait())
+			service.pass(time.Second)
+		}
+
+		atOnce(names, func(q *mq.Queue) error { return q.Send(ctx, &mq.Message{}) })
+		require.Equal(t, strings.Join(names, ","), service.setting("mail", "queue.awaited"))
+		atOnce(names[1:], func(q *mq.Queue) error {
+			_, err := q.Delete(ctx)
+			return err
+		})
+		require.Equal(t, "a", service.setting("mail", "queue.awaited"))
+		require.Equal(t, "true", service.setting("mail", "queue.keep.unfinished"))
+	})
+}
+
+func TestAwaitedQueuesOfARestrictedAccount(t *testing.T) {
+	harness.WithSecured(t, 1, mq.SASLConfig{}, func(ctx context.Context, t *testing.T, s *harness.Secured) {
+		admin := &keepTest{T: t, ctx: ctx, client: s.Admin}
+		admin.send(renamedJobQueue("mailers", "orders"), &mq.Message{})
+		admin.send(renamedJobQueue("publisher", "orders"), &mq.Message{})
+		s.Allow("alice", mq.ACLAll, mq.ACLGroup, "*")
+		s.Allow("alice", mq.ACLAll, mq.ACLTopic, "dlq.shipping")
+		s.Allow("alice", mq.ACLDescribe, mq.ACLTopic, "*")
+		alice := &keepTest{T: t, ctx: ctx, log: new(testlog.Buffer)}
+		alice.client = harness.Must(s.ConnectTo("mq-1:9092", mq.ClientConfig{
+			SASL: harness.PlainLogin("alice"), TLS: harness.LoadTLS(t, mq.TLSStores{TrustStore: s.CA.File}), Logger: alice.log.Logger(),
+		}))
+
+		s.Allow("alice", mq.ACLRead, mq.ACLTopic, "orders")
+		harness.Must(alice.queue(renamedJobQueue("mailers", "orders")).Delete(ctx))
+		require.Equal(t, "publisher", admin.setting("orders", "queue.awaited"))
+
+		s.Allow("alice", mq.ACLDescribeConfigs, mq.ACLTopic, "orders")
+		alice.declare(renamedJobQueue("shipping", "orders"))
+		require.Equal(t, 1, alice.log.Count("may not end that wait"))
+
+		admin.declare(renamedJobQueue("shipping", "orders"))
+		require.Equal(t, "(none)", admin.setting("orders", "queue.awaited"))
+	})
+}

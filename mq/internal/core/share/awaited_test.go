@@ -1,0 +1,61 @@
+package share
+
+import (
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// checkListing adds a name to a list, and removes it again.
+func checkListing(t *testing.T, list, name string) {
+	list = JoinAwaited("", WithoutAwaited(list, name))
+	if name == "" || list == NoneAwaited || len(list)+3*len(name) >= SourcesBytesMax {
+		return
+	}
+	joined := JoinAwaited(list, AwaitedEntry(name))
+	require.True(t, IsAwaited(joined, name))
+	require.ElementsMatch(t, slices.AppendSeq([]string{name}, Awaited(list)), slices.Collect(Awaited(joined)))
+	require.Equal(t, joined, JoinAwaited(joined, AwaitedEntry(name)))
+	require.Equal(t, list, WithoutAwaited(joined, name))
+}
+
+func TestAwaitedKeepsAnyName(t *testing.T) {
+	rng := rand.New(rand.NewPCG(1, 1))
+	text := func() string {
+		const alphabet = "a2C, %*+/\t\xff"
+		b := make([]byte, rng.IntN(8))
+		for i := range b {
+			b[i] = alphabet[rng.IntN(len(alphabet))]
+		}
+		return string(b)
+	}
+	for range 5000 {
+		checkListing(t, text(), text())
+	}
+}
+
+func FuzzAwaited(f *testing.F) {
+	f.Add("a,b%2Cc, 100%", "b,c")
+	f.Fuzz(checkListing)
+}
+
+func TestAwaitedStopsGrowing(t *testing.T) {
+	var list string
+	for i := range 100 {
+		list = JoinAwaited(list, strings.Repeat("q", 1000)+strconv.Itoa(i))
+	}
+	require.Len(t, slices.Collect(Awaited(list)), 29)
+}
+
+func TestNoneAwaitedIsFinal(t *testing.T) {
+	namesake := JoinAwaited("a", AwaitedEntry(NoneAwaited))
+	require.True(t, IsAwaited(namesake, NoneAwaited))
+
+	list := JoinAwaited(JoinAwaited(namesake, NoneAwaited), "b")
+	require.Equal(t, NoneAwaited, WithoutAwaited(list, NoneAwaited))
+	require.Empty(t, slices.Collect(Awaited(list)))
+}
