@@ -8,7 +8,9 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // The rules for topics as a whole. A client that may not describe a topic does not learn whether it exists.
@@ -107,17 +109,26 @@ func (a *Access) createTopics(req *kmsg.CreateTopicsRequest, denied *kmsg.Create
 		out.ErrorCode = code
 		return out
 	})
+	asksForPolicy := wire.Tagged(&req.UnknownTags, wire.PolicyTag) != nil
 	amend(a, func(resp *kmsg.CreateTopicsResponse) {
 		for i := range resp.Topics {
 			if t := &resp.Topics[i]; t.ErrorCode == 0 && !a.Can(acl.DescribeConfigs, acl.Topic, t.Topic) {
 				t.ConfigErrorCode = int16(kerr.TopicAuthorizationFailed)
-				t.Configs = nil
+				t.Configs = visibleConfigs(t.Configs, asksForPolicy)
 				t.NumPartitions = -1
 				t.ReplicationFactor = -1
 			}
 		}
 	})
 	return mergeDenied(a, len(req.Topics), denied, func(r *kmsg.CreateTopicsResponse) *[]kmsg.CreateTopicsResponseTopic { return &r.Topics })
+}
+
+// visibleConfigs returns what the creator of a topic learns of its configuration without the right to describe that.
+func visibleConfigs(all []kmsg.CreateTopicsResponseTopicConfig, asksForPolicy bool) []kmsg.CreateTopicsResponseTopicConfig {
+	if !asksForPolicy {
+		return nil
+	}
+	return slices.DeleteFunc(all, func(c kmsg.CreateTopicsResponseTopicConfig) bool { return c.Name != backend.CleanupPolicy })
 }
 
 func (a *Access) deleteTopics(req *kmsg.DeleteTopicsRequest, denied *kmsg.DeleteTopicsResponse) bool {
