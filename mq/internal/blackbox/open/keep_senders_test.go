@@ -58,7 +58,7 @@ func TestJobsWaitForTheirFirstReceiverBesideOtherQueues(t *testing.T) {
 						require.Equal(t, 2, t.work(audit))
 						t.outlastRetention()
 						require.Equal(t, 2, t.log.Count(awaitedWarning), "one for each priority")
-						require.Contains(t, t.log.String(), `queue="mail, 100% *"`)
+						require.Contains(t, t.log.String(), `queues="[mail, 100% *]"`)
 
 						require.Equal(t, 2, t.work(mailers))
 						require.Zero(t, t.left("mail")+t.left("mail.priority1"))
@@ -98,7 +98,6 @@ func TestNameThatOnlyPublishesHoldsNothingBesideAJobQueue(t *testing.T) {
 					require.Zero(t, t.left("orders"))
 
 					audit := mq.QueueConfig{Name: "audit", Topic: "orders"}
-					t.declare(audit)
 					harness.Must(t.queue(shipping).Delete(t.ctx))
 					t.send(publisher, &mq.Message{})
 					require.Equal(t, 1, t.work(audit))
@@ -108,6 +107,32 @@ func TestNameThatOnlyPublishesHoldsNothingBesideAJobQueue(t *testing.T) {
 				})
 			})
 		}
+	}
+}
+
+func TestRunningJobQueueEndsTheWaitAgain(t *testing.T) {
+	for name, forget := range map[string]func(t *keepTest){
+		"the topic is recreated": func(t *keepTest) {
+			require.NoError(t, t.client.DeleteTopics(t.ctx, "orders"))
+			t.create("orders")
+		},
+		"the list is deleted": func(t *keepTest) {
+			require.NoError(t, t.client.AlterTopicConfigs(t.ctx, "orders", mq.ConfigChange{Name: "queue.awaited", Delete: true}))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withService(t, "mem:", "", func(t *keepTest) {
+				t.create("orders")
+				shipping := t.queue(renamedJobQueue("shipping", "orders"))
+				t.client.Go(func(ctx context.Context) error { return shipping.Receive(ctx, harness.RejectAll) })
+				t.pass(time.Minute)
+
+				forget(t)
+				t.send(renamedJobQueue("publisher", "orders"), &mq.Message{})
+				t.pass(twoChecks)
+				require.Zero(t, t.left("orders"))
+			})
+		})
 	}
 }
 
@@ -157,9 +182,6 @@ func TestDeletingAnotherQueueLeavesTheJobsOfASender(t *testing.T) {
 	mailers.Priorities = 2
 	for kind, other := range map[string]mq.QueueConfig{"jobs": renamedJobQueue("other", "mail"), "events": mq.EventQueue("other", "mail")} {
 		for _, declared := range []bool{false, true} {
-			if declared && kind == "jobs" { // its declaration ends the wait
-				continue
-			}
 			t.Run(fmt.Sprint(kind, " ", declared), func(t *testing.T) {
 				withService(t, "file:", "", func(t *keepTest) {
 					t.create("mail")
@@ -170,13 +192,13 @@ func TestDeletingAnotherQueueLeavesTheJobsOfASender(t *testing.T) {
 						require.NoError(t, queue.Declare(t.ctx))
 					}
 					harness.Must(queue.Delete(t.ctx))
-					require.Equal(t, "mailers", t.setting("mail", "queue.awaited"))
+					require.Equal(t, "mailers", strings.TrimPrefix(t.setting("mail", "queue.awaited"), "(ended),"))
 					t.outlastRetention()
 					require.Equal(t, 3, t.left("mail")+t.left("mail.priority1"))
 
 					harness.Must(t.queue(mailers).Delete(t.ctx))
 					t.pass(twoChecks)
-					require.Empty(t, t.setting("mail", "queue.awaited")+t.setting("mail", "queue.keep.unfinished"))
+					require.Empty(t, t.setting("mail", "queue.keep.unfinished"))
 					require.Zero(t, t.left("mail")+t.left("mail.priority1"))
 				})
 			})
@@ -233,6 +255,6 @@ func TestAwaitedQueuesOfARestrictedAccount(t *testing.T) {
 		require.Equal(t, 1, alice.log.Count("may not end that wait"))
 
 		admin.declare(renamedJobQueue("shipping", "orders"))
-		require.Equal(t, "(none)", admin.setting("orders", "queue.awaited"))
+		require.Equal(t, "(ended),publisher,shipping", admin.setting("orders", "queue.awaited"))
 	})
 }

@@ -12,14 +12,18 @@ import (
 // the topic lists such JobQueues, and keeps all records while one of them is undeclared.
 //
 // The first JobQueue that is declared ends that wait for all. Otherwise a name that a publisher uses only to send would
-// fill a topic whose JobQueues finish every record.
+// fill a topic whose JobQueues finish every record. The names stay listed: while one remains, the deletion of another
+// queue is not that of the topic's last.
 
-// KeyAwaited is the topic configuration that lists the JobQueues for which the topic waits, or is NoneAwaited. The
-// names are escaped as in a URL's path, and have commas between them.
+// KeyAwaited is the topic configuration that lists the JobQueues which subscribe to the topic. The names are escaped as
+// in a URL's path, and have commas between them.
 const KeyAwaited = "queue.awaited"
 
-// NoneAwaited says that a JobQueue has been declared. No escaped name has parentheses.
-const NoneAwaited = "(none)"
+// WaitEnded is the entry of KeyAwaited which says that a JobQueue has been declared. No escaped name has parentheses.
+const WaitEnded = "(ended)"
+
+// HasWaitEnded reports whether a value of KeyAwaited has the entry WaitEnded.
+func HasWaitEnded(list string) bool { return slices.Contains(slices.Collect(Sources(list)), WaitEnded) }
 
 // AwaitedEntry returns the value of KeyAwaited that lists one queue.
 func AwaitedEntry(queue string) string { return url.PathEscape(queue) }
@@ -28,7 +32,7 @@ func AwaitedEntry(queue string) string { return url.PathEscape(queue) }
 func Awaited(list string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for entry := range Sources(list) {
-			if entry != NoneAwaited && !yield(awaitedName(entry)) {
+			if entry != WaitEnded && !yield(awaitedName(entry)) {
 				return
 			}
 		}
@@ -43,26 +47,31 @@ func awaitedName(entry string) string {
 	return name
 }
 
+// HasAwaited reports whether a value of KeyAwaited lists any queue.
+func HasAwaited(list string) bool { return len(slices.Collect(Awaited(list))) > 0 }
+
 // IsAwaited reports whether a value of KeyAwaited lists a queue.
 func IsAwaited(list, queue string) bool {
 	return slices.Contains(slices.Collect(Awaited(list)), queue)
 }
 
-// JoinAwaited returns the sorted union of two values of KeyAwaited, or NoneAwaited if either is that. A list that would
-// become too long stays as it is: the topic waits for the listed queues anyway.
+// JoinAwaited returns the sorted union of two values of KeyAwaited. A list that would become too long takes no further
+// names, but only WaitEnded.
 func JoinAwaited(list, added string) string {
-	entries := slices.Compact(slices.Sorted(Sources(list + "," + added)))
-	if slices.Contains(entries, NoneAwaited) {
-		return NoneAwaited
+	join := func(added string) string {
+		return strings.Join(slices.Compact(slices.Sorted(Sources(list+","+added))), ",")
 	}
-	if joined := strings.Join(entries, ","); len(joined) <= SourcesBytesMax {
+	if joined := join(added); len(joined) <= SourcesBytesMax {
 		return joined
+	}
+	if HasWaitEnded(added) {
+		return join(WaitEnded)
 	}
 	return list
 }
 
 // WithoutAwaited returns a value of KeyAwaited without a queue.
 func WithoutAwaited(list, queue string) string {
-	isQueue := func(entry string) bool { return entry != NoneAwaited && awaitedName(entry) == queue }
+	isQueue := func(entry string) bool { return entry != WaitEnded && awaitedName(entry) == queue }
 	return strings.Join(slices.DeleteFunc(slices.Collect(Sources(list)), isQueue), ",")
 }

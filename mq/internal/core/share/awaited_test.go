@@ -13,7 +13,7 @@ import (
 // checkListing adds a name to a list, and removes it again.
 func checkListing(t *testing.T, list, name string) {
 	list = JoinAwaited("", WithoutAwaited(list, name))
-	if name == "" || list == NoneAwaited || len(list)+3*len(name) >= SourcesBytesMax {
+	if name == "" || len(list)+3*len(name) >= SourcesBytesMax {
 		return
 	}
 	joined := JoinAwaited(list, AwaitedEntry(name))
@@ -51,11 +51,12 @@ func TestAwaitedStopsGrowing(t *testing.T) {
 	require.Len(t, slices.Collect(Awaited(list)), 29)
 }
 
-func TestNoneAwaitedIsFinal(t *testing.T) {
-	namesake := JoinAwaited("a", AwaitedEntry(NoneAwaited))
-	require.True(t, IsAwaited(namesake, NoneAwaited))
+func TestEndOfTheWaitIsNoName(t *testing.T) {
+	namesake := JoinAwaited("a", AwaitedEntry(WaitEnded))
+	require.False(t, HasWaitEnded(namesake))
 
-	list := JoinAwaited(JoinAwaited(namesake, NoneAwaited), "b")
-	require.Equal(t, NoneAwaited, WithoutAwaited(list, NoneAwaited))
-	require.Empty(t, slices.Collect(Awaited(list)))
+	list := JoinAwaited(JoinAwaited(namesake, WaitEnded), "b")
+	require.Equal(t, []string{WaitEnded, "a", "b"}, slices.Collect(Awaited(list)))
+	require.Equal(t, "(ended),a,b", WithoutAwaited(list, WaitEnded))
+	require.True(t, HasWaitEnded(JoinAwaited(strings.Repeat("q", SourcesBytesMax), WaitEnded)))
 }
