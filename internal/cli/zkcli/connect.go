@@ -42,6 +42,8 @@ type connection struct {
 	net     *countingNetwork
 	servers int // how many the connect string lists
 	failure lastFailure
+	// accepted counts the successful handshakes, since a connection may begin and end between two polls.
+	accepted atomic.Int64
 }
 
 // lastFailure is a log handler that keeps the last error which the client has logged.
@@ -113,6 +115,9 @@ func (sh *shell) connect(server string) error {
 		Servers: servers, Chroot: chroot, SessionTimeout: sh.timeout, ReadOnly: sh.readOnly, SASL: sh.login, TLS: sh.tls, Network: p.net,
 		Logger: slog.New(&p.failure),
 		OnState: func(s zk.State) {
+			if s == zk.StateConnected || s == zk.StateReadOnly {
+				p.accepted.Add(1)
+			}
 			sh.onState(s)
 			wake.Up(statePrinted) // only the first state is awaited
 		},
@@ -221,14 +226,18 @@ func (sh *shell) onInterrupt(f func()) (removeHandler func()) {
 }
 
 // watchForLoss calls lost once all servers have been tried in vain and a grace period has passed. Both count from the
-// call, and again from each poll that finds the session connected. The grace period is connectGrace before the first
-// such poll, and reconnectGrace after it.
+// call, and again from each poll that finds that the session has been connected. The grace period is connectGrace until
+// the session has been connected during the call, and then reconnectGrace.
 func (p *connection) watchForLoss(ctx context.Context, isPending bool, reconnectGrace time.Duration, lost func()) {
 	endedBefore := p.net.ended.Load()
 	graceBegan := time.Now()
+	acceptedBefore := p.accepted.Load()
+	if isPending { // the attempts before the call count too
+		endedBefore, acceptedBefore = 0, 0
+	}
 	grace := connectGrace
-	if isPending {
-		endedBefore = 0 // the attempts before the call count too
+	if p.connected() {
+		grace = reconnectGrace
 	}
 
 	ticker := time.NewTicker(connectPollPeriod)
@@ -240,8 +249,10 @@ func (p *connection) watchForLoss(ctx context.Context, isPending bool, reconnect
 		case <-ticker.C:
 		}
 		allTried := p.net.ended.Load()-endedBefore >= int64(p.servers)
+		accepted := p.accepted.Load()
 		switch {
-		case p.connected():
+		case p.connected() || accepted > acceptedBefore:
+			acceptedBefore = accepted
 			endedBefore = p.net.ended.Load()
 			graceBegan = time.Now()
 			grace = reconnectGrace

@@ -8,6 +8,7 @@ import (
 	"net"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -121,4 +122,16 @@ func TestCLITerminalInterrupt(t *testing.T) {
 	<-ended // closed, and so is the session
 	require.NotContains(t, screen.String(), "meanwhile")
 	require.NotContains(t, screen.String(), "WATCHER")
+}
+
+func TestConnectionBetweenTwoPollsCounts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := &connection{net: new(countingNetwork), servers: 1}
+		time.AfterFunc(connectPollPeriod/2, func() { p.accepted.Add(1) })
+		time.AfterFunc(2*connectPollPeriod, func() { p.net.ended.Add(1) })
+		began := time.Now() // virtual
+		const isPending = true
+		p.watchForLoss(t.Context(), isPending, time.Minute, func() {})
+		require.Equal(t, time.Minute+connectPollPeriod, time.Since(began))
+	})
 }
