@@ -2,6 +2,7 @@ package faults
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -139,9 +140,16 @@ func (s *drainedStage) lastEpoch(m *brokerProcess, topic string) int32 {
 	const anyReplica = -2
 	asked := kmsg.NewListOffsetsRequestTopicPartition()
 	asked.Timestamp = mq.OffsetLatest
-	resp, err := s.client.RoundTrip(s.ctx, m.id, &kmsg.ListOffsetsRequest{
+	req := &kmsg.ListOffsetsRequest{
 		Version: 5, ReplicaID: anyReplica,
 		Topics: []kmsg.ListOffsetsRequestTopic{{Topic: topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{asked}}},
+	}
+
+	var resp kmsg.Response
+	var err error
+	harness.Eventually(s.t, "the client knows the restarted broker", func() bool {
+		resp, err = s.client.RoundTrip(s.ctx, m.id, req)
+		return !errors.Is(err, mq.ErrBrokerNotAvailable)
 	})
 	require.NoError(s.t, err)
 	return resp.(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0].LeaderEpoch
