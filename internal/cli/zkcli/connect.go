@@ -233,7 +233,8 @@ func (p *connection) watchForLoss(ctx context.Context, isPending bool, reconnect
 	graceBegan := time.Now()
 	acceptedBefore := p.accepted.Load()
 	if isPending { // the attempts before the call count too
-		endedBefore, acceptedBefore = 0, 0
+		endedBefore = 0
+		acceptedBefore = 0
 	}
 	grace := connectGrace
 	if p.connected() {

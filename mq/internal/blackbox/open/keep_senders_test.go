@@ -209,8 +209,7 @@ func TestDeletingAnotherQueueLeavesTheJobsOfASender(t *testing.T) {
 func TestJobQueuesThatStartAtOnceAreAllListed(t *testing.T) {
 	harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
 		cluster := harness.StartCluster(ctx, t, mq.ClusterConfig{Brokers: 3})
-		service := &keepTest{T: t, ctx: ctx, log: new(testlog.Buffer)}
-		service.client = harness.Must(cluster.ConnectWith(ctx, mq.ClientConfig{Logger: service.log.Logger()}))
+		service := connectService(ctx, t, cluster)
 		service.create("mail")
 		names := strings.Split("a,b,c,d,e,f,g,h", ",")
 		atOnce := func(names []string, call func(*mq.Queue) error) {

@@ -23,7 +23,7 @@ const KeyAwaited = "queue.awaited"
 const WaitEnded = "(ended)"
 
 // HasWaitEnded reports whether a value of KeyAwaited has the entry WaitEnded.
-func HasWaitEnded(list string) bool { return slices.Contains(slices.Collect(Sources(list)), WaitEnded) }
+func HasWaitEnded(list string) bool { return yields(Sources(list), WaitEnded) }
 
 // AwaitedEntry returns the value of KeyAwaited that lists one queue.
 func AwaitedEntry(queue string) string { return url.PathEscape(queue) }
@@ -51,8 +51,16 @@ func awaitedName(entry string) string {
 func HasAwaited(list string) bool { return len(slices.Collect(Awaited(list))) > 0 }
 
 // IsAwaited reports whether a value of KeyAwaited lists a queue.
-func IsAwaited(list, queue string) bool {
-	return slices.Contains(slices.Collect(Awaited(list)), queue)
+func IsAwaited(list, queue string) bool { return yields(Awaited(list), queue) }
+
+// yields is slices.Contains for an iterator. A coordinator reads the list at every heartbeat, and so collects nothing.
+func yields(entries iter.Seq[string], wanted string) bool {
+	for entry := range entries {
+		if entry == wanted {
+			return true
+		}
+	}
+	return false
 }
 
 // JoinAwaited returns the sorted union of two values of KeyAwaited. A list that would become too long takes no further

@@ -92,11 +92,14 @@ func (p *Partition) resetFiles(o logOrigin) error {
 
 	before := p.store.meta
 	err = p.emptyFiles(l, o)
-	if isShortage(err) {
-		p.restoreOwed = true
-		return errors.Join(err, p.store.setMeta(before), p.restoreFiles())
+	if !isShortage(err) {
+		return err
 	}
-	return err
+
+	p.restoreOwed = true
+	metaErr := p.store.setMeta(before)
+	restoreErr := p.restoreFiles()
+	return errors.Join(err, metaErr, restoreErr)
 }
 
 // restoreFiles undoes emptyFiles for a log that has kept its records. The reset may never be repeated, since the leader

@@ -1,0 +1,55 @@
+package queuehost
+
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+)
+
+// The sweeper deletes nothing from a topic that waits for an undeclared JobQueue (share.KeyAwaited). This file finds
+// those queues, and warns of them.
+
+// awaitedJobQueues returns the undeclared queues for which a topic keeps all its records. The share.KeyAwaited of the
+// topic of priority 0 stands for all priorities.
+func (s *Service) awaitedJobQueues(img *metadata.Image, t *metadata.Topic) []string {
+	if !waitsForQueues(t) || share.DeletesFinished(t.Config) {
+		return nil
+	}
+	list := t.Config[share.KeyAwaited]
+	if base := img.Topics.Get(share.BaseTopic(t.Name)); base != nil && base != t {
+		list += "," + base.Config[share.KeyAwaited]
+	}
+	if share.HasWaitEnded(list) {
+		return nil
+	}
+
+	declared := s.declared(img).of(t.Name)
+	return slices.DeleteFunc(slices.Collect(share.Awaited(list)), func(queue string) bool { return slices.Contains(declared, queue) })
+}
+
+// warnOfUnfreed logs the JobQueues for which a topic in memory keeps the records that it would otherwise free when they
+// are finished. Such records never expire. A receiver that is just starting gets backoffMillisMax.
+func (k *sweeper) warnOfUnfreed(l *sweptLog) {
+	awaited := k.s.awaitedJobQueues(k.img, l.topic)
+	if len(awaited) == 0 || !k.s.cfg.Cluster.Rules(k.img, l.topic).DeletesFinished {
+		l.warnOfUnfreedAt = 0
+		return
+	}
+
+	now := k.s.now()
+	if l.warnOfUnfreedAt == 0 {
+		l.warnOfUnfreedAt = now + backoffMillisMax
+	}
+	if now >= l.warnOfUnfreedAt {
+		k.warnOfAwaited(l.topic.Name, awaited)
+	}
+}
+
+// warnOfAwaited logs the JobQueues for which a topic keeps its records.
+func (k *sweeper) warnOfAwaited(topic string, queues []string) {
+	if k.holdWarnings.due(topic, noHolder) {
+		k.s.cfg.Logger.Warn("a topic keeps all records until a queue is declared, since a JobQueue has only sent to it", "topic", topic, "queues", queues,
+			"cure", "start their receivers, or set the topic's retention.ms; if all of them only publish, send with an EventQueue, and delete the topic's setting queue.awaited")
+	}
+}
