@@ -62,7 +62,8 @@ type Cluster struct {
 
 		// For choosing a broker (route.go).
 		suspectedAt map[string]time.Time // by address: when the broker was last slow or had stale metadata
-		everListed  map[string]bool      // the addresses that any view has had
+		lastListed  map[string]listing   // the addresses that any view has had
+		gotDigest   bool                 // a refresh has brought a digest, so the brokers are vivarium's
 		lastTurn    map[string]uint64    // by address: the value of turn when the broker was last asked
 		turn        uint64               // counts the turns of the rotation among brokers
 
@@ -80,7 +81,7 @@ func newCluster(p *Pool) *Cluster {
 	c.view.Store(&View{Controller: -1})
 	c.mu.topics = make(map[string]*trackedTopic)
 	c.mu.suspectedAt = make(map[string]time.Time)
-	c.mu.everListed = make(map[string]bool)
+	c.mu.lastListed = make(map[string]listing)
 	c.mu.lastTurn = make(map[string]uint64)
 	c.mu.updated = make(chan struct{})
 	return c
@@ -192,6 +193,9 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) (refreshScope, error
 	c.mu.Lock()
 	users, stale := c.publishLocked(wanted, topics, resp)
 	c.takeTurnLocked(from)
+	if digest != noDigest {
+		c.mu.gotDigest = true
+	}
 	if stale {
 		c.mu.suspectedAt[from] = time.Now()
 	}

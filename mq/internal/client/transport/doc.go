@@ -16,7 +16,8 @@
 //   - Pool.probe runs while a connection is silent. It finds out whether the broker is slow, gone or unreachable.
 //   - Pool.connect makes one attempt to dial, negotiate and log in.
 //   - Cluster.run refreshes the metadata and tells the users of the topics.
-//   - Cluster.RequestAny, Cluster.RequestOther and Cluster.pollBrokers start one for each broker that they ask.
+//   - Cluster.RequestAny, Cluster.RequestOther, Cluster.pollBrokers and Cluster.searchFormerBrokers start one for each
+//     broker that they ask.
 //   - Cluster.crossCheck starts one that compares the metadata's digest with another broker's.
 //   - Conn.read lives as long as its connection, and calls the callbacks of responses.
 //   - Conn.flush runs while a connection has something to write, and Conn.reauthenticate while it logs in again.

@@ -67,6 +67,7 @@ func (c *Cluster) run() {
 				return
 			}
 			c.pool.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq client: metadata refresh failed", slog.Any("err", err))
+			c.searchFormerBrokers()
 			c.RefreshSoon()
 		} else {
 			stopWarning()

@@ -200,7 +200,8 @@ func (c *Cluster) crossCheck() {
 func (c *Cluster) hasLeft(addr string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.mu.everListed[addr] || time.Since(c.mu.suspectedAt[addr]) < suspectTime
+	_, wasListed := c.mu.lastListed[addr]
+	return wasListed || time.Since(c.mu.suspectedAt[addr]) < suspectTime
 }
 
 // The ranks of addresses; lower ones are asked first. rankUnconnected is added to the others.
@@ -258,6 +259,10 @@ func (c *Cluster) expectedBroker(key connKey) brokerIdentity {
 	if key.class == QuickClass && slices.Contains(c.pool.cfg.Seeds, key.addr) {
 		return brokerIdentity{}
 	}
+	if key.class == searchClass {
+		return c.formerIdentity(key.addr)
+	}
+
 	v := c.View()
 	var found brokerIdentity
 	for id, addr := range v.Brokers {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -154,8 +155,9 @@ func (c *Cluster) publishLocked(wanted refreshScope, requested []string, resp *k
 	before := c.View()
 	v, stale := before.merge(resp)
 	c.view.Store(v)
-	for _, addr := range v.Brokers {
-		c.mu.everListed[addr] = true
+	now := time.Now()
+	for id, addr := range v.Brokers {
+		c.mu.lastListed[addr] = listing{id, now}
 	}
 
 	users = map[*topicUser]struct{}{}
