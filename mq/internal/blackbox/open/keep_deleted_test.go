@@ -1,0 +1,206 @@
+//go:build integration
+
+package open_test
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// These tests show that a topic keeps the jobs of a sender which has outlived the deletion of its queue (R38).
+
+// waysToSend send a job of each of two priorities.
+var waysToSend = map[string]func(t *keepTest, sender *mq.Queue){
+	"Send": func(t *keepTest, sender *mq.Queue) {
+		require.NoError(t, sender.Send(t.ctx, &mq.Message{}, &mq.Message{Priority: 1}))
+	},
+	"Send with a delay": func(t *keepTest, sender *mq.Queue) {
+		require.NoError(t, sender.Send(t.ctx, &mq.Message{Delay: time.Second}, &mq.Message{Priority: 1, Delay: time.Second}))
+		t.pass(time.Minute)
+	},
+	"SendIn": func(t *keepTest, sender *mq.Queue) {
+		producer := harness.TxnProducer(t.T, t.client)
+		defer producer.Close()
+		require.NoError(t, producer.Transact(t.ctx, func(tx *mq.Transaction) error {
+			return sender.SendIn(tx, &mq.Message{}, &mq.Message{Priority: 1})
+		}))
+	},
+}
+
+func TestSenderOutlivesTheDeletionOfItsQueue(t *testing.T) {
+	mailers := renamedJobQueue("mailers", "mail")
+	mailers.Priorities = 2
+	audit := mq.EventQueue("audit", "mail")
+	audit.Priorities = 2
+	for way, send := range waysToSend {
+		for place, at := range keepAddresses {
+			for _, wasLast := range []bool{false, true} {
+				t.Run(fmt.Sprint(way, " ", place, " ", wasLast), func(t *testing.T) {
+					withService(t, at.address, at.options, func(t *keepTest) {
+						t.create("mail")
+						if !wasLast {
+							t.declare(audit)
+						}
+						sender := t.queue(mailers)
+						send(t, sender)
+						harness.Must(t.queue(mailers).Delete(t.ctx))
+						require.Empty(t, t.setting("mail", "queue.awaited"))
+
+						send(t, sender)
+						require.NoError(t, sender.Close())
+						if !wasLast {
+							require.Equal(t, 4, t.work(audit))
+						}
+						t.outlastRetention()
+						require.Equal(t, 4, t.work(mailers))
+						require.Zero(t, t.left("mail")+t.left("mail.priority1"))
+					})
+				})
+			}
+		}
+	}
+}
+
+func TestSenderOutlivesTheDeletionOfItsDeclaredQueue(t *testing.T) {
+	mailers := renamedJobQueue("mailers", "mail")
+	mailers.Priorities = 2
+	for way, send := range waysToSend {
+		t.Run(way, func(t *testing.T) {
+			withService(t, "file:", "", func(t *keepTest) {
+				t.create("mail")
+				t.declare(mailers)
+				sender := t.queue(mailers)
+				send(t, sender)
+				harness.Must(t.queue(mailers).Delete(t.ctx))
+
+				send(t, sender)
+				t.outlastRetention()
+				require.Equal(t, 4, t.work(mailers))
+			})
+		})
+	}
+}
+
+func TestSenderOutlivesADeletionByAnotherClient(t *testing.T) {
+	mailers := renamedJobQueue("mailers", "mail")
+	for name, remove := range map[string]func(operator *keepTest){
+		"the queue": func(operator *keepTest) { harness.Must(operator.queue(mailers).Delete(operator.ctx)) },
+		"its group": func(operator *keepTest) {
+			operator.declare(mq.QueueConfig{Name: "mailers", Topic: "mail"})
+			require.NoError(operator, operator.client.DeleteGroups(operator.ctx, "mailers"))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+				cluster := harness.StartCluster(ctx, t, mq.ClusterConfig{Brokers: 3})
+				service := connectService(ctx, t, cluster)
+				operator := connectService(ctx, t, cluster)
+				operator.create("mail")
+				operator.declare(mq.QueueConfig{Name: "audit", Topic: "mail"})
+				sender := service.queue(mailers)
+				for range 10 {
+					require.NoError(t, sender.Send(ctx, &mq.Message{}))
+					require.Equal(t, "mailers", operator.setting("mail", "queue.awaited"))
+					remove(operator)
+					require.Empty(t, operator.setting("mail", "queue.awaited"))
+				}
+			})
+		})
+	}
+}
+
+func TestSenderRestoresWhatASenderWithFewerPrioritiesLeaves(t *testing.T) {
+	withService(t, "file:", "", func(t *keepTest) {
+		t.create("mail")
+		mailers := renamedJobQueue("mailers", "mail")
+		urgent := mailers
+		urgent.Priorities = 2
+		sender := t.queue(urgent)
+		require.NoError(t, sender.Send(t.ctx, &mq.Message{}))
+		harness.Must(t.queue(urgent).Delete(t.ctx))
+
+		t.send(mailers, &mq.Message{})
+		require.NoError(t, sender.Send(t.ctx, &mq.Message{Priority: 1}))
+		t.outlastRetention()
+		require.Equal(t, 3, t.work(urgent))
+	})
+}
+
+func TestSenderRestoresNothingWithoutAlterConfigs(t *testing.T) {
+	harness.WithSecured(t, 1, mq.SASLConfig{}, func(ctx context.Context, t *testing.T, s *harness.Secured) {
+		mailers := renamedJobQueue("mailers", "mail")
+		admin := &keepTest{T: t, ctx: ctx, client: s.Admin}
+		admin.create("mail")
+		admin.send(mailers, &mq.Message{})
+		s.Allow("alice", mq.ACLWrite, mq.ACLTopic, "mail")
+		s.Allow("alice", mq.ACLDescribeConfigs, mq.ACLTopic, "mail")
+		sender := harness.Must(s.As("alice").NewQueue(mailers))
+		require.NoError(t, sender.Send(ctx, &mq.Message{}))
+		harness.Must(admin.queue(mailers).Delete(ctx))
+
+		require.NoError(t, sender.Send(ctx, &mq.Message{}))
+		require.Empty(t, admin.setting("mail", "queue.keep.unfinished"))
+
+		s.Allow("alice", mq.ACLAlterConfigs, mq.ACLTopic, "mail")
+		require.NoError(t, sender.Send(ctx, &mq.Message{}))
+		require.Equal(t, "true", admin.setting("mail", "queue.keep.unfinished"))
+	})
+}
+
+func TestJobWaitsUntilItsSettingsAreStored(t *testing.T) {
+	harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+		cluster := harness.StartCluster(ctx, t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		service := connectService(ctx, t, cluster)
+		service.create("mail")
+		mailers := renamedJobQueue("mailers", "mail")
+		sender := service.queue(mailers)
+		require.NoError(t, sender.Send(ctx, &mq.Message{}))
+		harness.Must(service.queue(mailers).Delete(ctx))
+
+		zookeeper := harness.Must(zk.Connect(ctx, cluster.ZookeeperConfig()))
+		defer zookeeper.Close()
+		allow := func(perms zk.Perm) {
+			harness.Must(zookeeper.SetACL(ctx, zklayout.TopicConfigPath("mail"), zk.AnyVersion, zk.WorldACL(perms)))
+		}
+		allow(zk.PermRead | zk.PermAdmin)
+		var sending errgroup.Group
+		sending.Go(func() error { return sender.Send(ctx, &mq.Message{}) })
+		service.pass(time.Minute)
+		require.Equal(t, 1, service.left("mail"))
+
+		allow(zk.PermAll)
+		require.NoError(t, sending.Wait())
+		require.Equal(t, "mailers", service.setting("mail", "queue.awaited"))
+		require.Equal(t, 2, service.left("mail"))
+	})
+}
+
+func TestOtherSendersLeaveADeletedQueueDeleted(t *testing.T) {
+	withService(t, "mem:", "", func(t *keepTest) {
+		t.create("mail")
+		mailers := t.queue(renamedJobQueue("mailers", "mail"))
+		events := t.queue(mq.EventQueue("publisher", "mail"))
+		producer := harness.TxnProducer(t.T, t.client)
+		sendIn := func(q *mq.Queue) error {
+			return producer.Transact(t.ctx, func(tx *mq.Transaction) error { return q.SendIn(tx, &mq.Message{}) })
+		}
+		require.NoError(t, sendIn(mailers))
+		require.NoError(t, events.Send(t.ctx, &mq.Message{}))
+		harness.Must(t.queue(renamedJobQueue("mailers", "mail")).Delete(t.ctx))
+
+		require.NoError(t, events.Send(t.ctx, &mq.Message{}))
+		require.NoError(t, sendIn(events))
+		require.Empty(t, t.setting("mail", "queue.keep.unfinished"))
+		require.Empty(t, t.setting("mail", "queue.awaited"))
+	})
+}
