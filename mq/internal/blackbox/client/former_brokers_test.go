@@ -57,6 +57,12 @@ func shrinkToSeed(ctx context.Context, t *testing.T) shrunkStage {
 	return s
 }
 
+// startOtherCluster starts a cluster at the address of broker 2.
+func (s shrunkStage) startOtherCluster(t *testing.T) *mqtest.Cluster {
+	listen := func(int32) []mq.Listener { return []mq.Listener{{Network: s.network, Address: "mq-2:9092"}} }
+	return mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1, Listen: listen})
+}
+
 func TestClientFindsBrokersThatReturnedUnnoticed(t *testing.T) {
 	for _, silently := range []bool{false, true} {
 		t.Run(fmt.Sprint(silently), func(t *testing.T) {
@@ -85,10 +91,7 @@ func TestClientFindsBrokersThatReturnedUnnoticed(t *testing.T) {
 func TestClientAvoidsAnotherClusterAtAFormerAddress(t *testing.T) {
 	harness.InBubble(t, 10*time.Minute, func(ctx context.Context, t *testing.T) {
 		s := shrinkToSeed(ctx, t)
-		other := mqtest.Start(t, mq.ClusterConfig{
-			Brokers: 1, Servers: 1,
-			Listen: func(int32) []mq.Listener { return []mq.Listener{{Network: s.network, Address: "mq-2:9092"}} },
-		})
+		other := s.startOtherCluster(t)
 		handshakes := other.Inject(kmsg.ApiVersions, mqtest.Fault{})
 		requests := other.Inject(mqtest.AnyRequest, mqtest.Fault{Optional: true, When: func(r *mqtest.Request) bool {
 			return r.Body.Key() != kmsg.ApiVersions.Int16()
@@ -104,6 +107,25 @@ func TestClientAvoidsAnotherClusterAtAFormerAddress(t *testing.T) {
 		require.NoError(t, s.cluster.Restart(ctx, 3))
 		require.Equal(t, "t", harness.Must(s.client.DescribeTopic(ctx, "t")).Name)
 	})
+}
+
+// The broker crashes at any moment between the search that finds it and the next refresh.
+func TestClientAvoidsAnotherClusterAfterABriefReturn(t *testing.T) {
+	for uptime := time.Duration(0); uptime < 4*time.Second; uptime += 500 * time.Millisecond {
+		harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+			s := shrinkToSeed(ctx, t)
+			require.NoError(t, s.cluster.Stop(ctx, 1))
+			testwait.Sleep(2 * time.Minute)
+			require.NoError(t, s.cluster.Restart(ctx, 2))
+			testwait.Sleep(uptime)
+			require.NoError(t, s.cluster.Kill(2))
+
+			s.startOtherCluster(t)
+			limited, cancel := context.WithTimeout(ctx, time.Minute)
+			defer cancel()
+			require.ErrorIs(t, s.client.CreateTopic(limited, mq.TopicSpec{Name: "stray"}), context.DeadlineExceeded)
+		})
+	}
 }
 
 // Such a broker lists only itself, so a client that believed it would never ask the others again.

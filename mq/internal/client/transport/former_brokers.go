@@ -1,15 +1,12 @@
 package transport
 
 import (
-	"fmt"
 	"maps"
-	"net"
 	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
@@ -17,7 +14,8 @@ import (
 // candidate responds, although the cluster is up. So after a failed refresh the client asks the brokers that it knew
 // earlier. Such a former broker must pass two checks before it becomes a candidate:
 //
-//   - Its address may belong to another cluster by now. The handshake finds that out, before the client logs in.
+//   - Its address may belong to another cluster by now. A broker that knows KIP-1242 then refuses the handshake,
+//     before the client logs in. Any other is recognized by the cluster id in its metadata.
 //   - It may be cut off, and list only itself, so that the client would never ask the others again. A broker that has
 //     lost ZooKeeper sends no digest. Apache Kafka never sends one, so the client does not search for its brokers.
 
@@ -56,28 +54,27 @@ func (c *Cluster) formerBrokers() []string {
 	return addrs[:min(len(addrs), formerBrokersMax)]
 }
 
-// formerIdentity returns the broker that a connection of searchClass must reach.
+// formerIdentity returns the broker that was last listed at an address, or the zero value.
 func (c *Cluster) formerIdentity(addr string) brokerIdentity {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return brokerIdentity{c.View().ClusterID, c.mu.lastListed[addr].id}
+	last, wasListed := c.mu.lastListed[addr]
+	if !wasListed {
+		return brokerIdentity{}
+	}
+	return brokerIdentity{c.View().ClusterID, last.id}
 }
 
 // hasRejoined reports whether the former broker at addr passes both checks.
 func (c *Cluster) hasRejoined(addr string) bool {
-	conn, err := c.pool.Get(c.pool.ctx, addr, searchClass)
-	if err != nil {
-		return false
-	}
-	defer conn.Fail(fmt.Errorf("%w: %w", kerr.ErrClosed, net.ErrClosed))
-
 	req := metadataRequest(nil)
 	req.UnknownTags.Set(wire.DigestTag, []byte{0})
-	r, err := conn.RoundTrip(c.pool.ctx, req, 0)
+	r, err := c.pool.Request(c.pool.ctx, addr, QuickClass, req, 0)
 	if err != nil {
 		return false
 	}
+
 	resp := r.(*kmsg.MetadataResponse)
-	sameCluster := resp.ClusterID != nil && *resp.ClusterID == c.View().ClusterID // not every broker checks the handshake
+	sameCluster := resp.ClusterID != nil && *resp.ClusterID == c.View().ClusterID
 	return sameCluster && wire.Tagged(&resp.UnknownTags, wire.DigestTag) != nil
 }

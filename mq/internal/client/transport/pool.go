@@ -61,7 +61,6 @@ const (
 	ProduceClass Class = iota // for all producers
 	AdminClass                // for administrative changes, which may take a broker long, and for queues' heartbeats
 	QuickClass                // for requests that brokers respond to at once
-	searchClass               // for one request to a broker that is no longer listed
 )
 
 // slowAfter is how late a response may be before the client asks other brokers for the metadata.
@@ -106,7 +105,7 @@ func Open(ctx context.Context, cfg Config) (*Pool, *Cluster) {
 	p := &Pool{cfg: cfg, login: sasl.NewClient(cfg.SASL)}
 	p.ctx, p.cancel = context.WithCancel(ctx)
 	p.mu.slots = make(map[connKey]*connSlot)
-	p.mu.lastClass = searchClass
+	p.mu.lastClass = QuickClass
 	p.mu.probing = make(map[string]bool)
 	p.cluster = newCluster(p)
 	p.wg.Go(p.watch)

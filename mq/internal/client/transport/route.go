@@ -259,10 +259,6 @@ func (c *Cluster) expectedBroker(key connKey) brokerIdentity {
 	if key.class == QuickClass && slices.Contains(c.pool.cfg.Seeds, key.addr) {
 		return brokerIdentity{}
 	}
-	if key.class == searchClass {
-		return c.formerIdentity(key.addr)
-	}
-
 	v := c.View()
 	var found brokerIdentity
 	for id, addr := range v.Brokers {
@@ -273,6 +269,9 @@ func (c *Cluster) expectedBroker(key connKey) brokerIdentity {
 			return brokerIdentity{}
 		}
 		found = brokerIdentity{v.ClusterID, id}
+	}
+	if found.cluster == "" && key.class == QuickClass {
+		return c.formerIdentity(key.addr)
 	}
 	return found
 }
