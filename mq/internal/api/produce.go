@@ -68,8 +68,9 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 		requestErr = kerr.TransactionalIDAuthorizationFailed
 	case req.TransactionID != nil && severalProducers(req):
 		requestErr = kerr.InvalidProducerIDMapping
-	case req.UnknownTags.Len() > 0:
-		requestErr = s.restoreSenders(cl, req)
+	}
+	if requestErr == kerr.None && req.UnknownTags.Len() > 0 {
+		s.restoreSenders(cl, req)
 	}
 
 	partitions := op.prepareResponse(s, req)

@@ -1,6 +1,9 @@
 package api
 
 import (
+	"context"
+	"time"
+
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
@@ -10,32 +13,82 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// restoreSenders makes the settings that the jobs of a Produce request need, if the deletion of their queue has removed
-// them (share.Senders). It returns a retriable code if they cannot be stored now.
-//
-// As at a queue's first send, the jobs go without the settings if the client may not make them, or if not every broker
-// knows them.
-func (s *Server) restoreSenders(cl *call, req *kmsg.ProduceRequest) kerr.Code {
-	senders := share.Senders(wire.Tagged(&req.UnknownTags, wire.SendersTag))
-	for sender := range senders.All() {
-		t := s.backend.Metadata.Image().Topics.Get(sender.Topic)
-		if t == nil || !cl.access.Can(acl.AlterConfigs, acl.Topic, t.Name) {
-			continue
-		}
-		changes := sender.MissingSettings(t.Config)
-		if changes == nil {
-			continue
-		}
+// Before it appends, a broker restores the settings that a request's jobs need (share.Senders). If that fails, it
+// warns and appends all the same, and the sender's next request tries again. A refusal would stop sends while
+// ZooKeeper is down, and could let a later batch of an expired producer id overtake the refused one.
 
-		const validateOnly = false
-		out := s.alterConfig(backend.Resource{Type: kmsg.ConfigResourceTypeTopic, Name: t.Name}, changes, keepOtherKeys, validateOnly)
-		switch out.Code {
-		case kerr.None:
-			s.backend.Admin.Announce(s.ctx)
-		case kerr.InvalidConfig: // a broker has been rolled back
-		default:
-			return kerr.NotEnoughReplicas // the producer knows that nothing was appended
+const (
+	// restoreTimeout bounds the work for one request, which delays the later requests of its connection.
+	restoreTimeout = 2 * time.Second
+	// restorePause is how long no request tries again after that timeout.
+	restorePause = 10 * time.Second
+	// sendersMax is how many entries of a request count. A queue has one for each priority.
+	sendersMax = 1024
+)
+
+// restoreSenders restores the settings that the deletion of a sender's queue has removed.
+func (s *Server) restoreSenders(cl *call, req *kmsg.ProduceRequest) {
+	senders := share.Senders(wire.Tagged(&req.UnknownTags, wire.SendersTag))
+	var lacking []share.Sender
+	count := 0
+	for sender := range senders.All() {
+		count++
+		if count > sendersMax {
+			break
+		}
+		if cl.access.Can(acl.Write, acl.Topic, sender.Topic) && s.missingSettings(sender) != nil {
+			lacking = append(lacking, sender)
 		}
 	}
-	return kerr.None
+	if len(lacking) > 0 {
+		s.restoreLacking(cl, lacking)
+	}
+}
+
+func (s *Server) missingSettings(sender share.Sender) map[string]*string {
+	t := s.backend.Metadata.Image().Topics.Get(sender.Topic)
+	if t == nil {
+		return nil
+	}
+	return sender.MissingSettings(t.Config)
+}
+
+func (s *Server) restoreLacking(cl *call, senders []share.Sender) {
+	if timedOutAt := s.restoreTimedOutAt.Load(); timedOutAt != nil && time.Since(*timedOutAt) < restorePause {
+		return
+	}
+	ctx, cancel := cl.conn.timeoutClock().WithTimeout(s.ctx, restoreTimeout)
+	defer cancel()
+
+	restored := false
+	for _, sender := range senders {
+		out := s.restoreSender(ctx, cl, sender)
+		if out.Code == kerr.None {
+			restored = true
+			continue
+		}
+		s.cfg.Logger.Warn("a topic may lose the jobs of a deleted JobQueue, since their settings cannot be restored",
+			"topic", sender.Topic, "queue", sender.Queue, "code", out.Code, "err", out.Text, "cure", "declare the queue again, or stop its senders")
+		if ctx.Err() != nil {
+			s.restoreTimedOutAt.Store(new(time.Now()))
+			return
+		}
+	}
+	if restored {
+		s.backend.Admin.Announce(ctx)
+	}
+}
+
+func (s *Server) restoreSender(ctx context.Context, cl *call, sender share.Sender) backend.Outcome {
+	if !cl.access.Can(acl.AlterConfigs, acl.Topic, sender.Topic) {
+		return backend.Outcome{Code: kerr.TopicAuthorizationFailed, Text: "the sender lacks AlterConfigs on the topic"}
+	}
+	// A broker that has been rolled back does not know the setting.
+	if err := s.backend.Metadata.CheckConfig(kmsg.ConfigResourceTypeTopic, map[string]string{share.KeyKeepUnfinished: "true"}); err != nil {
+		return backend.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
+	}
+
+	const validateOnly = false
+	topic := backend.Resource{Type: kmsg.ConfigResourceTypeTopic, Name: sender.Topic}
+	return s.backend.Admin.AlterConfig(ctx, topic, s.missingSettings(sender), keepOtherKeys, validateOnly)
 }

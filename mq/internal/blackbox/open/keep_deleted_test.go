@@ -11,9 +11,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -136,6 +136,36 @@ func TestSenderRestoresWhatASenderWithFewerPrioritiesLeaves(t *testing.T) {
 	})
 }
 
+func TestSenderIsDeletedDuringItsFirstSend(t *testing.T) {
+	mailers := renamedJobQueue("mailers", "mail")
+	for start := range time.Duration(30) {
+		harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+			network := zk.NewMemoryNetwork()
+			cluster := harness.StartCluster(ctx, t, mq.ClusterConfig{Brokers: 1, Servers: 1, Network: network})
+			network.Delay("service", "mq-1", time.Millisecond/2)
+			client := harness.Must(cluster.ConnectWith(ctx, mq.ClientConfig{Network: network.Host("service")}))
+			service := &keepTest{T: t, ctx: ctx, client: client}
+			service.create("mail")
+			service.declare(mq.QueueConfig{Name: "audit", Topic: "mail"})
+			harness.Must(service.queue(mailers).Delete(ctx)) // opens the connections
+
+			sender := service.queue(mailers)
+			var deletion errgroup.Group
+			deletion.Go(func() error {
+				service.pass(15 * time.Millisecond)
+				_, err := sender.Delete(ctx)
+				return err
+			})
+			service.pass(start * time.Millisecond)
+			require.NoError(t, sender.Send(ctx, &mq.Message{}))
+			require.NoError(t, deletion.Wait())
+
+			require.NoError(t, sender.Send(ctx, &mq.Message{}))
+			require.Equal(t, "mailers", service.setting("mail", "queue.awaited"), "the first Send began after %d ms", start)
+		})
+	}
+}
+
 func TestSenderRestoresNothingWithoutAlterConfigs(t *testing.T) {
 	harness.WithSecured(t, 1, mq.SASLConfig{}, func(ctx context.Context, t *testing.T, s *harness.Secured) {
 		mailers := renamedJobQueue("mailers", "mail")
@@ -157,9 +187,11 @@ func TestSenderRestoresNothingWithoutAlterConfigs(t *testing.T) {
 	})
 }
 
-func TestJobWaitsUntilItsSettingsAreStored(t *testing.T) {
+func TestSenderOfADeletedQueueGoesOnWithoutZookeeper(t *testing.T) {
 	harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
-		cluster := harness.StartCluster(ctx, t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		network := zk.NewMemoryNetwork()
+		log := new(testlog.Buffer)
+		cluster := harness.StartCluster(ctx, t, mq.ClusterConfig{Brokers: 1, Servers: 1, Network: network, Logger: log.Logger()})
 		service := connectService(ctx, t, cluster)
 		service.create("mail")
 		mailers := renamedJobQueue("mailers", "mail")
@@ -167,21 +199,19 @@ func TestJobWaitsUntilItsSettingsAreStored(t *testing.T) {
 		require.NoError(t, sender.Send(ctx, &mq.Message{}))
 		harness.Must(service.queue(mailers).Delete(ctx))
 
-		zookeeper := harness.Must(zk.Connect(ctx, cluster.ZookeeperConfig()))
-		defer zookeeper.Close()
-		allow := func(perms zk.Perm) {
-			harness.Must(zookeeper.SetACL(ctx, zklayout.TopicConfigPath("mail"), zk.AnyVersion, zk.WorldACL(perms)))
+		network.Partition("mq-1", "zk-1")
+		began := time.Now()
+		for range 100 {
+			require.NoError(t, sender.Send(ctx, &mq.Message{}))
 		}
-		allow(zk.PermRead | zk.PermAdmin)
-		var sending errgroup.Group
-		sending.Go(func() error { return sender.Send(ctx, &mq.Message{}) })
-		service.pass(time.Minute)
-		require.Equal(t, 1, service.left("mail"))
+		require.Less(t, time.Since(began), 5*time.Second, "virtual time")
+		require.NotZero(t, log.Count("may lose the jobs of a deleted JobQueue"))
 
-		allow(zk.PermAll)
-		require.NoError(t, sending.Wait())
+		network.Heal()
+		service.pass(time.Minute)
+		require.NoError(t, sender.Send(ctx, &mq.Message{}))
 		require.Equal(t, "mailers", service.setting("mail", "queue.awaited"))
-		require.Equal(t, 2, service.left("mail"))
+		require.Equal(t, 102, service.left("mail"))
 	})
 }
 

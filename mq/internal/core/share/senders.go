@@ -9,8 +9,8 @@ import (
 // settings, and a sender that keeps running does not notice. So each of its Produce requests says which settings the
 // jobs need, and the broker restores them before it appends (R38).
 
-// Senders is a list of Sender, with commas between them. Each is a topic, for priority 0 followed by a slash and the
-// queue's AwaitedEntry.
+// Senders is a list of Sender, with commas between them. The topic of priority 0 comes with the queue's AwaitedEntry,
+// as in "mail/mailers,mail.priority1".
 type Senders string
 
 // Sender says that a topic needs KeyKeepUnfinished for the jobs of a queue.
@@ -55,7 +55,8 @@ func (s Sender) MissingSettings(config map[string]string) map[string]*string {
 		return nil
 	}
 	list := config[KeyAwaited]
-	if s.Queue != "" && !IsAwaited(list, s.Queue) {
+	awaitsNobody := KeepsUnfinished(config) && HasWaitEnded(list)
+	if s.Queue != "" && !awaitsNobody && !IsAwaited(list, s.Queue) {
 		entry := AwaitedEntry(s.Queue)
 		if fits := len(list)+len(",")+len(entry) <= SourcesBytesMax; fits {
 			return map[string]*string{KeyKeepUnfinished: new("true"), KeyAwaited: &entry}

@@ -19,9 +19,11 @@ func FuzzSenders(f *testing.F) {
 
 		// Whatever a client sends, one change satisfies each entry. Otherwise every request would write to ZooKeeper.
 		for sender := range Senders(queue).All() {
-			config := map[string]string{}
-			for key, value := range sender.MissingSettings(config) {
-				config[key] = *value
+			config := map[string]string{KeyAwaited: "audit"}
+			changes := sender.MissingSettings(config)
+			config[KeyKeepUnfinished] = *changes[KeyKeepUnfinished]
+			if added := changes[KeyAwaited]; added != nil {
+				config[KeyAwaited] = JoinAwaited(config[KeyAwaited], *added)
 			}
 			require.Nil(t, sender.MissingSettings(config))
 		}
@@ -30,9 +32,10 @@ func FuzzSenders(f *testing.F) {
 
 func TestSenderMissesNothing(t *testing.T) {
 	for name, config := range map[string]map[string]string{
-		"it is listed":      {KeyKeepUnfinished: "true", KeyAwaited: "audit,mailers"},
-		"the list is full":  {KeyKeepUnfinished: "true", KeyAwaited: strings.Repeat("a", SourcesBytesMax-len("mailers"))},
-		"the topic deletes": {KeyDeleteFinished: "true"},
+		"it is listed":       {KeyKeepUnfinished: "true", KeyAwaited: "audit,mailers"},
+		"the list is full":   {KeyKeepUnfinished: "true", KeyAwaited: strings.Repeat("a", SourcesBytesMax-len("mailers"))},
+		"the wait has ended": {KeyKeepUnfinished: "true", KeyAwaited: WaitEnded},
+		"the topic deletes":  {KeyDeleteFinished: "true"},
 	} {
 		require.Nil(t, Sender{"mail", "mailers"}.MissingSettings(config), name)
 	}
