@@ -128,6 +128,33 @@ func TestClientAvoidsAnotherClusterAfterABriefReturn(t *testing.T) {
 	}
 }
 
+// A client may look for a coordinator long before its next refresh.
+func TestClientReachesANewCoordinatorAtAFormerAddress(t *testing.T) {
+	harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+		network := zk.NewMemoryNetwork()
+		listen := func(id int32) []mq.Listener { // broker 4 gets the address of broker 3
+			return []mq.Listener{{Network: network, Address: fmt.Sprint("mq:909", min(id, 3))}}
+		}
+		cluster := harness.StartCluster(ctx, t, mq.ClusterConfig{Brokers: 3, Servers: 1, Network: network, Listen: listen})
+		client := harness.Must(mq.Connect(ctx, mq.ClientConfig{Seeds: []string{"mq:9091"}, Network: network.Host("service")}))
+		defer client.Close()
+		require.NoError(t, client.CreateTopic(ctx, mq.TopicSpec{Name: "t", Partitions: 1}))
+		require.NoError(t, client.DeleteTopics(ctx, "t"))
+		require.NoError(t, cluster.Stop(ctx, 3))
+		testwait.Sleep(6 * time.Minute)
+		harness.Must(cluster.AddBroker(ctx))
+		require.NoError(t, cluster.Settle(ctx))
+
+		limited, cancel := context.WithTimeout(ctx, 30*time.Second)
+		defer cancel()
+		for i := range 10 {
+			group, err := client.DescribeGroup(limited, fmt.Sprint("g", i))
+			require.NoError(t, err)
+			require.Equal(t, "Dead", group.State)
+		}
+	})
+}
+
 // Such a broker lists only itself, so a client that believed it would never ask the others again.
 func TestClientAvoidsAFormerBrokerThatIsCutOff(t *testing.T) {
 	harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
