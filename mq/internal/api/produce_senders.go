@@ -14,8 +14,8 @@ import (
 )
 
 // Before it appends, a broker restores the settings that a request's jobs need (share.Senders). If that fails, it
-// warns and appends all the same, and the sender's next request tries again. A refusal would stop sends while
-// ZooKeeper is down, and could let a later batch of an expired producer id overtake the refused one.
+// warns and appends all the same, and a later request tries again. A refusal would stop sends while ZooKeeper is down,
+// and could let a later batch of an expired producer id overtake the refused one.
 
 const (
 	// restoreTimeout bounds the work for one request, which delays the later requests of its connection.
@@ -36,7 +36,7 @@ func (s *Server) restoreSenders(cl *call, req *kmsg.ProduceRequest) {
 		if count > sendersMax {
 			break
 		}
-		if cl.access.Can(acl.Write, acl.Topic, sender.Topic) && s.missingSettings(sender) != nil {
+		if cl.access.Can(acl.Write, acl.Topic, sender.Topic) && s.missingSettings(cl, sender) != nil {
 			lacking = append(lacking, sender)
 		}
 	}
@@ -45,34 +45,39 @@ func (s *Server) restoreSenders(cl *call, req *kmsg.ProduceRequest) {
 	}
 }
 
-func (s *Server) missingSettings(sender share.Sender) map[string]*string {
+func (s *Server) missingSettings(cl *call, sender share.Sender) map[string]*string {
 	t := s.backend.Metadata.Image().Topics.Get(sender.Topic)
 	if t == nil {
 		return nil
 	}
-	return sender.MissingSettings(t.Config)
+	missing := sender.MissingSettings(t.Config)
+	if missing == nil {
+		return nil
+	}
+
+	// Beside a declared JobQueue, a sender needs no right to list itself, so the lack of its name is no fault.
+	needsNoEntry := share.KeepsUnfinished(t.Config) && share.HasWaitEnded(t.Config[share.KeyAwaited])
+	if needsNoEntry && !cl.access.Can(acl.AlterConfigs, acl.Topic, sender.Topic) {
+		return nil
+	}
+	return missing
 }
 
 func (s *Server) restoreLacking(cl *call, senders []share.Sender) {
-	if timedOutAt := s.restoreTimedOutAt.Load(); timedOutAt != nil && time.Since(*timedOutAt) < restorePause {
-		return
-	}
 	ctx, cancel := cl.conn.timeoutClock().WithTimeout(s.ctx, restoreTimeout)
 	defer cancel()
 
 	restored := false
 	for _, sender := range senders {
 		out := s.restoreSender(ctx, cl, sender)
-		if out.Code == kerr.None {
-			restored = true
+		if out.Code != kerr.None {
+			s.cfg.Logger.Warn("a topic may lose the jobs of a deleted JobQueue, since their settings cannot be restored",
+				"topic", sender.Topic, "queue", sender.Queue, "code", out.Code, "err", out.Text, "cure", "declare the queue again, or stop its senders")
 			continue
 		}
-		s.cfg.Logger.Warn("a topic may lose the jobs of a deleted JobQueue, since their settings cannot be restored",
-			"topic", sender.Topic, "queue", sender.Queue, "code", out.Code, "err", out.Text, "cure", "declare the queue again, or stop its senders")
-		if ctx.Err() != nil {
-			s.restoreTimedOutAt.Store(new(time.Now()))
-			return
-		}
+		restored = true
+		s.cfg.Logger.Warn("a JobQueue that still sends has restored its topic's settings", "topic", sender.Topic, "queue", sender.Queue,
+			"cure", "stop a queue's senders before you delete the queue or turn queue.keep.unfinished off")
 	}
 	if restored {
 		s.backend.Admin.Announce(ctx)
@@ -80,6 +85,9 @@ func (s *Server) restoreLacking(cl *call, senders []share.Sender) {
 }
 
 func (s *Server) restoreSender(ctx context.Context, cl *call, sender share.Sender) backend.Outcome {
+	if timedOutAt := s.restoreTimedOutAt.Load(); timedOutAt != nil && time.Since(*timedOutAt) < restorePause {
+		return backend.Outcome{Code: kerr.RequestTimedOut, Text: "ZooKeeper has not responded to an earlier attempt"}
+	}
 	if !cl.access.Can(acl.AlterConfigs, acl.Topic, sender.Topic) {
 		return backend.Outcome{Code: kerr.TopicAuthorizationFailed, Text: "the sender lacks AlterConfigs on the topic"}
 	}
@@ -90,5 +98,9 @@ func (s *Server) restoreSender(ctx context.Context, cl *call, sender share.Sende
 
 	const validateOnly = false
 	topic := backend.Resource{Type: kmsg.ConfigResourceTypeTopic, Name: sender.Topic}
-	return s.backend.Admin.AlterConfig(ctx, topic, s.missingSettings(sender), keepOtherKeys, validateOnly)
+	out := s.backend.Admin.AlterConfig(ctx, topic, s.missingSettings(cl, sender), keepOtherKeys, validateOnly)
+	if out.Code != kerr.None && ctx.Err() != nil {
+		s.restoreTimedOutAt.Store(new(time.Now()))
+	}
+	return out
 }

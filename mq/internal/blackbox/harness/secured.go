@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -23,6 +24,7 @@ type Secured struct {
 	Ctx   context.Context
 	CA    *testcert.Authority
 	Admin *mq.Client
+	Log   *testlog.Buffer // of the cluster
 }
 
 // SecuredHosts are the hosts that the brokers' certificate names.
@@ -47,9 +49,9 @@ func WithAuthorizer(t *testing.T, brokers int, logins mq.SASLConfig, authorizer 
 	keys := ca.Issue("broker", SecuredHosts...)
 	logins.PlainUsers = map[string]string{"broker": "b", "alice": "a", "bob": "b"}
 	InBubble(t, 10*time.Minute, func(ctx context.Context, t *testing.T) {
-		s := &Secured{T: t, Ctx: ctx, CA: ca}
+		s := &Secured{T: t, Ctx: ctx, CA: ca, Log: new(testlog.Buffer)}
 		s.Cluster = StartCluster(ctx, t, mq.ClusterConfig{
-			Brokers: brokers, Servers: 1,
+			Brokers: brokers, Servers: 1, Logger: s.Log.Logger(),
 			Broker: mq.Config{InterBrokerSASL: PlainLogin("broker"), Authorizer: authorizer},
 			Listen: func(id int32) []mq.Listener {
 				return []mq.Listener{

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/zk"
@@ -34,6 +35,14 @@ var waysToSend = map[string]func(t *keepTest, sender *mq.Queue){
 		require.NoError(t, producer.Transact(t.ctx, func(tx *mq.Transaction) error {
 			return sender.SendIn(tx, &mq.Message{}, &mq.Message{Priority: 1})
 		}))
+		// A marker that is written only after a restart would begin the retention anew.
+		for _, topic := range []string{"mail", "mail.priority1"} {
+			for partition := range harness.Must(t.client.ListOffsets(t.ctx, topic, mq.OffsetLatest)) {
+				testwait.Until(t, "each job has its marker", func() bool {
+					return harness.Must(t.client.ListOffsets(t.ctx, topic, mq.OffsetLatest))[partition].Offset%2 == 0
+				})
+			}
+		}
 	},
 }
 
@@ -89,6 +98,52 @@ func TestSenderOutlivesTheDeletionOfItsDeclaredQueue(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestSenderOutlivesTheDeletionOfAllDeclaredQueues(t *testing.T) {
+	withService(t, "file:", "", func(t *keepTest) {
+		mailers := renamedJobQueue("mailers", "mail")
+		audit := mq.EventQueue("audit", "mail")
+		t.create("mail")
+		t.declare(audit)
+		t.declare(mailers)
+		sender := t.queue(mailers)
+		require.NoError(t, sender.Send(t.ctx, &mq.Message{}))
+		harness.Must(t.queue(mailers).Delete(t.ctx))
+
+		require.NoError(t, sender.Send(t.ctx, &mq.Message{}))
+		require.NotZero(t, t.log.Count("has restored its topic's settings"))
+		harness.Must(t.queue(audit).Delete(t.ctx))
+		t.outlastRetention()
+		require.Equal(t, 2, t.work(mailers))
+	})
+}
+
+func TestSendersRestoreOneTopicAtOnce(t *testing.T) {
+	harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+		cluster := harness.StartCluster(ctx, t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		operator := connectService(ctx, t, cluster)
+		operator.create("mail")
+		names := []string{"a", "b", "c"}
+		var senders []*mq.Queue
+		for _, name := range names {
+			senders = append(senders, connectService(ctx, t, cluster).queue(renamedJobQueue(name, "mail")))
+		}
+
+		for range 20 {
+			began := time.Now()
+			var sends errgroup.Group
+			for _, sender := range senders {
+				sends.Go(func() error { return sender.Send(ctx, &mq.Message{}) })
+			}
+			require.NoError(t, sends.Wait())
+			require.Less(t, time.Since(began), time.Second, "virtual time")
+			require.Equal(t, "a,b,c", operator.setting("mail", "queue.awaited"))
+			for _, name := range names {
+				harness.Must(operator.queue(renamedJobQueue(name, "mail")).Delete(ctx))
+			}
+		}
+	})
 }
 
 func TestSenderOutlivesADeletionByAnotherClient(t *testing.T) {
@@ -180,10 +235,25 @@ func TestSenderRestoresNothingWithoutAlterConfigs(t *testing.T) {
 
 		require.NoError(t, sender.Send(ctx, &mq.Message{}))
 		require.Empty(t, admin.setting("mail", "queue.keep.unfinished"))
+		require.NotZero(t, s.Log.Count("may lose the jobs"))
 
 		s.Allow("alice", mq.ACLAlterConfigs, mq.ACLTopic, "mail")
 		require.NoError(t, sender.Send(ctx, &mq.Message{}))
 		require.Equal(t, "true", admin.setting("mail", "queue.keep.unfinished"))
+	})
+}
+
+func TestSenderNeedsNoAlterConfigsBesideADeclaredJobQueue(t *testing.T) {
+	harness.WithSecured(t, 1, mq.SASLConfig{}, func(ctx context.Context, t *testing.T, s *harness.Secured) {
+		admin := &keepTest{T: t, ctx: ctx, client: s.Admin}
+		admin.declare(renamedJobQueue("shipping", "orders"))
+		s.Allow("alice", mq.ACLWrite, mq.ACLTopic, "orders")
+		s.Allow("alice", mq.ACLDescribeConfigs, mq.ACLTopic, "orders")
+
+		alice := &keepTest{T: t, ctx: ctx, client: s.As("alice")}
+		alice.send(renamedJobQueue("publisher", "orders"), &mq.Message{})
+		require.Equal(t, "(ended),shipping", admin.setting("orders", "queue.awaited"))
+		require.Zero(t, s.Log.Count("may lose the jobs"))
 	})
 }
 
@@ -198,6 +268,11 @@ func TestSenderOfADeletedQueueGoesOnWithoutZookeeper(t *testing.T) {
 		sender := service.queue(mailers)
 		require.NoError(t, sender.Send(ctx, &mq.Message{}))
 		harness.Must(service.queue(mailers).Delete(ctx))
+		service.create("sms")
+		texters := renamedJobQueue("texters", "sms")
+		later := service.queue(texters)
+		require.NoError(t, later.Send(ctx, &mq.Message{}))
+		harness.Must(service.queue(texters).Delete(ctx))
 
 		network.Partition("mq-1", "zk-1")
 		began := time.Now()
@@ -206,6 +281,8 @@ func TestSenderOfADeletedQueueGoesOnWithoutZookeeper(t *testing.T) {
 		}
 		require.Less(t, time.Since(began), 5*time.Second, "virtual time")
 		require.NotZero(t, log.Count("may lose the jobs of a deleted JobQueue"))
+		require.NoError(t, later.Send(ctx, &mq.Message{}))
+		require.NotZero(t, log.Count("topic=sms queue=texters code="))
 
 		network.Heal()
 		service.pass(time.Minute)

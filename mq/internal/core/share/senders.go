@@ -55,8 +55,7 @@ func (s Sender) MissingSettings(config map[string]string) map[string]*string {
 		return nil
 	}
 	list := config[KeyAwaited]
-	awaitsNobody := KeepsUnfinished(config) && HasWaitEnded(list)
-	if s.Queue != "" && !awaitsNobody && !IsAwaited(list, s.Queue) {
+	if s.Queue != "" && !IsAwaited(list, s.Queue) {
 		entry := AwaitedEntry(s.Queue)
 		if fits := len(list)+len(",")+len(entry) <= SourcesBytesMax; fits {
 			return map[string]*string{KeyKeepUnfinished: new("true"), KeyAwaited: &entry}

@@ -32,10 +32,9 @@ func FuzzSenders(f *testing.F) {
 
 func TestSenderMissesNothing(t *testing.T) {
 	for name, config := range map[string]map[string]string{
-		"it is listed":       {KeyKeepUnfinished: "true", KeyAwaited: "audit,mailers"},
-		"the list is full":   {KeyKeepUnfinished: "true", KeyAwaited: strings.Repeat("a", SourcesBytesMax-len("mailers"))},
-		"the wait has ended": {KeyKeepUnfinished: "true", KeyAwaited: WaitEnded},
-		"the topic deletes":  {KeyDeleteFinished: "true"},
+		"it is listed":      {KeyKeepUnfinished: "true", KeyAwaited: "audit,mailers"},
+		"the list is full":  {KeyKeepUnfinished: "true", KeyAwaited: strings.Repeat("a", SourcesBytesMax-len("mailers"))},
+		"the topic deletes": {KeyDeleteFinished: "true"},
 	} {
 		require.Nil(t, Sender{"mail", "mailers"}.MissingSettings(config), name)
 	}
