@@ -55,7 +55,7 @@ func (s *Server) missingSettings(cl *call, sender share.Sender) map[string]*stri
 		return nil
 	}
 
-	// Beside a declared JobQueue, a sender needs no right to list itself, so the lack of its name is no fault.
+	// Once the wait has ended, a sender needs no right to list itself, so the lack of its name is no fault.
 	needsNoEntry := share.KeepsUnfinished(t.Config) && share.HasWaitEnded(t.Config[share.KeyAwaited])
 	if needsNoEntry && !cl.access.Can(acl.AlterConfigs, acl.Topic, sender.Topic) {
 		return nil
@@ -67,40 +67,47 @@ func (s *Server) restoreLacking(cl *call, senders []share.Sender) {
 	ctx, cancel := cl.conn.timeoutClock().WithTimeout(s.ctx, restoreTimeout)
 	defer cancel()
 
-	restored := false
+	anyRestored := false
 	for _, sender := range senders {
-		out := s.restoreSender(ctx, cl, sender)
-		if out.Code != kerr.None {
+		restored, out := s.restoreSender(ctx, cl, sender)
+		switch {
+		case out.Code != kerr.None:
 			s.cfg.Logger.Warn("a topic may lose the jobs of a deleted JobQueue, since their settings cannot be restored",
 				"topic", sender.Topic, "queue", sender.Queue, "code", out.Code, "err", out.Text, "cure", "declare the queue again, or stop its senders")
-			continue
+		case restored:
+			anyRestored = true
+			s.cfg.Logger.Warn("a JobQueue that still sends has restored its topic's settings", "topic", sender.Topic, "queue", sender.Queue,
+				"cure", "stop a queue's senders before you delete the queue or turn queue.keep.unfinished off")
 		}
-		restored = true
-		s.cfg.Logger.Warn("a JobQueue that still sends has restored its topic's settings", "topic", sender.Topic, "queue", sender.Queue,
-			"cure", "stop a queue's senders before you delete the queue or turn queue.keep.unfinished off")
 	}
-	if restored {
+	if anyRestored {
 		s.backend.Admin.Announce(ctx)
 	}
 }
 
-func (s *Server) restoreSender(ctx context.Context, cl *call, sender share.Sender) backend.Outcome {
+func (s *Server) restoreSender(ctx context.Context, cl *call, sender share.Sender) (restored bool, _ backend.Outcome) {
 	if timedOutAt := s.restoreTimedOutAt.Load(); timedOutAt != nil && time.Since(*timedOutAt) < restorePause {
-		return backend.Outcome{Code: kerr.RequestTimedOut, Text: "ZooKeeper has not responded to an earlier attempt"}
+		return false, backend.Outcome{Code: kerr.RequestTimedOut, Text: "ZooKeeper has not responded to an earlier attempt"}
 	}
 	if !cl.access.Can(acl.AlterConfigs, acl.Topic, sender.Topic) {
-		return backend.Outcome{Code: kerr.TopicAuthorizationFailed, Text: "the sender lacks AlterConfigs on the topic"}
+		return false, backend.Outcome{Code: kerr.TopicAuthorizationFailed, Text: "the sender lacks AlterConfigs on the topic"}
 	}
 	// A broker that has been rolled back does not know the setting.
 	if err := s.backend.Metadata.CheckConfig(kmsg.ConfigResourceTypeTopic, map[string]string{share.KeyKeepUnfinished: "true"}); err != nil {
-		return backend.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
+		return false, backend.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
+	}
+
+	s.backend.Admin.CatchUp(ctx) // another sender may just have made the change, through another broker
+	missing := s.missingSettings(cl, sender)
+	if missing == nil {
+		return false, backend.Outcome{}
 	}
 
 	const validateOnly = false
 	topic := backend.Resource{Type: kmsg.ConfigResourceTypeTopic, Name: sender.Topic}
-	out := s.backend.Admin.AlterConfig(ctx, topic, s.missingSettings(cl, sender), keepOtherKeys, validateOnly)
+	out := s.backend.Admin.AlterConfig(ctx, topic, missing, keepOtherKeys, validateOnly)
 	if out.Code != kerr.None && ctx.Err() != nil {
 		s.restoreTimedOutAt.Store(new(time.Now()))
 	}
-	return out
+	return out.Code == kerr.None, out
 }

@@ -146,6 +146,32 @@ func TestSendersRestoreOneTopicAtOnce(t *testing.T) {
 	})
 }
 
+func TestSendersRestoreNothingOnABrokerThatLags(t *testing.T) {
+	harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+		network := zk.NewMemoryNetwork()
+		log := new(testlog.Buffer)
+		cluster := harness.StartCluster(ctx, t, mq.ClusterConfig{Brokers: 3, Servers: 1, Network: network, Logger: log.Logger()})
+		network.Delay("mq-2", "zk-1", 20*time.Millisecond)
+		var services []*keepTest
+		for range 6 {
+			services = append(services, connectService(ctx, t, cluster))
+		}
+
+		for i := range 12 {
+			topic := fmt.Sprint("mail", i)
+			services[0].create(topic)
+			var sends errgroup.Group
+			for _, service := range services {
+				sender := service.queue(renamedJobQueue("send-"+topic, topic))
+				sends.Go(func() error { return sender.Send(ctx, &mq.Message{}) })
+				testwait.Sleep(10 * time.Millisecond)
+			}
+			require.NoError(t, sends.Wait())
+		}
+		require.Zero(t, log.Count("has restored"))
+	})
+}
+
 func TestSenderOutlivesADeletionByAnotherClient(t *testing.T) {
 	mailers := renamedJobQueue("mailers", "mail")
 	for name, remove := range map[string]func(operator *keepTest){
