@@ -64,7 +64,7 @@ func moduleRoot() (string, error) {
 	}
 	for {
 		if _, err := os.Stat(filepath.Join(dir, "go.mod")); err == nil {
-			return dir, nil
+			return filepath.EvalSymlinks(dir) // WalkDir does not enter a root that is a link
 		}
 		parent := filepath.Dir(dir)
 		if parent == dir {

@@ -51,6 +51,21 @@ func withoutFigures(text string) string {
 	return regexp.MustCompile(`[ \d]+`).ReplaceAllString(text, " ")
 }
 
+func TestModuleBehindASymbolicLink(t *testing.T) {
+	module := t.TempDir()
+	require.NoError(t, os.WriteFile(filepath.Join(module, "go.mod"), nil, 0o600))
+	require.NoError(t, os.WriteFile(filepath.Join(module, "README.md"), []byte("one\ntwo\n"), 0o600))
+	link := filepath.Join(t.TempDir(), "link")
+	if err := os.Symlink(module, link); err != nil {
+		t.Skip("this account cannot create symbolic links:", err)
+	}
+	t.Chdir(link)
+
+	in, err := readInput(nil)
+	require.NoError(t, err)
+	require.Equal(t, 2, in.lines)
+}
+
 func TestBadInput(t *testing.T) {
 	empty := filepath.Join(t.TempDir(), "empty")
 	require.NoError(t, os.WriteFile(empty, nil, 0o600))
