@@ -1,7 +1,6 @@
 package transport
 
 import (
-	"maps"
 	"slices"
 	"time"
 
@@ -49,7 +48,13 @@ func (c *Cluster) formerBrokers() []string {
 		return nil
 	}
 
-	addrs := slices.DeleteFunc(slices.Sorted(maps.Keys(c.mu.lastListed)), func(addr string) bool { return slices.Contains(candidates, addr) })
+	var addrs []string
+	for addr := range c.mu.lastListed {
+		if !slices.Contains(candidates, addr) {
+			addrs = append(addrs, addr)
+		}
+	}
+	slices.Sort(addrs)
 	slices.SortStableFunc(addrs, func(a, b string) int { return c.mu.lastListed[b].at.Compare(c.mu.lastListed[a].at) })
 	return addrs[:min(len(addrs), formerBrokersMax)]
 }
