@@ -56,9 +56,7 @@ func TestModuleBehindASymbolicLink(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(module, "go.mod"), nil, 0o600))
 	require.NoError(t, os.WriteFile(filepath.Join(module, "README.md"), []byte("one\ntwo\n"), 0o600))
 	link := filepath.Join(t.TempDir(), "link")
-	if err := os.Symlink(module, link); err != nil {
-		t.Skip("this account cannot create symbolic links:", err)
-	}
+	require.NoError(t, os.Symlink(module, link))
 	t.Chdir(link)
 
 	in, err := readInput(nil)

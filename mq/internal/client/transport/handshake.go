@@ -150,7 +150,7 @@ func (c *Conn) negotiationError(code kerr.Code, want brokerIdentity) error {
 	cfg, addr := &c.pool.cfg, c.key.addr
 	switch code {
 	case kerr.RebootstrapRequired: // as if the broker were down, so that callers retry
-		c.pool.cluster.checkAllTopicsSoon() // one that looks for a coordinator asks for no refresh
+		c.pool.cluster.checkAllTopicsSoon() // the search for a coordinator does not refresh the metadata
 		return fmt.Errorf("mq: %s is not broker %d of cluster %s any more: %w",
 			addr, want.id, want.cluster, cfg.CodeError(kerr.BrokerNotAvailable))
 	case kerr.ThrottlingQuotaExceeded:
