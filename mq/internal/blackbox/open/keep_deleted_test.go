@@ -318,6 +318,38 @@ func TestSenderOfADeletedQueueGoesOnWithoutZookeeper(t *testing.T) {
 	})
 }
 
+func TestLastJobOfAnOutageIsKept(t *testing.T) {
+	mailers := renamedJobQueue("mailers", "mail")
+	harness.InBubble(t, 24*time.Hour, func(ctx context.Context, t *testing.T) {
+		network := zk.NewMemoryNetwork()
+		cluster := harness.StartCluster(ctx, t, mq.ClusterConfig{Brokers: 1, Servers: 1, Network: network})
+		service := connectService(ctx, t, cluster)
+		service.create("mail")
+		audit := mq.EventQueue("audit", "mail")
+		service.declare(audit)
+		sender := service.queue(mailers)
+
+		for range 3 {
+			require.NoError(t, sender.Send(ctx, &mq.Message{}))
+			harness.Must(service.queue(mailers).Delete(ctx))
+			network.Partition("mq-1", "zk-1")
+			require.NoError(t, sender.Send(ctx, &mq.Message{}))
+			service.pass(time.Minute)
+			network.Heal()
+			service.pass(time.Minute)
+			require.Equal(t, "mailers", service.setting("mail", "queue.awaited"))
+		}
+		require.Equal(t, 6, service.work(audit))
+		service.pass(time.Hour)
+		require.Equal(t, 6, service.left("mail"))
+
+		harness.Must(service.queue(mailers).Delete(ctx))
+		service.pass(time.Hour)
+		require.Empty(t, service.setting("mail", "queue.awaited"), "the broker has stopped retrying")
+		require.Zero(t, service.left("mail"))
+	})
+}
+
 func TestOtherSendersLeaveADeletedQueueDeleted(t *testing.T) {
 	withService(t, "mem:", "", func(t *keepTest) {
 		t.create("mail")
