@@ -38,7 +38,8 @@ type broker struct {
 	untrusted   bool // a fresh start with other data than before
 	reopening   bool // it has not registered since its start
 	startedAt   time.Duration
-	backup      *disk // an older copy of its directory
+	readyAt     time.Duration // when it first registered after its start
+	backup      *disk         // an older copy of its directory
 	ctl         *controller.Controller
 	topicID     zklayout.ID
 	parts       map[int32]*partition
@@ -67,6 +68,8 @@ type partition struct {
 	sentAt        time.Duration
 	lastFetch     replicastate.FetchRequest
 	waiting       map[uint64]func(code kerr.Code)
+	// comparingSince is when the replica's latest comparison of logs began.
+	comparingSince time.Duration
 }
 
 func (c *cluster) newBroker(id int32) *broker {
@@ -466,6 +469,9 @@ func (b *broker) finishRejoin(conn *zkConn, version int32, step func(func()) fun
 }
 
 func (b *broker) register(incarnation int64) {
+	if b.reopening {
+		b.readyAt = b.c.engine.Now()
+	}
 	b.registered, b.incarnation, b.untrusted, b.reopening = true, incarnation, false, false
 	b.c.check.registered(b)
 	b.c.engine.Tracef("broker %d registered, incarnation %d", b.id, incarnation)
@@ -576,6 +582,9 @@ func (b *broker) readSynced(path string, done func(nodeView, bool)) {
 func (b *broker) replicate(p *partition, rd replicastate.Ready) {
 	if rd.Role != nil {
 		b.c.engine.Tracef("broker %d partition %d: %s of epoch %d, leader %d, start %d, log end %d", b.id, p.n, rd.Role.Kind, rd.Role.Epoch, rd.Role.Leader, rd.Role.EpochStart, p.log.end())
+		if rd.Role.Kind == replicastate.Comparing {
+			p.comparingSince = b.c.engine.Now()
+		}
 		if rd.Role.Kind == replicastate.Leader {
 			p.log.epochs.Assign(rd.Role.Epoch, rd.Role.EpochStart)
 			if rd.Role.LogStart > 0 {
