@@ -350,6 +350,61 @@ func TestLastJobOfAnOutageIsKept(t *testing.T) {
 	})
 }
 
+func TestOutageDelaysManySendersOnce(t *testing.T) {
+	harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+		network := zk.NewMemoryNetwork()
+		cluster := harness.StartCluster(ctx, t, mq.ClusterConfig{Brokers: 1, Servers: 1, Network: network})
+		service := connectService(ctx, t, cluster)
+		senders := map[string]*mq.Queue{}
+		for i := range 30 {
+			topic := fmt.Sprint("mail", i)
+			service.create(topic)
+			mailers := renamedJobQueue("send-"+topic, topic)
+			senders[topic] = service.queue(mailers)
+			require.NoError(t, senders[topic].Send(ctx, &mq.Message{}))
+			harness.Must(service.queue(mailers).Delete(ctx))
+		}
+
+		network.Partition("mq-1", "zk-1")
+		began := time.Now()
+		for _, sender := range senders {
+			require.NoError(t, sender.Send(ctx, &mq.Message{}))
+		}
+		require.Less(t, time.Since(began), 3*time.Second, "virtual time")
+
+		network.Heal()
+		service.pass(time.Minute)
+		for topic := range senders {
+			require.Equal(t, "send-"+topic, service.setting(topic, "queue.awaited"))
+		}
+	})
+}
+
+func TestLateRestoreSparesANewTopicOfTheSameName(t *testing.T) {
+	harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+		network := zk.NewMemoryNetwork()
+		log := new(testlog.Buffer)
+		cluster := harness.StartCluster(ctx, t, mq.ClusterConfig{Brokers: 3, Servers: 1, Network: network, Logger: log.Logger()})
+		service := connectService(ctx, t, cluster)
+		require.NoError(t, service.client.CreateTopic(ctx, mq.TopicSpec{Name: "mail", Assignment: [][]int32{{3}}}))
+		mailers := renamedJobQueue("mailers", "mail")
+		sender := service.queue(mailers)
+		require.NoError(t, sender.Send(ctx, &mq.Message{}))
+		harness.Must(service.queue(mailers).Delete(ctx))
+
+		network.Partition("mq-3", "zk-1")
+		require.NoError(t, sender.Send(ctx, &mq.Message{}))
+		require.NotZero(t, log.Count("may lose the jobs"))
+		service.pass(time.Minute)
+		require.NoError(t, service.client.DeleteTopics(ctx, "mail"))
+		require.NoError(t, service.client.CreateTopic(ctx, mq.TopicSpec{Name: "mail", Partitions: 1, Replicas: 2}))
+
+		network.Heal()
+		service.pass(time.Minute)
+		require.Empty(t, service.setting("mail", "queue.keep.unfinished"))
+	})
+}
+
 func TestOtherSendersLeaveADeletedQueueDeleted(t *testing.T) {
 	withService(t, "mem:", "", func(t *keepTest) {
 		t.create("mail")

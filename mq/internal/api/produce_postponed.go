@@ -1,0 +1,101 @@
+package api
+
+import (
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+)
+
+// A job that is accepted while ZooKeeper is down may be its sender's last. So one goroutine retries the restores that
+// have failed in an outage. While that goroutine runs, requests hand their restores to it, and do not wait.
+
+const (
+	// postponedPause is the time between attempts.
+	postponedPause = 250 * time.Millisecond
+	// postponedBytesMax bounds the set. It holds about 100,000 senders with names of usual length.
+	postponedBytesMax = 16 << 20
+	// entryBytes is about what an entry of the set takes besides its names.
+	entryBytes = 100
+)
+
+// postponedSenders is the set of senders whose restores wait for ZooKeeper.
+type postponedSenders struct {
+	mu       sync.Mutex
+	retrying bool // the goroutine runs
+	set      map[lackingSender]bool
+	bytes    int
+}
+
+// postpone has the senders' settings restored when ZooKeeper responds again.
+func (s *Server) postpone(senders []lackingSender) {
+	if len(senders) == 0 {
+		return
+	}
+	wasRetrying := s.postponed.add(senders)
+	if !wasRetrying {
+		s.wg.Go(s.retryPostponed)
+	}
+}
+
+// retryPostponed runs until no sender is left, or the server closes.
+func (s *Server) retryPostponed() {
+	for retry.Sleep(s.ctx, postponedPause) == nil {
+		remaining := s.restoreLacking(s.ctx, s.postponed.take())
+		s.postponed.add(remaining)
+		if s.postponed.endIfEmpty() {
+			return
+		}
+	}
+}
+
+func (p *postponedSenders) isRetrying() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.retrying
+}
+
+// add adds the senders that fit. If wasRetrying is false, the caller must start the goroutine.
+func (p *postponedSenders) add(senders []lackingSender) (wasRetrying bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	wasRetrying = p.retrying
+	p.retrying = true
+	if p.set == nil {
+		p.set = map[lackingSender]bool{}
+	}
+
+	for _, sender := range senders {
+		bytes := entryBytes + len(sender.Topic) + len(sender.Queue)
+		if p.set[sender] || p.bytes+bytes > postponedBytesMax {
+			continue
+		}
+		// The copies do not keep the request's whole list in memory.
+		sender.Topic = strings.Clone(sender.Topic)
+		sender.Queue = strings.Clone(sender.Queue)
+		p.set[sender] = true
+		p.bytes += bytes
+	}
+	return wasRetrying
+}
+
+// take empties the set, and returns its senders.
+func (p *postponedSenders) take() (senders []lackingSender) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for sender := range p.set {
+		senders = append(senders, sender)
+	}
+	p.set = nil
+	p.bytes = 0
+	return senders
+}
+
+// endIfEmpty reports whether the goroutine must end.
+func (p *postponedSenders) endIfEmpty() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.retrying = len(p.set) > 0
+	return !p.retrying
+}
