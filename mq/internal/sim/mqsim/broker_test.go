@@ -68,8 +68,6 @@ type partition struct {
 	sentAt        time.Duration
 	lastFetch     replicastate.FetchRequest
 	waiting       map[uint64]func(code kerr.Code)
-	// comparingSince is when the replica's latest comparison of logs began.
-	comparingSince time.Duration
 }
 
 func (c *cluster) newBroker(id int32) *broker {
@@ -582,9 +580,6 @@ func (b *broker) readSynced(path string, done func(nodeView, bool)) {
 func (b *broker) replicate(p *partition, rd replicastate.Ready) {
 	if rd.Role != nil {
 		b.c.engine.Tracef("broker %d partition %d: %s of epoch %d, leader %d, start %d, log end %d", b.id, p.n, rd.Role.Kind, rd.Role.Epoch, rd.Role.Leader, rd.Role.EpochStart, p.log.end())
-		if rd.Role.Kind == replicastate.Comparing {
-			p.comparingSince = b.c.engine.Now()
-		}
 		if rd.Role.Kind == replicastate.Leader {
 			p.log.epochs.Assign(rd.Role.Epoch, rd.Role.EpochStart)
 			if rd.Role.LogStart > 0 {
