@@ -14,7 +14,7 @@ import (
 const (
 	// postponedPause is the time between attempts.
 	postponedPause = 250 * time.Millisecond
-	// postponedBytesMax bounds the set. It holds about 100,000 senders with names of usual length.
+	// postponedBytesMax bounds the set, and an attempt holds as much again. That is enough for about 100,000 senders.
 	postponedBytesMax = 16 << 20
 	// entryBytes is about what an entry of the set takes besides its names.
 	entryBytes = 100
@@ -22,10 +22,12 @@ const (
 
 // postponedSenders is the set of senders whose restores wait for ZooKeeper.
 type postponedSenders struct {
-	mu       sync.Mutex
-	retrying bool // the goroutine runs
-	set      map[lackingSender]bool
-	bytes    int
+	mu struct {
+		sync.Mutex
+		retrying bool // the goroutine runs
+		set      map[lackingSender]bool
+		bytes    int
+	}
 }
 
 // postpone has the senders' settings restored when ZooKeeper responds again.
@@ -53,29 +55,29 @@ func (s *Server) retryPostponed() {
 func (p *postponedSenders) isRetrying() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.retrying
+	return p.mu.retrying
 }
 
 // add adds the senders that fit. If wasRetrying is false, the caller must start the goroutine.
 func (p *postponedSenders) add(senders []lackingSender) (wasRetrying bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	wasRetrying = p.retrying
-	p.retrying = true
-	if p.set == nil {
-		p.set = map[lackingSender]bool{}
+	wasRetrying = p.mu.retrying
+	p.mu.retrying = true
+	if p.mu.set == nil {
+		p.mu.set = map[lackingSender]bool{}
 	}
 
 	for _, sender := range senders {
 		bytes := entryBytes + len(sender.Topic) + len(sender.Queue)
-		if p.set[sender] || p.bytes+bytes > postponedBytesMax {
+		if p.mu.set[sender] || p.mu.bytes+bytes > postponedBytesMax {
 			continue
 		}
 		// The copies do not keep the request's whole list in memory.
 		sender.Topic = strings.Clone(sender.Topic)
 		sender.Queue = strings.Clone(sender.Queue)
-		p.set[sender] = true
-		p.bytes += bytes
+		p.mu.set[sender] = true
+		p.mu.bytes += bytes
 	}
 	return wasRetrying
 }
@@ -84,11 +86,11 @@ func (p *postponedSenders) add(senders []lackingSender) (wasRetrying bool) {
 func (p *postponedSenders) take() (senders []lackingSender) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for sender := range p.set {
+	for sender := range p.mu.set {
 		senders = append(senders, sender)
 	}
-	p.set = nil
-	p.bytes = 0
+	p.mu.set = nil
+	p.mu.bytes = 0
 	return senders
 }
 
@@ -96,6 +98,6 @@ func (p *postponedSenders) take() (senders []lackingSender) {
 func (p *postponedSenders) endIfEmpty() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.retrying = len(p.set) > 0
-	return !p.retrying
+	p.mu.retrying = len(p.mu.set) > 0
+	return !p.mu.retrying
 }

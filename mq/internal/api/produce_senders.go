@@ -79,38 +79,47 @@ func (s *Server) checkSenders(cl *call, req *kmsg.ProduceRequest) (lacking []lac
 
 // restoreLacking restores the senders' settings in turn. If ZooKeeper does not respond, it returns those that remain.
 func (s *Server) restoreLacking(ctx context.Context, senders []lackingSender) (remaining []lackingSender) {
+	// A broker that has been rolled back does not know the setting.
+	if err := s.backend.Metadata.CheckConfig(kmsg.ConfigResourceTypeTopic, map[string]string{share.KeyKeepUnfinished: "true"}); err != nil {
+		for _, sender := range senders {
+			s.warnOfSender(sender.Sender, backend.Outcome{Code: kerr.InvalidConfig, Text: err.Error()})
+		}
+		return nil
+	}
+
 	anyRestored := false
 	for i, sender := range senders {
+		caughtUp := s.backend.Admin.CatchUp(ctx) // another sender may just have made the change, through another broker
+		if !caughtUp {
+			remaining = senders[i:]
+			break
+		}
+
 		restored, out := s.restoreSender(ctx, sender)
-		switch {
-		case restored:
+		if restored {
 			anyRestored = true
 			s.cfg.Logger.Warn("a job of a deleted JobQueue has restored its topic's settings", "topic", sender.Topic, "queue", sender.Queue,
 				"cure", "stop a queue's senders before you delete the queue or turn queue.keep.unfinished off")
-		case isOutage(out.Code):
-			return senders[i:]
-		case out.Code != kerr.None:
-			s.warnOfSender(sender.Sender, out)
 		}
+		if out.Code == kerr.None {
+			continue
+		}
+
+		// If ZooKeeper still responds, the fault concerns only this topic, and must not delay the others.
+		caughtUp = s.backend.Admin.CatchUp(ctx)
+		if !caughtUp {
+			remaining = senders[i:]
+			break
+		}
+		s.warnOfSender(sender.Sender, out)
 	}
 	if anyRestored {
 		s.backend.Admin.Announce(ctx)
 	}
-	return nil
-}
-
-// isOutage reports whether AlterConfig has had no session, or could not read or write the znode.
-func isOutage(code kerr.Code) bool {
-	return code == kerr.NotController || code == kerr.RequestTimedOut || code == kerr.UnknownServerError
+	return remaining
 }
 
 func (s *Server) restoreSender(ctx context.Context, sender lackingSender) (restored bool, _ backend.Outcome) {
-	// A broker that has been rolled back does not know the setting.
-	if err := s.backend.Metadata.CheckConfig(kmsg.ConfigResourceTypeTopic, map[string]string{share.KeyKeepUnfinished: "true"}); err != nil {
-		return false, backend.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
-	}
-
-	s.backend.Admin.CatchUp(ctx) // another sender may just have made the change, through another broker
 	t := s.backend.Metadata.Image().Topics.Get(sender.Topic)
 	if t == nil || t.ID != sender.topicID {
 		return false, backend.Outcome{}

@@ -380,6 +380,33 @@ func TestOutageDelaysManySendersOnce(t *testing.T) {
 	})
 }
 
+func TestUnreadableSettingsDelayNoOtherTopicsRestore(t *testing.T) {
+	harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+		log := new(testlog.Buffer)
+		cluster := harness.StartCluster(ctx, t, mq.ClusterConfig{Brokers: 1, Servers: 1, Logger: log.Logger()})
+		service := connectService(ctx, t, cluster)
+		var senders []*mq.Queue
+		for _, topic := range []string{"bad", "mail"} {
+			service.create(topic)
+			cfg := renamedJobQueue("send-"+topic, topic)
+			sender := service.queue(cfg)
+			require.NoError(t, sender.Send(ctx, &mq.Message{}))
+			harness.Must(service.queue(cfg).Delete(ctx))
+			senders = append(senders, sender)
+		}
+		znodes := harness.Must(zk.Connect(ctx, cluster.ZookeeperConfig()))
+		defer znodes.Close()
+		harness.Must(znodes.Set(ctx, "/config/topics/bad", []byte("{oops"), -1))
+
+		for _, sender := range senders {
+			require.NoError(t, sender.Send(ctx, &mq.Message{}))
+		}
+		require.Equal(t, "send-mail", service.setting("mail", "queue.awaited"))
+		require.NotZero(t, log.Count("topic=bad queue=send-bad code="))
+		require.Zero(t, log.Count("ZooKeeper does not respond"))
+	})
+}
+
 func TestLateRestoreSparesANewTopicOfTheSameName(t *testing.T) {
 	harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
 		network := zk.NewMemoryNetwork()
