@@ -1,6 +1,7 @@
 package mqsim
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -38,7 +39,7 @@ type broker struct {
 	untrusted   bool // a fresh start with other data than before
 	reopening   bool // it has not registered since its start
 	startedAt   time.Duration
-	readyAt     time.Duration // when it first registered after its start
+	silencedAt  time.Duration // when its start or a fault of the network last kept it from fetching
 	backup      *disk         // an older copy of its directory
 	ctl         *controller.Controller
 	topicID     zklayout.ID
@@ -300,6 +301,9 @@ func (b *broker) applyZnode(n nodeView) {
 		b.diagnose()
 	case zklayout.KindBroker:
 		b.diagnose()
+		if n.gone { // a scan that began earlier may show the registration once more, and it is then a new one to the controller
+			maps.DeleteFunc(b.accused, func(p controller.Peer, _ bool) bool { return p.Broker == ref.Broker })
+		}
 		if n.gone && ref.Broker == b.id && !b.registered && !b.buffering && b.conn != nil {
 			b.rejoin()
 		}
@@ -468,7 +472,7 @@ func (b *broker) finishRejoin(conn *zkConn, version int32, step func(func()) fun
 
 func (b *broker) register(incarnation int64) {
 	if b.reopening {
-		b.readyAt = b.c.engine.Now()
+		b.silencedAt = b.c.engine.Now()
 	}
 	b.registered, b.incarnation, b.untrusted, b.reopening = true, incarnation, false, false
 	b.c.check.registered(b)

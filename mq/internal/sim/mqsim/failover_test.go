@@ -226,6 +226,14 @@ func TestRejected(t *testing.T) {
 
 // drillKill kills a broker. Others must have taken over within half a second, while it is still registered.
 func (c *cluster) drillKill(r *rand.Rand) error {
+	// After an earlier drill, followers may still be copying a compacted log from its start.
+	hasOneCopy := func(t *truth) bool { return len(t.state.ISR) == 1 }
+	if slices.ContainsFunc(c.check.truth, hasOneCopy) {
+		if err := c.runFor(5 * time.Second); err != nil {
+			return err
+		}
+	}
+
 	b := c.pick(r, isUp)
 	b.conn.session.timeout = time.Second
 	b.crash(false)
