@@ -1,6 +1,7 @@
 package api
 
 import (
+	"context"
 	"strings"
 	"sync"
 	"time"
@@ -14,6 +15,9 @@ import (
 const (
 	// postponedPause is the time between attempts.
 	postponedPause = 250 * time.Millisecond
+	// postponedTimeout bounds an attempt. It is shorter than AlterConfig's own timeout, after which restoreLacking
+	// would wait for the end of an outage, and then blame the topic.
+	postponedTimeout = 10 * time.Second
 	// postponedBytesMax bounds the set, and an attempt holds as much again. That is enough for about 100,000 senders.
 	postponedBytesMax = 16 << 20
 	// entryBytes is about what an entry of the set takes besides its names.
@@ -44,7 +48,9 @@ func (s *Server) postpone(senders []lackingSender) {
 // retryPostponed runs until no sender is left, or the server closes.
 func (s *Server) retryPostponed() {
 	for retry.Sleep(s.ctx, postponedPause) == nil {
-		remaining := s.restoreLacking(s.ctx, s.postponed.take())
+		ctx, cancel := context.WithTimeout(s.ctx, postponedTimeout)
+		remaining := s.restoreLacking(ctx, s.postponed.take())
+		cancel()
 		s.postponed.add(remaining)
 		if s.postponed.endIfEmpty() {
 			return

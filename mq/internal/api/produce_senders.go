@@ -49,7 +49,8 @@ func (s *Server) restoreSenders(cl *call, req *kmsg.ProduceRequest) {
 	s.postpone(senders)
 }
 
-// checkSenders returns the senders of a request whose settings are to be restored. It warns of those that lack the right.
+// checkSenders returns the senders of a request whose settings are to be restored. It warns of those that lack
+// the right.
 func (s *Server) checkSenders(cl *call, req *kmsg.ProduceRequest) (lacking []lackingSender) {
 	count := 0
 	for sender := range share.Senders(wire.Tagged(&req.UnknownTags, wire.SendersTag)).All() {
@@ -113,7 +114,7 @@ func (s *Server) restoreLacking(ctx context.Context, senders []lackingSender) (r
 		}
 		s.warnOfSender(sender.Sender, out)
 	}
-	if anyRestored {
+	if anyRestored && ctx.Err() == nil { // without time to wait, Announce would mark the other brokers as overdue
 		s.backend.Admin.Announce(ctx)
 	}
 	return remaining

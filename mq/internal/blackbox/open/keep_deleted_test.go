@@ -350,20 +350,26 @@ func TestLastJobOfAnOutageIsKept(t *testing.T) {
 	})
 }
 
+// outlivingSenders creates n topics, and returns for each a sender whose queue, "send-" and the topic, is deleted.
+func (t *keepTest) outlivingSenders(n int) map[string]*mq.Queue {
+	senders := map[string]*mq.Queue{}
+	for i := range n {
+		topic := fmt.Sprint("mail", i)
+		t.create(topic)
+		cfg := renamedJobQueue("send-"+topic, topic)
+		senders[topic] = t.queue(cfg)
+		require.NoError(t, senders[topic].Send(t.ctx, &mq.Message{}))
+		harness.Must(t.queue(cfg).Delete(t.ctx))
+	}
+	return senders
+}
+
 func TestOutageDelaysManySendersOnce(t *testing.T) {
 	harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
 		network := zk.NewMemoryNetwork()
 		cluster := harness.StartCluster(ctx, t, mq.ClusterConfig{Brokers: 1, Servers: 1, Network: network})
 		service := connectService(ctx, t, cluster)
-		senders := map[string]*mq.Queue{}
-		for i := range 30 {
-			topic := fmt.Sprint("mail", i)
-			service.create(topic)
-			mailers := renamedJobQueue("send-"+topic, topic)
-			senders[topic] = service.queue(mailers)
-			require.NoError(t, senders[topic].Send(ctx, &mq.Message{}))
-			harness.Must(service.queue(mailers).Delete(ctx))
-		}
+		senders := service.outlivingSenders(30)
 
 		network.Partition("mq-1", "zk-1")
 		began := time.Now()
@@ -378,6 +384,42 @@ func TestOutageDelaysManySendersOnce(t *testing.T) {
 			require.Equal(t, "send-"+topic, service.setting(topic, "queue.awaited"))
 		}
 	})
+}
+
+func TestRestoresOutlastASecondOutage(t *testing.T) {
+	for _, between := range []time.Duration{20, 120, 220, 320} { // some outages begin during a write
+		harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+			network := zk.NewMemoryNetwork()
+			log := new(testlog.Buffer)
+			cluster := harness.StartCluster(ctx, t, mq.ClusterConfig{Brokers: 1, Servers: 3, Network: network, Logger: log.Logger()})
+			service := connectService(ctx, t, cluster)
+			senders := service.outlivingSenders(10)
+			breakQuorum := func() {
+				network.Partition("zk-1", "zk-2")
+				network.Partition("zk-1", "zk-3")
+				network.Partition("zk-2", "zk-3")
+			}
+
+			breakQuorum()
+			for _, sender := range senders {
+				require.NoError(t, sender.Send(ctx, &mq.Message{}))
+			}
+			network.Heal()
+			for _, server := range []string{"zk-1", "zk-2", "zk-3"} {
+				network.Delay("mq-1", server, 50*time.Millisecond)
+			}
+			testwait.Until(t, "the first restore", func() bool { return log.Count("has restored its") > 0 })
+			service.pass(between * time.Millisecond)
+
+			breakQuorum()
+			service.pass(45 * time.Second)
+			network.Heal()
+			service.pass(time.Minute)
+			for topic := range senders {
+				require.Equal(t, "send-"+topic, service.setting(topic, "queue.awaited"))
+			}
+		})
+	}
 }
 
 func TestUnreadableSettingsDelayNoOtherTopicsRestore(t *testing.T) {
