@@ -39,7 +39,7 @@ type broker struct {
 	untrusted   bool // a fresh start with other data than before
 	reopening   bool // it has not registered since its start
 	startedAt   time.Duration
-	silencedAt  time.Duration // when its start or a fault of the network last kept it from fetching
+	readyAt     time.Duration // when it first registered after its start
 	backup      *disk         // an older copy of its directory
 	ctl         *controller.Controller
 	topicID     zklayout.ID
@@ -67,6 +67,7 @@ type partition struct {
 	syncTarget    int64 // what the sync under way covers
 	fetchID       uint64
 	sentAt        time.Duration
+	silencedAt    time.Duration // until when a fault of the network has kept it from fetching
 	lastFetch     replicastate.FetchRequest
 	waiting       map[uint64]func(code kerr.Code)
 }
@@ -472,7 +473,7 @@ func (b *broker) finishRejoin(conn *zkConn, version int32, step func(func()) fun
 
 func (b *broker) register(incarnation int64) {
 	if b.reopening {
-		b.silencedAt = b.c.engine.Now()
+		b.readyAt = b.c.engine.Now()
 	}
 	b.registered, b.incarnation, b.untrusted, b.reopening = true, incarnation, false, false
 	b.c.check.registered(b)
