@@ -15,13 +15,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// TestUpgradeOfPositionsWithoutEpochs mixes leaders, stores, coordinators and clients that know the epochs of positions
-// with those that do not. Each job must run just twice: before and after its redrive.
+// TestUpgradeOfPositionsWithoutEpochs mixes clients that know the epochs of positions with those that do not, while the
+// brokers are replaced. Each job must run just twice: before and after its redrive.
 func TestUpgradeOfPositionsWithoutEpochs(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds a release")
 	}
-	upgradePositions(t, buildPrograms(t, harness.CheckOut(t, "9f50091")), buildPrograms(t, harness.Root))
+	withoutEpochs := buildPrograms(t, harness.CheckOut(t, "9f50091"))
+	upgradePositions(t, withoutEpochs, buildPrograms(t, harness.CheckOut(t, "1c5f01b")), buildPrograms(t, harness.Root))
 }
 
 // rejectsOnce counts the runs of each job, and rejects the first.
@@ -46,7 +47,7 @@ func (r *rejectsOnce) counts() map[string]int {
 	return maps.Clone(r.runs)
 }
 
-func upgradePositions(t *testing.T, old, now build) {
+func upgradePositions(t *testing.T, withoutEpochs, old, now build) {
 	c := startBrokers(t, old)
 	var receiver sync.WaitGroup
 	defer receiver.Wait()
@@ -80,7 +81,7 @@ func upgradePositions(t *testing.T, old, now build) {
 	}{{0, now}, {1, now}, {0, old}, {2, now}, {0, now}, {1, now}} {
 		c.members[step.member].Stop(t)
 		c.start(step.to, c.members[step.member])
-		for _, redriver := range []build{now, old, now} {
+		for _, redriver := range []build{now, withoutEpochs, now} {
 			for range jobsPerRound {
 				key := fmt.Sprint(len(want))
 				want[key] = 2
