@@ -13,7 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-func ExampleQueue() {
+func ExampleQueue_Receive() {
 	ctx := context.Background()
 	client, stop := startOne(ctx)
 	defer stop()
@@ -85,7 +85,8 @@ func ExampleQueue_Shutdown() {
 	// shut down: <nil>
 }
 
-func ExampleQueue_delay() {
+// A message with a Delay is stored at once, and delivered when it is due.
+func ExampleQueue_Send() {
 	ctx := context.Background()
 	client, stop := startOne(ctx)
 	defer stop()
@@ -98,7 +99,7 @@ func ExampleQueue_delay() {
 }
 
 // A receiver waits only a second for a slow broker's response about a higher priority, so this runs in virtual time.
-func ExampleQueue_priority() {
+func ExampleQueue_Send_priority() {
 	example.Test(func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			ctx := t.Context()
@@ -147,8 +148,8 @@ func ExampleFilter() {
 	ctx := context.Background()
 	client, stop := startOne(ctx)
 	defer stop()
-	queue := func(name string, f mq.Filter) *mq.Queue {
-		q, err := client.NewQueue(mq.QueueConfig{Name: name, Topic: "shop", Filter: f})
+	queue := func(module string, f mq.Filter) *mq.Queue {
+		q, err := client.NewQueue(mq.QueueConfig{Name: module + ".shop", Topic: "shop", Filter: f})
 		check(err)
 		return q
 	}
@@ -223,7 +224,7 @@ func ExampleClient_Request() {
 	defer stop()
 	defer client.Close()
 	for _, shop := range []string{"north", "south"} {
-		questions, err := client.NewQueue(mq.QueueConfig{Name: shop, Topic: "prices"})
+		questions, err := client.NewQueue(mq.QueueConfig{Name: shop + ".prices", Topic: "prices"})
 		check(err)
 		client.Go(func(ctx context.Context) error {
 			return questions.Receive(ctx, func(ctx context.Context, m *mq.Message) error {
