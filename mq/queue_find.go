@@ -94,7 +94,7 @@ func (q *Queue) findLetters(ctx context.Context, queue queueadmin.Queue) message
 		stored.cfg.DeadLetters = queue.DeadLetters
 
 		for m, err := range stored.DeadLetters(ctx) {
-			wanted := err != nil || m.ID == string(queue.ID)
+			wanted := err != nil || (m.ID == string(queue.ID) && q.manages(m.Topic))
 			if wanted && !yield(m, err) {
 				return
 			}
