@@ -90,10 +90,7 @@ func (q *Queue) findLetters(ctx context.Context, queue queueadmin.Queue) message
 		if queue.DeadLetters == "" {
 			return
 		}
-		stored := &Queue{c: q.c, cfg: q.cfg, topics: q.topics, producer: q.producer}
-		stored.cfg.DeadLetters = queue.DeadLetters
-
-		for m, err := range stored.DeadLetters(ctx) {
+		for m, err := range q.lettersIn(ctx, queue.DeadLetters) {
 			wanted := err != nil || (m.ID == string(queue.ID) && q.manages(m.Topic))
 			if wanted && !yield(m, err) {
 				return

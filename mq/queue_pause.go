@@ -17,7 +17,7 @@ import (
 func (q *Queue) Pause(ctx context.Context) error {
 	err := q.setPaused(ctx, true)
 	if err == nil {
-		q.scheduleSenderChecks(usesPause)
+		q.checker.schedule(usesPause)
 	}
 	return q.failed("pause", err)
 }
@@ -31,7 +31,7 @@ func (q *Queue) setPaused(ctx context.Context, paused bool) error {
 	if q.producer.isClosed() {
 		return ErrClosed
 	}
-	current, err := q.groupSettings(ctx)
+	current, err := q.c.queueSettings(ctx, q.cfg.Name)
 	if err != nil {
 		return err
 	}
@@ -46,7 +46,7 @@ func (q *Queue) setPaused(ctx context.Context, paused bool) error {
 		// Newer brokers (hasRegistry) read the settings before they lead, so an unresponsive non-leader may be skipped.
 		skipNonLeaders := current.hasRegistry()
 		err := q.c.eachBroker(ctx, q.topics, skipNonLeaders, func(ctx context.Context, id int32) error {
-			configs, err := q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name)
+			configs, err := q.c.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name)
 			switch e, known := configs[share.KeyPaused]; {
 			case err != nil:
 				return err

@@ -17,7 +17,7 @@ import (
 //   - checkFeatures: a consumer group reads the topic, for which the features in use do nothing
 //     (queue_sender_features.go).
 //
-// runSenderChecks checks the guarantees soon after a Send, and all a minute later. If the client closes before that,
+// A senderChecker checks the guarantees soon after a Send, and all a minute later. If the client closes before that,
 // checkAtClose runs instead. A sender that may not describe the queue goes without these warnings.
 
 const (
@@ -35,58 +35,66 @@ func (q *Queue) receives() bool {
 	return len(q.mu.receivers) > 0
 }
 
-// scheduleSenderChecks starts the checks for a queue that uses features which need a receiver, unless they are under
-// way. used has those of the present call. It does not block.
-func (q *Queue) scheduleSenderChecks(used receiverFeatures) {
-	used |= q.configuredFeatures()
-	if used == 0 || q.receives() {
+// senderChecker looks for the mistakes of one sender: a Queue, or a caller of Client.Request.
+type senderChecker struct {
+	c          *Client
+	cfg        *QueueConfig
+	configured receiverFeatures // those that cfg asks for
+	receives   func() bool      // reports whether the sender is a running receiver too
+}
+
+// schedule starts the checks for a queue that uses features which need a receiver, unless they are under way. used has
+// those of the present call. It does not block.
+func (s *senderChecker) schedule(used receiverFeatures) {
+	used |= s.configured
+	if used == 0 || s.receives() {
 		return
 	}
-	begun := q.c.senderChecks.begin(q.cfg.Name, used, q.checkAtClose)
+	begun := s.c.senderChecks.begin(s.cfg.Name, used, s.checkAtClose)
 	if !begun {
 		return
 	}
-	q.c.pool.Go(func() {
-		err := q.runSenderChecks(q.c.untilShutdown)
-		if !q.c.stopping() { // otherwise the closing client calls checkAtClose
-			q.c.senderChecks.end(q.cfg.Name, err) // if err is a denial by an ACL, no more checks begin
+	s.c.pool.Go(func() {
+		err := s.run(s.c.untilShutdown)
+		if !s.c.stopping() { // otherwise the closing client calls checkAtClose
+			s.c.senderChecks.end(s.cfg.Name, err) // if err is a denial by an ACL, no more checks begin
 		}
 	})
 }
 
-// runSenderChecks runs each check when it is due. It stops early if ctx ends, or if q has begun to receive.
-func (q *Queue) runSenderChecks(ctx context.Context) error {
-	if q.c.sleep(ctx, guaranteesCheckAfter) != nil || q.receives() {
+// run runs each check when it is due. It stops early if ctx ends, or if the sender has begun to receive.
+func (s *senderChecker) run(ctx context.Context) error {
+	if s.c.sleep(ctx, guaranteesCheckAfter) != nil || s.receives() {
 		return nil
 	}
-	firstCheckErr := q.checkGuarantees(ctx)
+	firstCheckErr := s.checkGuarantees(ctx)
 
-	if q.c.sleep(ctx, receiverCheckAfter) != nil || q.receives() {
+	if s.c.sleep(ctx, receiverCheckAfter) != nil || s.receives() {
 		return firstCheckErr
 	}
-	err := errors.Join(q.checkGuarantees(ctx), q.checkReceivers(ctx, receiverCheckAfter))
+	err := errors.Join(s.checkGuarantees(ctx), s.checkReceivers(ctx, receiverCheckAfter))
 	if isDenial(err) {
 		return err
 	}
-	return q.checkFeatures(ctx)
+	return s.checkFeatures(ctx)
 }
 
 // checkGuarantees warns of the guarantees that the sender has set, and the queue's receivers have not.
-func (q *Queue) checkGuarantees(ctx context.Context) error {
-	if !q.cfg.asksForGuarantees() {
+func (s *senderChecker) checkGuarantees(ctx context.Context) error {
+	if !s.cfg.asksForGuarantees() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, diagnosisTimeout)
 	defer cancel()
-	configs, err := q.groupSettings(ctx)
+	configs, err := s.c.queueSettings(ctx, s.cfg.Name)
 	if err != nil {
 		return err
 	}
-	q.warnOfGuarantees(configs)
+	s.warnOfGuarantees(configs)
 	return nil
 }
 
-func (q *Queue) warnOfGuarantees(configs configsByName) {
+func (s *senderChecker) warnOfGuarantees(configs configsByName) {
 	if configs.neverReceived() { // the first receiver may still ask for the guarantees
 		return
 	}
@@ -96,12 +104,12 @@ func (q *Queue) warnOfGuarantees(configs configsByName) {
 		cure = "remove it, since these brokers do not support it"
 	}
 	window, _ := strconv.ParseInt(configs[share.KeyDuplicateWindow].Value, 10, 64) // 0 if the key is missing
-	if window < millisUp(q.cfg.DuplicateWindow) {
-		q.c.warnOnce(mistake("QueueConfig.DuplicateWindow of queue "+q.cfg.Name), "does nothing in a sender",
+	if window < millisUp(s.cfg.DuplicateWindow) {
+		s.c.warnOnce(mistake("QueueConfig.DuplicateWindow of queue "+s.cfg.Name), "does nothing in a sender",
 			"window in force", time.Duration(window)*time.Millisecond, "cure", cure)
 	}
-	if q.cfg.OrderByKey && configs[share.KeyOrdered].Value != "true" {
-		q.c.warnOnce(mistake("QueueConfig.OrderByKey of queue "+q.cfg.Name), "does nothing in a sender", "cure", cure)
+	if s.cfg.OrderByKey && configs[share.KeyOrdered].Value != "true" {
+		s.c.warnOnce(mistake("QueueConfig.OrderByKey of queue "+s.cfg.Name), "does nothing in a sender", "cure", cure)
 	}
 }
 
@@ -113,29 +121,29 @@ func (c configsByName) awaitsFirstReceiver() bool {
 
 // checkReceivers warns if messages have waited for ageMin, and no receiver can take them. It leaves out a plain queue,
 // which may send only for the queues of other names on its topic.
-func (q *Queue) checkReceivers(ctx context.Context, ageMin time.Duration) error {
-	if !q.cfg.jobQueue && !q.cfg.asksForGuarantees() {
+func (s *senderChecker) checkReceivers(ctx context.Context, ageMin time.Duration) error {
+	if s.cfg.kind == plainQueue && !s.cfg.asksForGuarantees() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, diagnosisTimeout)
 	defer cancel()
-	infos, err := q.c.Queues(ctx, q.cfg.Name)
+	infos, err := s.c.Queues(ctx, s.cfg.Name)
 	if len(infos) == 0 || infos[0].Ready == 0 || infos[0].Oldest < ageMin {
 		return err
 	}
 
 	if info := infos[0]; info.Paused {
-		q.warnOfPause()
+		s.c.warnOfPause(s.cfg.Name)
 	} else if info.Receivers == 0 {
-		q.c.cfg.Logger.Warn("messages wait in a queue that has no receiver", "queue", q.cfg.Name, "messages", info.Ready,
+		s.c.cfg.Logger.Warn("messages wait in a queue that has no receiver", "queue", s.cfg.Name, "messages", info.Ready,
 			"for", info.Oldest.Round(time.Second), "cure", "start its worker, or correct the queue's name")
 	}
 	return err
 }
 
 // warnOfPause logs a pause, which outlasts restarts and so may be forgotten.
-func (q *Queue) warnOfPause() {
-	q.c.cfg.Logger.Warn("a queue is paused, so its messages wait", "queue", q.cfg.Name, "cure", "call Queue.Resume")
+func (c *Client) warnOfPause(queue string) {
+	c.cfg.Logger.Warn("a queue is paused, so its messages wait", "queue", queue, "cure", "call Queue.Resume")
 }
 
 // checkAtClose replaces the checks that were still due when the client closed. It checks the guarantees as usual. It
@@ -144,25 +152,25 @@ func (q *Queue) warnOfPause() {
 //  1. The queue has never had a receiver, and none was starting in this client: messages of any age.
 //  2. Otherwise, if this client has never started a receiver: messages of the usual age.
 //  3. Otherwise none, since the client's own receiver may just have stopped.
-func (q *Queue) checkAtClose(ctx context.Context) {
+func (s *senderChecker) checkAtClose(ctx context.Context) {
 	// A receiver has enrolled once it has stored its queue's settings. The count is read first, so that configs has the
 	// settings of all that are counted.
-	enrolled := q.c.senderChecks.receiversEnrolled.Load()
-	configs, err := q.groupSettings(ctx)
+	enrolled := s.c.senderChecks.receiversEnrolled.Load()
+	configs, err := s.c.queueSettings(ctx, s.cfg.Name)
 	if err != nil {
 		return
 	}
-	q.warnOfGuarantees(configs)
+	s.warnOfGuarantees(configs)
 
-	begun := q.c.senderChecks.receiversBegun.Load()
+	begun := s.c.senderChecks.receiversBegun.Load()
 	receiverWasStarting := begun > enrolled
 	if !receiverWasStarting {
-		defer q.warnOfFeatures(ctx, configs, q.c.tablesReading) // last, since it may take the most time
+		defer s.warnOfFeatures(ctx, configs, s.c.tablesReading) // last, since it may take the most time
 	}
 	if configs.awaitsFirstReceiver() && !receiverWasStarting { // case 1
 		const anyAge = 0
-		_ = q.checkReceivers(ctx, anyAge) // a failure only costs the warning
+		_ = s.checkReceivers(ctx, anyAge) // a failure only costs the warning
 	} else if begun == 0 { // case 2
-		_ = q.checkReceivers(ctx, receiverCheckAfter)
+		_ = s.checkReceivers(ctx, receiverCheckAfter)
 	}
 }
