@@ -15,10 +15,11 @@ const (
 type topicNeed uint8
 
 const (
-	onlyExist  topicNeed = iota // the brokers' defaults apply
-	keepAll                     // inherited retention and compaction are off
-	holdEvents                  // the retention waits for the declared queues
-	holdJobs                    // the default retention also waits for this queue's declaration
+	onlyExist    topicNeed = iota // the brokers' defaults apply
+	keepAll                       // inherited retention and compaction are off
+	neverCompact                  // inherited compaction is off; Apache Kafka's retention cannot wait, and stays as it is (R40)
+	holdEvents                    // the retention waits for the declared queues
+	holdJobs                      // the default retention also waits for this queue's declaration
 )
 
 // subscribes reports whether the queue leaves finished records to a retention that waits for it.
@@ -34,6 +35,8 @@ func (cfg QueueConfig) topicNeed(vivarium bool, topic configsByName) topicNeed {
 		return onlyExist
 	case cfg.keepsHistory() && vivarium:
 		return holdEvents
+	case cfg.keepsHistory():
+		return neverCompact
 	case cfg.isRenamedJobQueue() && vivarium && isShared:
 		return holdJobs
 	}

@@ -39,11 +39,19 @@ func TestTopicNeed(t *testing.T) {
 		"renamed, topic of jobs":   {renamed, topicWith("delete", share.KeyDeleteFinished), keepAll, keepAll},
 		"renamed, only compaction": {renamed, topicWith("compact"), keepAll, keepAll},
 		"renamed, keeps finished":  {keepingJobs, shared, keepAll, keepAll},
-		"events":                   {events, shared, holdEvents, keepAll},
-		"events, topic of jobs":    {events, topicWith("delete", share.KeyDeleteFinished), holdEvents, keepAll},
+		"events":                   {events, shared, holdEvents, neverCompact},
+		"events, topic of jobs":    {events, topicWith("delete", share.KeyDeleteFinished), holdEvents, neverCompact},
 		"events, deletes finished": {deletingEvents, shared, keepAll, keepAll},
 	} {
 		require.Equal(t, test.onVivarium, test.cfg.topicNeed(true, test.topic), name)
 		require.Equal(t, test.onApache, test.cfg.topicNeed(false, test.topic), name)
 	}
+}
+
+func TestDeletingEventQueueKeepsItsJobsOnApache(t *testing.T) {
+	cfg := EventQueue("audit.mail", "mail")
+	cfg.DeleteFinished = true
+	supported, _ := cfg.supportedBy(configsByName{}, false)
+	require.False(t, supported.DeleteFinished)
+	require.Equal(t, keepAll, supported.topicNeed(false, nil))
 }
