@@ -93,3 +93,12 @@ func TestLockByKeyTakesThreeWrites(t *testing.T) {
 		}
 	})
 }
+
+func TestWithLockReportsARefusedRelease(t *testing.T) {
+	bubble(t, func(w *world) {
+		require.NoError(w.t, w.Connect().EnsurePath(w.ctx, "/l", zk.WorldACL(zk.PermAll&^zk.PermDelete)))
+		err := w.shared().WithLock(w.ctx, "/l", func(context.Context, *zk.Client, *recipes.Grant) error { return nil })
+		require.ErrorIs(w.t, err, zk.ErrNoAuth)
+		require.Len(w.t, w.children("/l"), 1)
+	})
+}

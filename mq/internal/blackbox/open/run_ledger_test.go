@@ -4,6 +4,7 @@ package open_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"strings"
@@ -27,7 +28,8 @@ import (
 )
 
 // Whenever the signal comes, a run returns in time, and each order is finished once, kept, or counted in the error.
-// A leader saves its cursor during the stop, and a service outlasts the closing of one queue.
+// A leader saves its cursor during the stop, and a service outlasts the closing of one queue. Each billed order
+// has its invoice, although the loop closes its producer.
 func TestRunsAgreeWithALedger(t *testing.T) {
 	for _, seed := range sim.Seeds(t, "0-11", "0-5") {
 		for _, scheme := range []string{"mem:", "file:", "node:"} {
@@ -46,8 +48,9 @@ func TestRunsAgreeWithALedger(t *testing.T) {
 type ledgerShop struct {
 	*idleTest
 	*ledger
-	mailTime time.Duration
-	mails    atomic.Int64
+	mailTime          time.Duration
+	mails             atomic.Int64
+	unwrittenInvoices atomic.Int64
 	// terms counts the calls of the leader, and saves its last writes.
 	terms, saves atomic.Int64
 }
@@ -90,10 +93,23 @@ func (s *ledgerShop) startLoops() {
 		})
 	})
 	billing := s.consumer("billing", "orders")
+	invoices := harness.Must(s.client.NewProducer(mq.ProducerConfig{Linger: time.Second}))
 	s.client.Go(func(ctx context.Context) error {
+		defer invoices.Close()
 		return billing.Handle(ctx, retryForEver, func(ctx context.Context, r *mq.Record) error {
-			return s.step(ctx, "billing", r.Key, func() error { return jobs.Send(ctx, &mq.Message{Key: r.Key}) })
+			return s.step(ctx, "billing", r.Key, func() error {
+				return errors.Join(jobs.Send(ctx, &mq.Message{Key: r.Key}), s.sendInvoice(ctx, invoices))
+			})
 		})
+	})
+}
+
+func (s *ledgerShop) sendInvoice(ctx context.Context, p *mq.Producer) error {
+	s.unwrittenInvoices.Add(1)
+	return p.Send(ctx, &mq.Record{Topic: "invoices"}, func(_ *mq.Record, err error) {
+		if err == nil {
+			s.unwrittenInvoices.Add(-1)
+		}
 	})
 }
 
@@ -146,6 +162,7 @@ func (s *ledgerShop) check(scheme string, seed uint64) {
 	s.mailTime = time.Duration(s.intN(2)) * 2 * time.Second
 	openNext := s.open(scheme)
 	s.topic("orders", ledgerPartitions)
+	s.topic("invoices", 1)
 	s.startLoops()
 	s.startLeader()
 
@@ -175,6 +192,7 @@ func (s *ledgerShop) check(scheme string, seed uint64) {
 	require.LessOrEqual(s, time.Since(signalAt), requestTime+25*time.Second)
 	require.NotErrorIs(s, err, context.Canceled)
 	require.Equal(s, s.terms.Load(), s.saves.Load())
+	require.Zero(s, s.unwrittenInvoices.Load())
 	require.True(s, isCommand || ctx.Err() != nil, "the service has run until its signal")
 	lost := scheme == "mem:" && len(left) > 0
 	if lost {

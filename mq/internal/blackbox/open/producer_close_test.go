@@ -1,0 +1,134 @@
+//go:build integration
+
+package open_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/zk/recipes"
+)
+
+// startBilling starts a loop that closes its producer. It returns while the loop handles the only order, whose invoice
+// will linger. The channel is closed when Close has returned.
+func (t *idleTest) startBilling() <-chan struct{} {
+	t.topic("orders", 1)
+	t.topic("invoices", 1)
+	t.produce("orders", 1)
+	billing := t.consumer("billing", "orders")
+	producer := harness.Must(t.client.NewProducer(mq.ProducerConfig{Linger: 20 * time.Second, DeliveryTimeout: time.Minute}))
+	handling := make(chan struct{})
+	closed := make(chan struct{})
+	t.client.Go(func(ctx context.Context) error {
+		defer close(closed)
+		defer producer.Close()
+		return billing.Handle(ctx, mq.HandleConfig{}, func(ctx context.Context, _ *mq.Record) error {
+			close(handling)
+			<-t.client.Stopping()
+			return producer.Send(ctx, &mq.Record{Topic: "invoices"}, nil)
+		})
+	})
+	<-handling
+	return closed
+}
+
+// billed returns the numbers of committed orders and of written invoices.
+func (t *idleTest) billed(c *mqtest.Cluster) []int64 {
+	client := c.Connect()
+	committed := harness.Must(client.CommittedOffsets(t.ctx, "billing"))[mq.TopicPartition{Topic: "orders"}]
+	written := harness.Must(client.ListOffsets(t.ctx, "invoices", mq.OffsetLatest))[0]
+	return []int64{committed.Offset, written.Offset}
+}
+
+// delayFlush keeps Shutdown in its first step until done is closed.
+func (t *idleTest) delayFlush(done <-chan struct{}) {
+	handling := make(chan struct{})
+	t.worker(func(context.Context, *mq.Message) error {
+		close(handling)
+		<-done
+		return nil
+	}, &mq.Message{})
+	<-handling
+}
+
+func TestProducerClosedDuringTheStopWritesItsRecords(t *testing.T) {
+	onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
+		t.delayFlush(t.startBilling())
+		require.NoError(t, t.client.Shutdown(t.ctx))
+		require.Equal(t, []int64{1, 1}, t.billed(c))
+	})
+}
+
+func TestRecordThatFailsInCloseKeepsItsInputUncommitted(t *testing.T) {
+	onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
+		t.delayFlush(t.startBilling())
+		c.Inject(kmsg.Produce, mqtest.Fault{Topic: "invoices", Err: mq.ErrTopicAuthorizationFailed})
+		require.ErrorIs(t, t.client.Shutdown(t.ctx), mq.ErrTopicAuthorizationFailed)
+		require.Equal(t, []int64{0, 0}, t.billed(c))
+	})
+}
+
+func TestWaitOfCloseEndsInAnOutage(t *testing.T) {
+	for name, tc := range map[string]struct {
+		stop  func(*idleTest)
+		takes time.Duration
+	}{
+		"deadline": {func(t *idleTest) {
+			require.ErrorIs(t, t.within(10*time.Second, t.client.Shutdown), context.DeadlineExceeded)
+		}, 10 * time.Second},
+		"DeliveryTimeout": {func(t *idleTest) {
+			require.ErrorIs(t, t.client.Shutdown(t.ctx), mq.ErrDeliveryTimeout)
+		}, time.Minute},
+		"Client.Close": {func(t *idleTest) {
+			time.AfterFunc(5*time.Second, func() { _ = t.client.Close() })
+			_ = t.client.Shutdown(t.ctx)
+		}, 5 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
+				closed := t.startBilling()
+				c.Inject(kmsg.Produce, mqtest.Fault{Topic: "invoices", Times: mqtest.Always, Err: mq.ErrNotEnoughReplicas})
+				began := time.Now()
+				tc.stop(t)
+				<-closed
+				require.InDelta(t, tc.takes.Seconds(), time.Since(began).Seconds(), 4, "records expire at periodic checks")
+				require.Equal(t, []int64{0, 0}, t.billed(c))
+			})
+		})
+	}
+}
+
+func TestCallbackClosesItsProducerDuringTheStop(t *testing.T) {
+	inMemory(t, "mem:", func(t *idleTest) {
+		t.topic("invoices", 1)
+		producer := harness.Must(t.client.NewProducer(mq.ProducerConfig{Linger: 10 * time.Second}))
+		require.NoError(t, producer.Send(t.ctx, &mq.Record{Topic: "invoices"}, func(*mq.Record, error) { _ = producer.Close() }))
+		require.NoError(t, t.within(time.Second, t.client.Shutdown))
+	})
+}
+
+func TestLeaderClosesItsProducerAfterACancelledSend(t *testing.T) {
+	onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
+		t.topic("changes", 1)
+		c.Inject(kmsg.Produce, mqtest.Fault{Topic: "changes", Delay: 5 * time.Second})
+		sent := make(chan error, 1)
+		t.lead(func(ctx context.Context, _ *zk.Client, _ *recipes.Grant) error {
+			producer := harness.Must(t.client.NewProducer(mq.ProducerConfig{}))
+			defer producer.Close()
+			sent <- producer.SendSync(ctx, &mq.Record{Topic: "changes"})
+			return nil
+		})
+		testwait.Sleep(2 * time.Second)
+		require.NoError(t, t.client.Shutdown(t.ctx))
+		require.ErrorIs(t, <-sent, mq.ErrUnknownOutcome)
+	})
+}
