@@ -37,7 +37,7 @@ func (s *loop) readHistory(w zab.HistoryWanted) {
 	s.goroutines.Go(func() {
 		from, entries, err := s.disk.store.Load().MissingEntries(&wanted, bytesMax)
 		if err != nil {
-			s.log.Warn("log not read for a learner, which gets a snapshot", "peer", wanted.To, "err", err)
+			s.diskLog.Warn("log not read for a learner, which gets a snapshot", "peer", wanted.To, "err", err)
 		}
 		s.inbox.push(event{kind: eventCall, call: func(s *loop) {
 			if s.historyReads[read.To] == read {

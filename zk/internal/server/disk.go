@@ -78,7 +78,7 @@ func (s *loop) startDiskTask(task func(), done func(*loop)) {
 func (s *loop) onSnapshotted(e *event) {
 	s.snapshots.busy = false
 	if e.err != nil {
-		s.log.Error("snapshot not saved", "zxid", e.zxid, "err", e.err, "cure", diskCure)
+		s.diskLog.Error("snapshot not saved", "zxid", e.zxid, "err", e.err, "cure", diskCure)
 		return
 	}
 	s.zab.Compact(e.zxid)

@@ -61,6 +61,6 @@ func (d *diskWriter) saveTail(tail txnlog.Tail) error {
 
 func (d *diskWriter) pruneTails() {
 	if err := d.store.Load().PruneSaved(time.Now()); err != nil {
-		d.log.Warn("old files of entries that were set aside are not removed", "err", err)
+		d.diskLog.Warn("old files of entries that were set aside are not removed", "err", err)
 	}
 }

@@ -1,10 +1,8 @@
 package server
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"sync/atomic"
 	"time"
 
@@ -100,7 +98,7 @@ func (d *diskWriter) mayRetry(err error) bool {
 func (d *diskWriter) noteFailure(err error) {
 	if changed := d.condition.SetFailure(err); changed {
 		_, why := d.condition.State()
-		d.log.Error("the server acknowledges nothing until it can write again, and keeps trying", "why", why, "directory", d.cfg.DataDir,
+		d.diskLog.Error("the server acknowledges nothing until it can write again, and keeps trying", "why", why, "directory", d.cfg.DataDir,
 			"cure", diskCure)
 	}
 }
@@ -165,23 +163,7 @@ func (d *diskWriter) openStore() (*txnlog.Store, zab.Recovered, error) {
 func (d *diskWriter) storeConfig() txnlog.Config {
 	cfg := datadir.StoreConfig(&d.cfg, d.tree.Store)
 	cfg.FS = d.reserves.FS()
-	cfg.Logger = slog.New(untilKilled{d.log.Handler(), d.cfg.Killed})
+	cfg.Logger = d.diskLog
 	cfg.Progress = func() { d.progress.Store(true) }
 	return cfg
-}
-
-// untilKilled silences the store's log once a test has killed the server, because all writes are then expected to fail.
-type untilKilled struct {
-	slog.Handler
-	killed *atomic.Bool // may be nil
-}
-
-// Enabled implements slog.Handler.
-func (h untilKilled) Enabled(ctx context.Context, level slog.Level) bool {
-	return (h.killed == nil || !h.killed.Load()) && h.Handler.Enabled(ctx, level)
-}
-
-// WithAttrs implements slog.Handler.
-func (h untilKilled) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return untilKilled{h.Handler.WithAttrs(attrs), h.killed}
 }

@@ -28,6 +28,7 @@ type env struct {
 	grace   *memnet.Grace             // extends the timeouts of sessions; nil outside of tests
 	members *membership.View
 	log     *slog.Logger
+	diskLog *slog.Logger    // log for the failures that a kill also causes; see untilKilled
 	ctx     context.Context // ends when the server stops
 
 	_ [64]byte // keeps the fields above, which every request reads, out of the cache lines that are written below
@@ -41,6 +42,7 @@ type env struct {
 // newEnv returns an env with an empty tree. cfg must have its defaults.
 func newEnv(ctx context.Context, cfg servercfg.Config, log *slog.Logger) *env {
 	e := &env{cfg: cfg, log: log, ctx: ctx, started: time.Now(), members: membership.NewView(cfg.Servers)}
+	e.diskLog = slog.New(untilKilled{log.Handler(), cfg.Killed})
 	e.inbox.wake = make(chan struct{}, 1)
 	e.tree.Store(tree.New(cfg.TreeConfig()))
 	return e
@@ -49,3 +51,19 @@ func newEnv(ctx context.Context, cfg servercfg.Config, log *slog.Logger) *env {
 // sessionMillis returns the session clock, in ms. It advances with the loop's ticks, so a server that was stalled does
 // not expire clients that it could not hear.
 func (e *env) sessionMillis() int64 { return time.Duration(e.sessionClock.Load()).Milliseconds() }
+
+// untilKilled silences a log once a test has killed the server, because all writes are then expected to fail.
+type untilKilled struct {
+	slog.Handler
+	killed *atomic.Bool // may be nil
+}
+
+// Enabled implements slog.Handler.
+func (h untilKilled) Enabled(ctx context.Context, level slog.Level) bool {
+	return (h.killed == nil || !h.killed.Load()) && h.Handler.Enabled(ctx, level)
+}
+
+// WithAttrs implements slog.Handler.
+func (h untilKilled) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return untilKilled{h.Handler.WithAttrs(attrs), h.killed}
+}

@@ -62,7 +62,7 @@ func (s *loop) continueRewrite(job *rewrite) {
 		return
 	}
 	if job.err != nil {
-		s.log.Error(rewriteFailed, "damage", job.damage(), "err", job.err, "cure", diskCure)
+		s.diskLog.Error(rewriteFailed, "damage", job.damage(), "err", job.err, "cure", diskCure)
 	}
 	treeReplaced := job.tree != s.tree.Load()
 	if job.err != nil || treeReplaced || !s.memoryIsTrusted() {
@@ -125,7 +125,7 @@ func (s *loop) finishRewrite(job *rewrite) {
 	s.startDiskTask(func() { job.err = s.disk.store.Load().Rewrite(job.found, job.memory, time.Now()) }, func(s *loop) {
 		s.snapshots.busy = false
 		if job.err != nil {
-			s.log.Error(rewriteFailed, "damage", damage, "err", job.err, "cure", diskCure)
+			s.diskLog.Error(rewriteFailed, "damage", damage, "err", job.err, "cure", diskCure)
 			return
 		}
 		s.damageToRewrite = nil // reports made meanwhile concern the old files, or the next scrub repeats them

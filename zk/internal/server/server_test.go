@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/membership"
@@ -121,7 +122,8 @@ func TestKilledServerAcknowledgesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := vfs.NewMem()
 		var armed, killed atomic.Bool
-		s := alone(t, servercfg.Config{Internal: servercfg.Internal{Killed: &killed}}, disk, func(op vfs.Op) error {
+		var log testlog.Buffer
+		s := alone(t, servercfg.Config{Logger: log.Logger(), Internal: servercfg.Internal{Killed: &killed}}, disk, func(op vfs.Op) error {
 			if op.Kind == vfs.OpSync && armed.CompareAndSwap(true, false) {
 				killed.Store(true)
 				disk.CrashClone(rand.New(rand.NewPCG(1, 1)))
@@ -133,6 +135,7 @@ func TestKilledServerAcknowledgesNothing(t *testing.T) {
 		require.False(t, ok)
 		<-s.Done()
 		require.ErrorIs(t, s.Err(), ErrKilled)
+		require.NotContains(t, log.String(), "level=ERROR", "a kill is no failure of the disk")
 	})
 }
 
