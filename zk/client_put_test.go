@@ -1,9 +1,12 @@
 package zk_test
 
 import (
+	"context"
 	"errors"
+	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -83,5 +86,45 @@ func TestUpdateRepeatsOnlyAfterAChange(t *testing.T) {
 		require.ErrorIs(t, err, zk.ErrBadVersion)
 		require.Equal(t, 1, calls)
 		e.WaitData("/a", "done")
+	})
+}
+
+func TestBurstOfUpdatesTakesFewWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const calls = 200
+		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1})
+		e.SlowDisk(1, time.Millisecond)
+		c := e.Connect()
+		require.NoError(t, c.Put(t.Context(), "/n", nil))
+		before := c.LastZxid()
+		errs := make(chan error, calls)
+		for range calls {
+			go func() {
+				errs <- c.Update(t.Context(), "/n", func(old []byte) ([]byte, error) { return append(old, 'x'), nil })
+			}()
+		}
+		for range calls {
+			require.NoError(t, <-errs)
+		}
+		require.Less(t, c.LastZxid()-before, int64(15*calls))
+		e.WaitData("/n", strings.Repeat("x", calls))
+	})
+}
+
+func TestPauseOfUpdateIsShortAndEndsWithItsContext(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := zktest.Start(t, zk.EnsembleConfig{Servers: 1}).Connect()
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		began := time.Now()
+		last := began
+		err := c.Update(ctx, "/n", func([]byte) ([]byte, error) {
+			require.LessOrEqual(t, time.Since(last), 250*time.Millisecond)
+			last = time.Now()
+			return nil, c.Put(t.Context(), "/n", nil) // causes a conflict
+		})
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.NotErrorIs(t, err, zk.ErrConnectionLoss)
+		require.Equal(t, 10*time.Second, time.Since(began))
 	})
 }
