@@ -2,6 +2,7 @@ package recipes_test
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -36,5 +37,25 @@ func TestContainerParents(t *testing.T) {
 			time.Sleep(time.Second)
 			require.Equal(t, []string{"default"}, w.children("/orders"))
 		}
+	})
+}
+
+func TestOverlongPathGetsNoParents(t *testing.T) {
+	bubble(t, func(w *world) {
+		c := w.Connect()
+		path := strings.Repeat("/b", 5000)
+		_, lockErr := recipes.NewMutex(c, path).Lock(w.ctx)
+		_, joinErr := recipes.NewMembership(c, path).Join(w.ctx, "name", nil)
+		for call, err := range map[string]error{
+			"Lock":       lockErr,
+			"Join":       joinErr,
+			"Put":        c.Put(w.ctx, path, nil),
+			"Update":     c.Update(w.ctx, path, func([]byte) ([]byte, error) { return nil, nil }),
+			"EnsurePath": c.EnsurePath(w.ctx, path),
+			"Queue.Put":  recipes.NewQueue(c, path).Put(w.ctx, nil),
+		} {
+			require.ErrorIs(w.t, err, zk.ErrBadArguments, call)
+		}
+		require.Equal(w.t, []string{"zookeeper"}, w.children("/"))
 	})
 }

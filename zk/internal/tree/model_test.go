@@ -334,7 +334,7 @@ func (m *model) create(zxid int64, txn *Txn, o *jute.Op, r *Result) jute.Code {
 	if _, ok := m.sessions[txn.Session]; (ephemeral && !ok) || m.noSession(txn) {
 		return jute.CodeSessionExpired
 	}
-	if !strings.Contains(o.Path, "/") || strings.Contains(o.Path, "\x00") {
+	if !strings.Contains(o.Path, "/") || strings.Contains(o.Path, "\x00") || len(o.Path) > DefaultPathMax {
 		return jute.CodeBadArguments
 	}
 	acl := mfix(txn, o.ACL)
