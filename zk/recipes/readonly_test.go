@@ -176,3 +176,29 @@ func TestReadOnlyRejoin(t *testing.T) {
 		require.NoError(t, again.Err())
 	})
 }
+
+// A later session's server may be behind the first one's, so only the first session does without a quorum.
+func TestReadOnlyLastingConfigWatch(t *testing.T) {
+	readOnly(t, func(w *world, c *zk.Client) {
+		w.Put("/config", "green")
+		w.loseQuorum(c)
+		testwait.Sleep(10 * time.Second)
+		session := recipes.NewSharedSession(func(ctx context.Context) (*zk.Client, error) {
+			return zk.Connect(ctx, zk.ClientConfig{Servers: w.Addrs(), Network: w.Memory, ReadOnly: true})
+		})
+		defer session.Close()
+		watch := recipes.NewLastingConfigWatch(session, "/config")
+		value, err := watch.Value(w.ctx)
+		require.NoError(w.t, err)
+		require.Equal(w.t, "green", string(value.Data))
+
+		first, err := session.Client(w.ctx)
+		require.NoError(w.t, err)
+		first.Abandon()
+		next := background(func() (recipes.Config, error) { return watch.Value(w.ctx) })
+		testwait.Sleep(10 * time.Second)
+		require.True(w.t, next.pending())
+		w.Heal()
+		require.Equal(w.t, value, next.get(w.t))
+	})
+}
