@@ -49,7 +49,7 @@ func (m *MemoryNetwork) PartitionOneWay(from, to string) { m.net.PartitionOneWay
 // Join ends a partition between a and b.
 func (m *MemoryNetwork) Join(a, b string) { m.net.Join(a, b) }
 
-// Isolate cuts host from each of others.
+// Isolate cuts host from each of others. Without others it cuts nothing.
 func (m *MemoryNetwork) Isolate(host string, others ...string) { m.net.Isolate(host, others...) }
 
 // Delay makes each write between a and b arrive d later. Zero removes the delay.
