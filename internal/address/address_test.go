@@ -52,6 +52,8 @@ func TestErrorsShowTheFormsAndNoPassword(t *testing.T) {
 		"mem:?retention=-1h":           "a second or more",
 		"mem:?password=hunter2":        "the only option",
 		"file:":                        "directory is missing",
+		"file:data?retention=1h":       "log.retention.ms",
+		"node:data?id=1&retention=1h":  "log.retention.ms",
 		"file:~/data":                  "$HOME",
 		"file://u:hunter2@a/data":      "would name a host",
 		"file:data?password=hunter2":   "no options",
