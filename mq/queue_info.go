@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
@@ -120,7 +121,7 @@ func (c *Client) countQueues(ctx context.Context, asked ...queueadmin.Queue) (in
 			// A temporary error takes precedence, because it leads to another attempt.
 			retries := err != nil && transport.Temporary(err)
 			if info.Err != nil && !retries {
-				err = fmt.Errorf("queue %s: %w", info.Name, info.Err)
+				err = fmt.Errorf("queue %s: %w", escape.Brief(info.Name), info.Err)
 			}
 		}
 

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -162,7 +163,7 @@ func Check(fsys vfs.FS, dir string) (*Report, error) {
 		err = cmp.Or(err, l.lock.Close())
 	}
 	if err != nil {
-		return nil, fmt.Errorf("wal: check %s: %w", dir, err)
+		return nil, escape.PathIn(fmt.Errorf("wal: check %s: %w", dir, err), dir)
 	}
 
 	slices.SortStableFunc(c.r.Findings, func(a, b Finding) int {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -43,7 +44,7 @@ type CorruptError struct {
 
 // Error implements error.
 func (e *CorruptError) Error() string {
-	return fmt.Sprintf("wal: corrupt: %s at offset %d: %s", e.File, e.Offset, e.Reason)
+	return fmt.Sprintf("wal: corrupt: %s at offset %d: %s", escape.Brief(e.File), e.Offset, e.Reason)
 }
 
 // Is makes errors.Is(err, ErrCorrupt) true.

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/internal/base/syserr"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -49,7 +50,7 @@ type Salvaged struct {
 func Salvage(fsys vfs.FS, dir string, whole func(Record) error, lost func(Loss) error) (Salvaged, error) {
 	result, err := runSalvage(fsys, dir, whole, lost)
 	if err != nil {
-		return Salvaged{}, fmt.Errorf("wal: salvage %s: %w", dir, err)
+		return Salvaged{}, escape.PathIn(fmt.Errorf("wal: salvage %s: %w", dir, err), dir)
 	}
 	return result, nil
 }

@@ -12,6 +12,7 @@ import (
 	"sort"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/internal/storage/writeback"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -44,7 +45,7 @@ type RepairConfig struct {
 // any damaged ones. It is atomic, and durable on return: after a crash the log is either unchanged or repaired.
 func Repair(dir string, cfg RepairConfig) error {
 	if err := repair(dir, cfg); err != nil {
-		return fmt.Errorf("wal: repair %s: %w", dir, err)
+		return escape.PathIn(fmt.Errorf("wal: repair %s: %w", dir, err), dir)
 	}
 	return nil
 }

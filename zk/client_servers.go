@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
+
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 )
 
 // DefaultPort is the port of a server named without one.
@@ -25,7 +27,8 @@ func ParseConnectString(s string) (servers []string, chroot string, err error) {
 	for part := range strings.FieldsFuncSeq(s, func(r rune) bool { return r == ',' || r == ';' || unicode.IsSpace(r) }) {
 		server, path, err := parseServer(part)
 		if err == nil && path != chroot && chroot != "" {
-			err = fmt.Errorf("server %q follows a server with the chroot %q: all servers must have the same chroot", part, chroot)
+			err = fmt.Errorf("server %q follows a server with the chroot %q: all servers must have the same chroot",
+				escape.Shorten(part), escape.Shorten(chroot))
 		}
 		if err != nil {
 			return nil, "", fmt.Errorf("zk: connect string: %w: %w", ErrBadArguments, err)
@@ -50,7 +53,7 @@ func (cfg *ClientConfig) setServers() error {
 	}
 	cfg.Servers = servers
 	if chroot != "" && cfg.Chroot != "" && chroot != cfg.Chroot {
-		return fmt.Errorf("zk: ClientConfig.Servers has the chroot %q, Chroot is %q", chroot, cfg.Chroot)
+		return fmt.Errorf("zk: ClientConfig.Servers has the chroot %q, Chroot is %q", escape.Shorten(chroot), escape.Shorten(cfg.Chroot))
 	}
 	cfg.Chroot = cmp.Or(cfg.Chroot, chroot)
 	return nil
@@ -73,7 +76,7 @@ func parseServer(part string) (address, chroot string, err error) {
 	if i := strings.IndexByte(rest, '/'); i >= 0 {
 		rest, chroot = rest[:i], rest[i:]
 		if fault := pathFault(chroot); fault != "" {
-			return "", "", fmt.Errorf("server %q: the chroot %q %s", part, chroot, fault)
+			return "", "", fmt.Errorf("server %q: the chroot %q %s", escape.Shorten(part), escape.Shorten(chroot), fault)
 		}
 		if chroot == "/" {
 			chroot = ""

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 )
 
 // releaseWait is how long Connector.Shutdown gives the holder of a session to stop its work.
@@ -82,7 +84,7 @@ func (c *Connector) connect(ctx context.Context) (*Client, error) {
 	}
 	if err := c.ensureChroot(ctx, session); err != nil {
 		_ = session.Close()
-		return nil, fmt.Errorf("zk: creating the chroot %s: %w", c.cfg.Chroot, err)
+		return nil, fmt.Errorf("zk: creating the chroot %s: %w", escape.Brief(c.cfg.Chroot), err)
 	}
 	if !c.adopt(session) {
 		_ = session.Close()

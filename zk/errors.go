@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 
@@ -121,11 +122,11 @@ type OpError struct {
 	Unknown bool
 }
 
-// Error returns "zk: op path: reason".
+// Error returns "zk: op path: reason". It escapes control characters in the path, and shortens a very long path.
 func (e *OpError) Error() string {
 	s := "zk: " + e.Op
 	if e.Path != "" {
-		s += " " + e.Path
+		s += " " + escape.Brief(e.Path)
 	}
 	s += ": " + e.Err.Error() + e.limit()
 	if e.Unknown {

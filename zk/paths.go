@@ -3,6 +3,8 @@ package zk
 import (
 	"fmt"
 	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 )
 
 // ValidatePath checks path against ZooKeeper's rules for znode paths (org.apache.zookeeper.common.PathUtils): a path
@@ -10,7 +12,7 @@ import (
 // characters of U+0000-001F, U+007F-009F, U+D800-F8FF and U+FFF0-FFFF. The error matches ErrBadArguments.
 func ValidatePath(path string) error {
 	if reason := pathFault(path); reason != "" {
-		return fmt.Errorf("%w: path %q %s", ErrBadArguments, path, reason)
+		return fmt.Errorf("%w: path %q %s", ErrBadArguments, escape.Shorten(path), reason)
 	}
 	return nil
 }

@@ -11,13 +11,15 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
 // Cache is a live copy of a znode and its descendants, kept by a persistent recursive watch (ZooKeeper 3.6). Reads are
 // local, and lag by the time that events take. Successive reads of one znode never go back in time. Quick changes are
-// merged, however fast the reader is. To see every value, use an uncompacted topic of package mq.
+// merged, however fast the reader is, so a Cache can miss a short-lived znode altogether. To see every value, use an
+// uncompacted topic of package mq.
 //
 // A znode is listed among its parent's children exactly when it is in the copy. The copy omits a znode that an ACL
 // hides from the client, and that znode's descendants. The fields Cversion, NumChildren and Pzxid of a Stat date
@@ -185,7 +187,7 @@ func (k *Cache) beginRun() (*cacheRun, error) {
 func (k *Cache) run(ctx context.Context, r *cacheRun) {
 	defer close(r.done)
 	// This error remains if updateLoop never returns, as after a test's FailNow in OnEvent.
-	err := fmt.Errorf("%w: %s: OnEvent has exited its goroutine", ErrLost, k.path)
+	err := fmt.Errorf("%w: %s: OnEvent has exited its goroutine", ErrLost, escape.Brief(k.path))
 	defer func() {
 		k.staleReads.begin()
 		k.unwatch()
@@ -200,7 +202,7 @@ func (k *Cache) run(ctx context.Context, r *cacheRun) {
 		k.notify(CacheInitialized, CacheNode{})
 		close(r.ready)
 	}))
-	err = fmt.Errorf("%w: %s: %w", ErrLost, k.path, cause)
+	err = fmt.Errorf("%w: %s: %w", ErrLost, escape.Brief(k.path), cause)
 	if ctx.Err() != nil {
 		err = ErrReleased
 	}

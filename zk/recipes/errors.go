@@ -3,6 +3,8 @@ package recipes
 import (
 	"errors"
 	"fmt"
+
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 )
 
 var (
@@ -32,5 +34,5 @@ func wrapError(op, path string, err error) error {
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("recipes: %s %s: %w", op, path, err)
+	return fmt.Errorf("recipes: %s %s: %w", op, escape.Brief(path), err)
 }

@@ -1,5 +1,5 @@
 // Package escape makes what clients have named safe to print, so that a name can neither forge a line of output nor
-// control a terminal.
+// control a terminal, nor change a suggested command.
 //
 // It writes control characters, line separators and the marks that reorder text as JSON does, such as \n or \u001b, and
 // a byte that is not UTF-8 as \xff. All else stays as it is, also a backslash, so escaping twice changes nothing.

@@ -2,6 +2,7 @@ package escape
 
 import (
 	"encoding/json"
+	"errors"
 	"strings"
 	"testing"
 	"unicode"
@@ -35,4 +36,36 @@ func FuzzEscape(f *testing.F) {
 		require.NoError(t, err)
 		require.JSONEq(t, string(encoded), Lines(string(encoded)))
 	})
+}
+
+func TestBrief(t *testing.T) {
+	require.Equal(t, "/orders/注文 17", Brief("/orders/注文 17"))
+	require.Equal(t, `/a\nb`, Brief("/a\nb"))
+	require.Equal(t, strings.Repeat("注", 341)+"… (3000 bytes)", Brief(strings.Repeat("注", 1000)))
+}
+
+func TestPathIn(t *testing.T) {
+	cause := errors.New("mkdir a\nb")
+	require.NoError(t, PathIn(nil, "a\nb"))
+	require.Same(t, cause, PathIn(cause, "a"))
+	require.EqualError(t, PathIn(cause, "a\nb/c"), `mkdir a\nb`)
+	require.ErrorIs(t, PathIn(cause, "a\nb/c"), cause)
+}
+
+func TestShellWord(t *testing.T) {
+	for text, want := range map[string]string{
+		"/var/Müller/mq-1":    "/var/Müller/mq-1",
+		"":                    "''",
+		"Application Support": "'Application Support'",
+		"ann's $HOME":         `'ann'\''s $HOME'`,
+		"~ann":                "'~ann'",
+		"a;b":                 "'a;b'",
+		"[::1]:9092":          "'[::1]:9092'",
+		"a\n'1":               `$'a\012\0471'`,
+	} {
+		require.Equal(t, want, posixWord(text))
+	}
+	require.Equal(t, `C:\data`, windowsWord(`C:\data`))
+	require.Equal(t, `"C:\my data\\"`, windowsWord(`C:\my data\`))
+	require.Equal(t, "./-apply", ShellWord("-apply"))
 }

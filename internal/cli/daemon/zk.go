@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
 	"github.com/vivarium-go/vivarium/internal/storage/opendir"
@@ -144,7 +145,7 @@ func checkWorldWritable(file *zk.FileConfig, cfg zk.Config) error {
 	if err := opendir.Check(vfs.OS, file.DataDir, isOwn); err != nil {
 		return err
 	}
-	cfg.Logger.Warn("every user of this machine may replace the files in dataDir", "dir", file.DataDir, "cure", "chmod o-w "+file.DataDir)
+	cfg.Logger.Warn("every user of this machine may replace the files in dataDir", "dir", file.DataDir, "cure", "chmod o-w "+escape.ShellWord(file.DataDir))
 	return nil
 }
 
@@ -176,7 +177,7 @@ func refuseUnimportedData(file *zk.FileConfig, cfg zk.Config, isNew bool) error 
 		if len(file.Members) > 1 {
 			text += "; if the other servers are already serving, and this server should copy their state, move version-2 away"
 		}
-		return fmt.Errorf(text, filepath.Join(dir, "version-2"), file.DataDir)
+		return fmt.Errorf(text, filepath.Join(dir, "version-2"), escape.ShellWord(file.DataDir))
 	}
 	return nil
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
@@ -73,7 +74,11 @@ func (r *dataRepair) repairAll(paths []string) error {
 func (r *dataRepair) verdict(paths []string) error {
 	switch {
 	case r.repairable > 0 && !r.apply:
-		return fmt.Errorf("there is damage, and nothing was changed; to keep the intact data and drop the rest: vivarium repair -apply %s", strings.Join(paths, " "))
+		var words []string
+		for _, path := range paths {
+			words = append(words, escape.ShellWord(path))
+		}
+		return fmt.Errorf("there is damage, and nothing was changed; to keep the intact data and drop the rest: vivarium repair -apply %s", strings.Join(words, " "))
 	case r.unrepairable > 0:
 		return errors.New("there is damage that this command cannot repair; the report says what to do next")
 	}
@@ -86,7 +91,7 @@ func (r *dataRepair) verdict(paths []string) error {
 		if len(report.Damage)+len(report.Left) > 0 {
 			r.apply = false // this directory was only checked, and must not be printed as repaired
 			r.print(root, report, nil)
-			return fmt.Errorf("other directories of the same process are damaged: run vivarium repair -apply %s", root)
+			return fmt.Errorf("other directories of the same process are damaged: run vivarium repair -apply %s", escape.ShellWord(root))
 		}
 	}
 	return r.ctx.Err()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/internal/cli/command"
 	"github.com/vivarium-go/vivarium/mq"
 )
@@ -61,6 +62,19 @@ func TestRepairOfAPartNamesTheWhole(t *testing.T) {
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "zk-1", "log")))
 	require.Contains(t, repair(t, 1, "-apply", "-recover-topics", filepath.Join(dir, "zk-1")), "needs the directory of a broker")
 	require.Regexp(t, `topic orders: ZooKeeper has forgotten it(.|\n)*run vivarium repair -apply \S+\n$`, repair(t, 1, "-apply", filepath.Join(dir, "zk-1")))
+}
+
+func TestAdviceQuotesTheDirectory(t *testing.T) {
+	s := shape{brokers: 1, servers: 1}
+	dir := filepath.Join(t.TempDir(), "Application Support")
+	require.NoError(t, os.Rename(s.write(t).copy(t), dir))
+	require.NoError(t, os.RemoveAll(filepath.Join(dir, "zk-1", "log")))
+	quoted := escape.ShellWord(dir)
+
+	_, err := s.start(t.Context(), dir)
+	require.ErrorContains(t, err, "vivarium repair "+quoted)
+	require.Contains(t, repair(t, 1, dir), "vivarium repair -apply "+quoted)
+	require.Contains(t, repair(t, 1, "-apply", filepath.Join(dir, "zk-1")), "vivarium repair -apply "+quoted)
 }
 
 func TestRepairRefusesBadArguments(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -92,7 +93,7 @@ func Warn(fsys vfs.FS, dir string, log *slog.Logger) {
 		return
 	}
 
-	cure := "chmod o-w " + dir
+	cure := "chmod o-w " + escape.ShellWord(dir)
 	if kind == Modeless {
 		cure = "its volume keeps no modes: mount it for one user, or use another"
 	}
@@ -136,10 +137,10 @@ func checkEntry(path string, ourUID int) error {
 	switch {
 	case info.Mode()&fs.ModeSymlink != 0 || isHardLink:
 		return fmt.Errorf("%s is a link, in a directory that every user may write to: remove it or, if you trust it, run chmod o-w %s",
-			path, filepath.Dir(path))
+			escape.Brief(path), escape.ShellWord(filepath.Dir(path)))
 	case owner != ourUID:
 		return fmt.Errorf("%s belongs to user %d, in a directory that every user may write to: remove it or, if you trust it, run chown -R %d %s",
-			path, owner, ourUID, path)
+			escape.Brief(path), owner, ourUID, escape.ShellWord(path))
 	case info.IsDir() && isOpen(info):
 		return checkEntries(path, func(string) bool { return true }, ourUID)
 	}

@@ -6,6 +6,7 @@ import (
 	"io"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/logentry"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
@@ -123,9 +124,9 @@ func ExplainDamage(cfg *servercfg.Config, err error) error {
 	if !txnlog.IsDamage(err) {
 		return err
 	}
-	dirs := cfg.DataDir
+	dirs := escape.ShellWord(cfg.DataDir)
 	if cfg.DataLogDir != "" { // without it the command would give up the whole log
-		dirs += " " + cfg.DataLogDir
+		dirs += " " + escape.ShellWord(cfg.DataLogDir)
 	}
 	return fmt.Errorf("zk: the files of server %d are damaged, and it knows no other server that has a copy: %w. "+
 		"vivarium repair %s lists the damage, and with -apply keeps the intact data", cfg.ID, err, dirs)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/internal/storage/opendir"
@@ -138,7 +139,8 @@ type ensembleError struct {
 
 func (e ensembleError) Error() string {
 	const command = "vivarium repair "
-	text := strings.Replace(e.err.Error(), command+filepath.Join(e.serverRoot, datadir.ServerName(1))+" ", command+e.root+" ", 1)
+	serverDir := filepath.Join(e.serverRoot, datadir.ServerName(1))
+	text := strings.Replace(e.err.Error(), command+escape.ShellWord(serverDir)+" ", command+escape.ShellWord(e.root)+" ", 1)
 	return "mq: the cluster's ensemble: " + text
 }
 

@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/pause"
@@ -180,7 +181,7 @@ func (n *Node) startServer(ctx context.Context) (err error) {
 	c.Server.Bootstrap = lostServerFiles || (n.fresh && mayBootstrap)
 	n.Server, err = zk.StartServer(ctx, c.Server)
 	if errors.Is(err, zk.ErrNoState) && len(clusterdir.Listed(c.FS, c.DataDir)) > 0 {
-		return fmt.Errorf("%w: restore that directory, or run vivarium repair %s", err, c.DataDir)
+		return fmt.Errorf("%w: restore that directory, or run vivarium repair %s", err, escape.ShellWord(c.DataDir))
 	}
 	return err
 }

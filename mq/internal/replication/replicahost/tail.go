@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
 )
@@ -63,7 +64,7 @@ func (s *tailSaver) save(d *logdir.Dir, from setaside.Log, tail setaside.Tail) (
 
 	s.total.Add(saved.Records)
 	log.Error("dropping records that the leader lacks and that may have been acknowledged: they are set aside",
-		"records", saved.Records, "cure", "to read them, run vivarium dump-log --print-data-log --files "+saved.Path)
+		"records", saved.Records, "cure", "to read them, run vivarium dump-log --print-data-log --files "+escape.ShellWord(saved.Path))
 	for _, name := range saved.Evicted {
 		s.log.Warn("deleted older records that were set aside, for log.set.aside.bytes", "file", name)
 	}

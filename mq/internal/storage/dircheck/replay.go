@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -16,7 +17,7 @@ import (
 // applied replays the redo log before anything else, and the other tools replay it into an overlay.
 
 func pendingNote(root string) string {
-	return "a replay of the redo log is pending: the next start restores the logs' last records, and so does vivarium repair -apply " + root
+	return "a replay of the redo log is pending: the next start restores the logs' last records, and so does vivarium repair -apply " + escape.ShellWord(root)
 }
 
 // checkRedo checks the redo log, and lets the later checks see its records. It returns false if they cannot.

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/internal/storage/sweep"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/damagedlog"
@@ -52,7 +53,7 @@ func IsKept(name string) bool {
 }
 
 // RepairAdvice returns the command that lists the directory's damage, and keeps what is intact.
-func (d *Dir) RepairAdvice() string { return "vivarium repair " + d.dir }
+func (d *Dir) RepairAdvice() string { return "vivarium repair " + escape.ShellWord(d.dir) }
 
 // DamagedDir returns the path at which a replica's damaged files are quarantined.
 func (d *Dir) DamagedDir(key Key) string { return d.PartitionDir(key) + damagedSuffix }

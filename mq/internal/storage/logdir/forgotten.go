@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
@@ -40,7 +41,9 @@ func (f Forgotten) RecoveredName(taken func(name string) bool) string {
 }
 
 // RecoverAdvice returns the command that brings back the forgotten topics of a directory.
-func RecoverAdvice(dir string) string { return "vivarium repair -apply -recover-topics " + dir }
+func RecoverAdvice(dir string) string {
+	return "vivarium repair -apply -recover-topics " + escape.ShellWord(dir)
+}
 
 // FindForgotten returns the forgotten topics by name. stored are the partitions with files, and listed those with a
 // saved high watermark, which include the empty ones. known returns how many partitions of a topic the ensemble has.

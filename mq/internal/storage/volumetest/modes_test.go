@@ -54,7 +54,9 @@ func TestWorldWritableRoot(t *testing.T) {
 	for name, start := range starters {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				root := t.TempDir()
+				root := filepath.Join(t.TempDir(), "Application Support")
+				require.NoError(t, os.Mkdir(root, 0o700))
+				chmod := "chmod o-w '" + root + "'"
 				var log testlog.Buffer
 				for range 2 { // the second time, the directories below are open too
 					dirs, _ := walk(vfs.OS, root)
@@ -62,6 +64,7 @@ func TestWorldWritableRoot(t *testing.T) {
 						require.NoError(t, os.Chmod(dir, 0o777))
 					}
 					require.NoError(t, start(t.Context(), root, log.Logger()))
+					require.Contains(t, log.String(), chmod)
 					require.Equal(t, 1, strings.Count(log.Take(), "every user"))
 				}
 				info, err := os.Stat(root)
@@ -74,12 +77,14 @@ func TestWorldWritableRoot(t *testing.T) {
 				own := filepath.Join(root, filepath.Base(name))
 				if os.Geteuid() == 0 {
 					require.NoError(t, os.Chown(own, 1, 1))
-					require.ErrorContains(t, start(t.Context(), root, log.Logger()), "chown -R 0 "+own)
+					require.ErrorContains(t, start(t.Context(), root, log.Logger()), "chown -R 0 '"+own+"'")
 				}
 				moved := filepath.Join(t.TempDir(), "moved")
 				require.NoError(t, os.Rename(own, moved))
 				require.NoError(t, os.Symlink(moved, own))
-				require.ErrorContains(t, start(t.Context(), root, log.Logger()), own+" is a link")
+				err = start(t.Context(), root, log.Logger())
+				require.ErrorContains(t, err, own+" is a link")
+				require.ErrorContains(t, err, chmod)
 			})
 		})
 	}
