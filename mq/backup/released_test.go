@@ -47,6 +47,10 @@ var archives = map[string][]storedState{
 		gatewaysVersion1, amqpVersion2, mqttVersion2, offsetTrailer, jobsInEveryState, thinnedLog, queueTrailer, crashCounts,
 		recipeZnodes, processedTable, deadInput, coalescedJobs, redriveMarks,
 	},
+	"bus-d6db5714.zip": {
+		gatewaysVersion1, amqpVersion2, mqttVersion2, offsetTrailer, jobsInEveryState, thinnedLog, queueTrailer, crashCounts,
+		recipeZnodes, processedTable, deadInput, coalescedJobs, redriveMarks, awaitedQueue, rememberedRetention,
+	},
 }
 
 var writeArchive = flag.String("write-archive", "", "the name of an archive to write, in a checkout of its release")
@@ -127,7 +131,7 @@ func startWithGateways(t *testing.T, cfg mq.ClusterConfig) gatewayCluster {
 
 func archiveStates(t *testing.T, archive string, states []storedState) {
 	dir := t.TempDir()
-	c := startWithGateways(t, mq.ClusterConfig{Brokers: 1, Servers: 1, DataDir: filepath.Join(dir, "data")})
+	c := startWithGateways(t, mq.ClusterConfig{Brokers: 1, Servers: 1, DataDir: filepath.Join(dir, "data"), Broker: mq.Config{LogRetention: archivedRetention}})
 	for _, state := range states {
 		state.populate(t, c)
 	}
