@@ -54,7 +54,7 @@ func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
 	if err := c.checkRequestTopic(ctx, topic); err != nil {
 		return nil, err
 	}
-	producer, err := c.NewProducer(ProducerConfig{Partitioner: messagePartitioner, DisableHooks: true})
+	producer, err := c.NewProducer(ProducerConfig{Partitioner: messagePartitioner, DisableHooks: true, forQueues: true})
 	if err != nil {
 		return nil, err
 	}
