@@ -52,6 +52,10 @@ func stopTogether(m *harness.Machines, last int32, subject string) {
 	client, jobs := start()
 	require.NoError(m, jobs.Send(m.Ctx, &mq.Message{Subject: "handled"}))
 	testwait.Sleep(10 * time.Second)
+	for range 100 { // the queue falls asleep, and leaves the skipping to the sweeper
+		require.NoError(m, jobs.Send(m.Ctx, &mq.Message{Subject: "skipped"}))
+		testwait.Sleep(33 * time.Millisecond)
+	}
 	require.NoError(m, jobs.Send(m.Ctx, &mq.Message{Subject: subject}))
 	var stopping sync.WaitGroup
 	for id := int32(1); id <= 3; id++ {
@@ -72,5 +76,5 @@ func stopTogether(m *harness.Machines, last int32, subject string) {
 	defer client.Close()
 	testwait.Sleep(20 * time.Second)
 	require.Zero(m, log.Count("has removed messages"))
-	require.EqualValues(m, 2, harness.Must(client.ListOffsets(m.Ctx, "jobs", mq.OffsetEarliest))[0].Offset, "both jobs are deleted")
+	require.EqualValues(m, 102, harness.Must(client.ListOffsets(m.Ctx, "jobs", mq.OffsetEarliest))[0].Offset, "all jobs are deleted")
 }
