@@ -244,3 +244,19 @@ func TestOnlyAnUndeclaredJobQueueIsWarnedOfItsTopic(t *testing.T) {
 		})
 	}
 }
+
+func TestWarningsAfterADeletion(t *testing.T) {
+	withService(t, "file:", "", func(t *keepTest) {
+		t.declare(mq.EventQueue("billing", "v1"))
+		require.NoError(t, t.client.DeleteTopics(t.ctx, "v1"))
+		t.declare(mq.EventQueue("billing", "v2"))
+		require.Zero(t, t.log.Count("reads several topics"))
+
+		mailers := renamedJobQueue("mailers", "mail")
+		t.create("mail", "retention.ms=86400000")
+		t.declare(mailers)
+		harness.Must(t.queue(mailers).Delete(t.ctx))
+		t.send(mailers, &mq.Message{})
+		require.Equal(t, 1, t.log.Count("topic mail may lose jobs"))
+	})
+}
