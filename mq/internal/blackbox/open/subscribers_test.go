@@ -11,9 +11,11 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
 // These tests show that a subscriber's calls change no other reader's events (R41).
@@ -174,6 +176,25 @@ func TestWhoSeesARedrivenRecord(t *testing.T) {
 				})
 			})
 		}
+	}
+}
+
+func TestFailedRequestForSettingsRedrivesNothingToConsumers(t *testing.T) {
+	for skipped := range 5 {
+		onThreeBrokers(t, func(idle *idleTest, cluster *mqtest.Cluster) {
+			t := &keepTest{T: idle.T, ctx: idle.ctx, client: idle.client}
+			search := mq.EventQueue("search", "prices")
+			t.create("prices", "retention.ms=3600000")
+			t.publish("prices", 1)
+			t.handle(search, mq.Reject(nil))
+
+			cluster.Inject(kmsg.DescribeConfigs, mqtest.Fault{Err: mq.ErrUnknownServerError, Skip: skipped})
+			if _, err := t.queue(search).Redrive(t.ctx); err != nil {
+				require.Equal(t, 1, t.redrive(search))
+			}
+			require.Equal(t, 2, t.left("prices"))
+			require.Equal(t, 1, t.readPrices("model", "Consumer.Handle"))
+		})
 	}
 }
 
