@@ -90,15 +90,7 @@ func upgradeUnderJobs(t *testing.T, old, now build) {
 		receivers.Go(func() { report(queue.Receive(ctx, load.handle)) })
 	}
 
-	awaitJobs(t, loads, jobsPerStep)
-	for _, step := range []struct {
-		member int
-		to     build
-	}{{0, now}, {1, now}, {0, old}, {2, now}, {0, now}} {
-		c.members[step.member].Stop(t)
-		c.start(step.to, c.members[step.member])
-		awaitJobs(t, loads, jobsPerStep)
-	}
+	c.rollWithStepBack(old, now, func() { awaitJobs(t, loads, jobsPerStep) })
 	close(stop)
 	senders.Wait()
 	awaitJobs(t, loads, 0)
@@ -107,6 +99,19 @@ func upgradeUnderJobs(t *testing.T, old, now build) {
 		sent, _, repeats := load.counts()
 		t.Logf("%d jobs, %d repeated runs", sent, repeats)
 		require.Less(t, repeats, jobsPerStep/10, "only the jobs in flight at a restart may run again")
+	}
+}
+
+// rollWithStepBack replaces the brokers one by one, and one of them back. It calls settle first, and after each restart.
+func (c *brokerCluster) rollWithStepBack(old, now build, settle func()) {
+	settle()
+	for _, step := range []struct {
+		member int
+		to     build
+	}{{0, now}, {1, now}, {0, old}, {2, now}, {0, now}} {
+		c.members[step.member].Stop(c.t)
+		c.start(step.to, c.members[step.member])
+		settle()
 	}
 }
 

@@ -16,9 +16,14 @@ import (
 
 // buildWorker builds testdata/upgrade/worker with the module in root.
 func buildWorker(t *testing.T, root string) string {
-	source, err := filepath.Abs("testdata/upgrade/worker/main.go")
+	return buildClient(t, root, "worker")
+}
+
+// buildClient builds a program of testdata/upgrade with the module in root.
+func buildClient(t *testing.T, root, name string) string {
+	source, err := filepath.Abs(filepath.Join("testdata", "upgrade", name, "main.go"))
 	require.NoError(t, err)
-	return harness.Build(t, root, "worker", source)
+	return harness.Build(t, root, name, source)
 }
 
 // suspect is a job queue with a single job, whose workers are killed while they run it.

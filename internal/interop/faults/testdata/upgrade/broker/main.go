@@ -23,15 +23,18 @@ func main() {
 	dir := flag.String("data", "", "directory")
 	zookeeper := flag.String("zookeeper", "", "host:port,…")
 	session := flag.Duration("session", 4*time.Second, "zookeeper.session.timeout.ms")
+	retention := flag.Duration("retention", 0, "log.retention.ms, and twice log.retention.check.interval.ms")
 	flag.Parse()
 	if err := run(mq.Config{
-		BrokerID:                int32(*id),
-		Listeners:               []mq.Listener{{Address: *listen}},
-		DataDir:                 *dir,
-		Zookeeper:               zk.ClientConfig{Servers: strings.Split(*zookeeper, ",")},
-		ZookeeperSessionTimeout: *session,
-		LogSegmentBytes:         1 << 20, // so that there are several
-		Logger:                  slog.New(slog.NewTextHandler(os.Stderr, nil)),
+		BrokerID:                  int32(*id),
+		Listeners:                 []mq.Listener{{Address: *listen}},
+		DataDir:                   *dir,
+		Zookeeper:                 zk.ClientConfig{Servers: strings.Split(*zookeeper, ",")},
+		ZookeeperSessionTimeout:   *session,
+		LogSegmentBytes:           1 << 20, // so that there are several
+		LogRetentionCheckInterval: *retention / 2,
+		LogRetention:              *retention,
+		Logger:                    slog.New(slog.NewTextHandler(os.Stderr, nil)),
 	}); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"log"
@@ -14,6 +15,7 @@ import (
 func main() {
 	seeds := flag.String("seeds", "", "host:port,…")
 	queue := flag.String("queue", "", "the queue's name")
+	topic := flag.String("topic", "", "the queue's topic, if that has another name")
 	hang := flag.Bool("hang", false, "never finish a job")
 	flag.Parse()
 
@@ -22,12 +24,14 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	q, err := client.NewQueue(mq.JobQueue(*queue))
+	cfg := mq.JobQueue(*queue)
+	cfg.Topic = cmp.Or(*topic, *queue)
+	q, err := client.NewQueue(cfg)
 	if err != nil {
 		log.Fatal(err)
 	}
-	log.Fatal(q.Receive(ctx, func(context.Context, *mq.Message) error {
-		log.Print("the job has started")
+	log.Fatal(q.Receive(ctx, func(_ context.Context, job *mq.Message) error {
+		log.Printf("the job has started: subject=%s", job.Subject)
 		if *hang {
 			select {}
 		}
