@@ -19,8 +19,8 @@ import (
 )
 
 // startBilling starts a loop that closes its producer. It returns while the loop handles the only order, whose invoice
-// will linger. The channel is closed when Close has returned.
-func (t *idleTest) startBilling() <-chan struct{} {
+// will linger. The channel is closed when closeProducer has returned.
+func (t *idleTest) startBilling(closeProducer func(*mq.Producer) error) <-chan struct{} {
 	t.topic("orders", 1)
 	t.topic("invoices", 1)
 	t.produce("orders", 1)
@@ -30,7 +30,7 @@ func (t *idleTest) startBilling() <-chan struct{} {
 	closed := make(chan struct{})
 	t.client.Go(func(ctx context.Context) error {
 		defer close(closed)
-		defer producer.Close()
+		defer closeProducer(producer)
 		return billing.Handle(ctx, mq.HandleConfig{}, func(ctx context.Context, _ *mq.Record) error {
 			close(handling)
 			<-t.client.Stopping()
@@ -62,7 +62,7 @@ func (t *idleTest) delayFlush(done <-chan struct{}) {
 
 func TestProducerClosedDuringTheStopWritesItsRecords(t *testing.T) {
 	onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
-		t.delayFlush(t.startBilling())
+		t.delayFlush(t.startBilling((*mq.Producer).Close))
 		require.NoError(t, t.client.Shutdown(t.ctx))
 		require.Equal(t, []int64{1, 1}, t.billed(c))
 	})
@@ -70,10 +70,43 @@ func TestProducerClosedDuringTheStopWritesItsRecords(t *testing.T) {
 
 func TestRecordThatFailsInCloseKeepsItsInputUncommitted(t *testing.T) {
 	onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
-		t.delayFlush(t.startBilling())
+		t.delayFlush(t.startBilling((*mq.Producer).Close))
 		c.Inject(kmsg.Produce, mqtest.Fault{Topic: "invoices", Err: mq.ErrTopicAuthorizationFailed})
 		require.ErrorIs(t, t.client.Shutdown(t.ctx), mq.ErrTopicAuthorizationFailed)
 		require.Equal(t, []int64{0, 0}, t.billed(c))
+	})
+}
+
+func TestRecordThatAClosingProducerDropsKeepsItsInputUncommitted(t *testing.T) {
+	for name, closeProducer := range map[string]func(*idleTest, *mq.Producer) error{
+		"Shutdown gives up": func(t *idleTest, p *mq.Producer) error { return t.within(time.Second, p.Shutdown) },
+		"a Send during Close": func(t *idleTest, p *mq.Producer) error {
+			time.AfterFunc(time.Second, func() { _ = p.Send(t.ctx, &mq.Record{Topic: "invoices"}, func(*mq.Record, error) {}) })
+			return p.Close()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
+				t.delayFlush(t.startBilling(func(p *mq.Producer) error { return closeProducer(t, p) }))
+				c.Inject(kmsg.Produce, mqtest.Fault{Topic: "invoices", Times: mqtest.Always, Delay: 5 * time.Second})
+				require.ErrorContains(t, t.client.Run(t.ctx, func(context.Context) error { return nil }), "a record was not written")
+				require.Zero(t, t.billed(c)[0])
+			})
+		})
+	}
+}
+
+func TestQueueShutdownKeepsItsDeadlineDuringTheStop(t *testing.T) {
+	onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
+		q := t.queue(mq.JobQueue("out"), &mq.Message{})
+		c.Inject(kmsg.Produce, mqtest.Fault{Topic: "out", Times: mqtest.Always, Err: mq.ErrNotEnoughReplicas})
+		require.Error(t, t.within(time.Second, func(ctx context.Context) error { return q.Send(ctx, &mq.Message{}) }))
+		go func() { _ = t.client.Shutdown(t.ctx) }()
+		<-t.client.Stopping()
+
+		began := time.Now()
+		require.ErrorIs(t, t.within(time.Second, q.Shutdown), context.DeadlineExceeded)
+		require.Less(t, time.Since(began), 2*time.Second, "virtual time")
 	})
 }
 
@@ -95,7 +128,7 @@ func TestWaitOfCloseEndsInAnOutage(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
-				closed := t.startBilling()
+				closed := t.startBilling((*mq.Producer).Close)
 				c.Inject(kmsg.Produce, mqtest.Fault{Topic: "invoices", Times: mqtest.Always, Err: mq.ErrNotEnoughReplicas})
 				began := time.Now()
 				tc.stop(t)
