@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
@@ -54,7 +55,7 @@ type FileConfig struct {
 func LoadConfig(path string) (*FileConfig, error) {
 	file, err := os.Open(path)
 	if err != nil {
-		return nil, fmt.Errorf("mq: %w", err)
+		return nil, fmt.Errorf("mq: %w", escape.PathIn(err, path))
 	}
 	defer file.Close()
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/address"
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/internal/security/secret"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
@@ -80,7 +81,7 @@ func SecretTLS(file string, hosts ...string) (*tls.Config, error) {
 
 	secure, err := secret.TLS(file, names...)
 	if err != nil {
-		return nil, fmt.Errorf("mq: %w", err)
+		return nil, fmt.Errorf("mq: %w", escape.PathIn(err, file))
 	}
 	return secure, nil
 }

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"sync"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/starthook"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -101,7 +102,7 @@ func StartEnsemble(ctx context.Context, cfg EnsembleConfig) (*Ensemble, error) {
 	}
 	e, err := ensemble.Start(ctx, cfg.internal())
 	if err != nil {
-		return nil, err
+		return nil, escape.PathIn(err, cfg.DataDir)
 	}
 	starthook.Started("ensemble", e.Err, e.Close)
 	return &Ensemble{ensemble: ensembleAdapter{e}, network: cfg.Network, log: cfg.Logger, servers: make(map[int64]*Server)}, nil

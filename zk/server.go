@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/internal/base/starthook"
 	"github.com/vivarium-go/vivarium/zk/internal/report"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
@@ -54,7 +55,7 @@ func StartServer(ctx context.Context, cfg Config) (*Server, error) {
 func startServer(ctx context.Context, cfg servercfg.Config) (*Server, error) {
 	s, err := server.Start(ctx, cfg)
 	if err != nil {
-		return nil, err
+		return nil, escape.PathIn(err, cfg.DataDir)
 	}
 	starthook.Started("server", s.Err, s.Close)
 	return &Server{serverAdapter{s}}, nil

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/zk/internal/zoocfg"
 )
 
@@ -72,7 +73,10 @@ func ParseConfig(file string, r io.Reader) (*FileConfig, error) {
 
 // LoadConfig reads a zoo.cfg, the dynamic configuration file that it names, and the file myid in its data directory.
 // The error is as ParseConfig's, or that of a file that cannot be read.
-func LoadConfig(path string) (*FileConfig, error) { return fileConfigOf(zoocfg.Load(path)) }
+func LoadConfig(path string) (*FileConfig, error) {
+	cfg, err := fileConfigOf(zoocfg.Load(path))
+	return cfg, escape.PathIn(err, path)
+}
 
 func fileConfigOf(m *zoocfg.FileConfig, err error) (*FileConfig, error) {
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/internal/base/owner"
 	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
@@ -100,7 +101,7 @@ func (c *RestoreConfig) complete() error {
 	names, err := c.FS.ReadDir(c.DataDir)
 	for _, name := range names {
 		if !litter.Is(name) { // files such as .DS_Store do not count
-			return fmt.Errorf("%s is not empty: it has %s", c.DataDir, name)
+			return fmt.Errorf("%s is not empty: it has %s", escape.Brief(c.DataDir), escape.Brief(name))
 		}
 	}
 	if errors.Is(err, fs.ErrNotExist) {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/internal/base/owner"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
@@ -67,7 +68,7 @@ func RepairDataDir(fsys vfs.FS, dataDir, dataLogDir string, apply bool) (out Dat
 	restoreOwner := owner.Keep(fsys, dataDir, dataLogDir) // files that root creates go to the directory's owner
 	defer func() {
 		if err != nil {
-			err = fmt.Errorf("zk: repair of %s: %w", dataDir, err)
+			err = escape.PathIn(fmt.Errorf("zk: repair of %s: %w", dataDir, err), dataDir)
 		}
 	}()
 	replay := newReplayer(fsys, dataDir, dataLogDir)
