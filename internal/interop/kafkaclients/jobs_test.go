@@ -123,6 +123,7 @@ func TestJobsOnApacheKafka(t *testing.T) {
 		"a blocked partition":  testBlockedPartition,
 		"all deliveries":       testAllDeliveries,
 		"Kafka's own letter":   testLetterOfRetryGroup,
+		"retention":            testRetention,
 		"transactions":         testIdleWithTransactions,
 		"the least rights":     testLeastRights,
 		"missing rights":       testMissingRights,
@@ -193,6 +194,27 @@ func testAllDeliveries(t *testing.T, address string) {
 	ends, err := c.ListOffsets(c.ctx, letter.Topic, mq.OffsetLatest)
 	require.NoError(t, err)
 	require.EqualValues(t, 1, ends[0].Offset, "other readers see the event once")
+}
+
+func testRetention(t *testing.T, address string) {
+	c := openJobClient(t, address+withRetryTopics)
+	require.NoError(t, c.CreateTopics(c.ctx, mq.TopicSpec{Name: "clicks"}, mq.TopicSpec{Name: "chores"}))
+	for _, cfg := range []mq.QueueConfig{mq.EventQueue("stats.clicks", "clicks"), mq.EventQueue("stats.views", "views"), mq.JobQueue("chores")} {
+		require.NoError(t, c.work(cfg).Send(c.ctx, &mq.Message{}))
+	}
+	require.NoError(t, c.WaitIdle(c.ctx))
+	require.EqualValues(t, 3, c.done.Load())
+
+	const sevenDays, unlimited = "604800000", "-1"
+	for topic, want := range map[string]string{
+		"clicks": sevenDays, "views": sevenDays, "chores": unlimited,
+		"stats.clicks.vivarium-waiting.clicks": unlimited, "stats.clicks.vivarium-retry.clicks": unlimited,
+	} {
+		entries, err := c.DescribeTopicConfigs(c.ctx, topic)
+		require.NoError(t, err)
+		i := slices.IndexFunc(entries, func(entry mq.ConfigEntry) bool { return entry.Name == "retention.ms" })
+		require.Equal(t, want, entries[i].Value, topic)
+	}
 }
 
 func testLetterOfRetryGroup(t *testing.T, address string) {
