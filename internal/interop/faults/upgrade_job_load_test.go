@@ -102,7 +102,8 @@ func upgradeUnderJobs(t *testing.T, old, now build) {
 	}
 }
 
-// rollWithStepBack replaces the brokers one by one, and one of them back. It calls settle first, and after each restart.
+// rollWithStepBack replaces the brokers one by one, and one of them back. It calls settle first, and after each
+// restart.
 func (c *brokerCluster) rollWithStepBack(old, now build, settle func()) {
 	settle()
 	for _, step := range []struct {
