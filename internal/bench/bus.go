@@ -175,7 +175,7 @@ func (b consumerBus) subscribe(ctx context.Context, name string, topics []string
 	return nil
 }
 
-// queueBus has a queue for each subscriber and topic.
+// queueBus has an EventQueue for each subscriber and topic.
 type queueBus struct{ *memoryBus }
 
 func openQueueBus(ctx context.Context, _ *Env, topics []string) (eventBus, error) {
@@ -185,7 +185,7 @@ func openQueueBus(ctx context.Context, _ *Env, topics []string) (eventBus, error
 
 func (b queueBus) subscribe(ctx context.Context, name string, topics []string, handle func()) error {
 	for _, topic := range topics {
-		q, err := b.client.NewQueue(mq.QueueConfig{Name: name + "-" + topic, Topic: topic})
+		q, err := b.client.NewQueue(mq.EventQueue(name+"."+topic, topic))
 		if err != nil {
 			return err
 		}
