@@ -165,3 +165,19 @@ func TestLeaderClosesItsProducerAfterACancelledSend(t *testing.T) {
 		require.ErrorIs(t, <-sent, mq.ErrUnknownOutcome)
 	})
 }
+
+func TestLeaderShutsItsQueueDownAfterACancelledSend(t *testing.T) {
+	onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
+		q := t.queue(mq.JobQueue("changes"), &mq.Message{})
+		c.Inject(kmsg.Produce, mqtest.Fault{Topic: "changes", Delay: 5 * time.Second})
+		sent := make(chan error, 1)
+		t.lead(func(ctx context.Context, _ *zk.Client, _ *recipes.Grant) error {
+			defer q.Shutdown(ctx)
+			sent <- q.Send(ctx, &mq.Message{})
+			return nil
+		})
+		testwait.Sleep(2 * time.Second)
+		require.NoError(t, t.client.Shutdown(t.ctx))
+		require.ErrorIs(t, <-sent, mq.ErrUnknownOutcome)
+	})
+}
