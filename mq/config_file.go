@@ -93,7 +93,7 @@ func (s ConfigSources) Load() (*FileConfig, error) {
 	if s.File != "" {
 		file, err := os.Open(s.File)
 		if err != nil {
-			return nil, fmt.Errorf("mq: %w", err)
+			return nil, fmt.Errorf("mq: %w", escape.PathIn(err, s.File))
 		}
 		defer file.Close()
 		text = file
