@@ -269,5 +269,10 @@ func TestLongSyncLimitDoesNotDelayHealing(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
 		require.NoError(t, c.EnsurePath(ctx, "/healed"))
+		for _, host := range hosts {
+			other, err := Connect(ctx, ClientConfig{Servers: []string{host + ":2181"}, Network: network.Host("app")})
+			require.NoError(t, err, "server %s has not rejoined", host)
+			other.Abandon()
+		}
 	})
 }

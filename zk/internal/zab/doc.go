@@ -49,7 +49,8 @@
 //   - it has had no quorum for SyncLimitTicks (InitLimitTicks before it is established), or for two pings if the
 //     followers' connections have ended;
 //   - it is not yet established and meets a learner that is ahead of it;
-//   - it is not yet established, has made no progress for SyncLimitTicks, and finds an established leader by asking;
+//   - it is not yet established, has made no progress for two pings, and finds an established leader by asking;
+//   - it has had no quorum for two pings, and meets another leader, unless that one was established in an older epoch;
 //   - it meets a learner that has accepted a later epoch (but see "After a start");
 //   - its own disk is so far behind the quorum's that it would run out of memory.
 //

@@ -58,7 +58,7 @@ func (s *story) command(d *script.Cmd) string {
 func (s *story) do(d *script.Cmd) string {
 	if d.Name == "servers" {
 		s.log, s.persistFirst = d.Has("log"), d.Has("persist-first")
-		s.servers(d.Int("n"), d.IntOr("extra", 0), uint32(d.IntOr("counter-max", 0)), d.IntOr("window", 0), d.IntOr("init-limit", 20))
+		s.servers(d.Int("n"), d.IntOr("extra", 0), uint32(d.IntOr("counter-max", 0)), d.IntOr("window", 0), d.IntOr("init-limit", 20), d.IntOr("sync-limit", 5))
 		return ""
 	}
 	pos := d.Positional()
@@ -106,8 +106,8 @@ func (s *story) do(d *script.Cmd) string {
 	return s.trace(d)
 }
 
-func (s *story) servers(n, extra int, counterMax uint32, windowMax, initLimit int) {
-	cfg := Config{SyncLimitTicks: 5, InitLimitTicks: initLimit, FinalizeTicks: 4, ResendTicks: 4, CounterMax: counterMax, WindowEntriesMax: windowMax, LogHistory: s.log, PersistFirst: s.persistFirst}
+func (s *story) servers(n, extra int, counterMax uint32, windowMax, initLimit, syncLimit int) {
+	cfg := Config{SyncLimitTicks: syncLimit, InitLimitTicks: initLimit, FinalizeTicks: 4, ResendTicks: 4, CounterMax: counterMax, WindowEntriesMax: windowMax, LogHistory: s.log, PersistFirst: s.persistFirst}
 	s.c = newSimCluster(sim.NewEngine(1), n, extra, sim.NetFaults{}, cfg)
 	s.c.fsync = 10 * time.Microsecond
 	for i, nd := range s.c.nodes {
