@@ -50,7 +50,7 @@
 //     followers' connections have ended;
 //   - it is not yet established and meets a learner that is ahead of it;
 //   - it is not yet established, has made no progress for two pings, and finds an established leader by asking;
-//   - it has had no quorum for two pings, and meets another leader, unless that one was established in an older epoch;
+//   - it has not heard a quorum for two pings, and finds an established leader of a later epoch by asking;
 //   - it meets a learner that has accepted a later epoch (but see "After a start");
 //   - its own disk is so far behind the quorum's that it would run out of memory.
 //
@@ -226,6 +226,10 @@
 // and no election. ACK and COMMIT are cumulative and PONG and PING repeat them. FOLLOWERINFO and ACKEPOCH are sent
 // again. Messages of another session are answered by RESET. Any other loss leads to an election, after SyncLimitTicks
 // of silence or InitLimitTicks without progress.
+//
+// One limit: while a sole voter waits after its start, a network that keeps repeating and reordering notifications can
+// make its observers open ever more election rounds. A TCP connection does neither, but a rare seed of TestSim does,
+// and then runs out of memory.
 //
 // # Tests
 //

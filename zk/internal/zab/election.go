@@ -120,7 +120,7 @@ func (p *Peer) stepNotification(c *contact, i int, m Message) {
 	// may be unable to hear them.
 	if m.State == Leading && m.Flags.has(FlagAsk) {
 		if p.state == Leading && p.established {
-			p.onDesertedLeader(&m)
+			p.notify(m.From, 0)
 		}
 		return
 	}
