@@ -227,10 +227,6 @@
 // again. Messages of another session are answered by RESET. Any other loss leads to an election, after SyncLimitTicks
 // of silence or InitLimitTicks without progress.
 //
-// One limit: while a sole voter waits after its start, a network that keeps repeating and reordering notifications can
-// make its observers open ever more election rounds. A TCP connection does neither, but a rare seed of TestSim does,
-// and then runs out of memory.
-//
 // # Tests
 //
 // Scripts in testdata tell the stories that broke other systems, by their ids. TestSim runs ensembles that begin with
