@@ -40,7 +40,8 @@ type Config struct {
 	// server must not be given equal streams.
 	Rand *rand.Rand
 
-	// PingTicks is the time between two pings of a leader. 0: DefaultPingTicks.
+	// PingTicks is the time between two pings of a leader. After two such periods without a quorum, a leader asks every
+	// ResendTicks who else leads. 0: DefaultPingTicks.
 	PingTicks int
 	// SyncLimitTicks is how long a leader leads without hearing from a quorum, and a follower follows without hearing
 	// from its leader. 0: DefaultSyncLimitTicks.

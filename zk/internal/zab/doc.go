@@ -45,7 +45,8 @@
 //	FAILED     for good
 //
 // Any state but FAILED can return to LOOKING. A follower does so when its leader is unreachable, is silent for
-// SyncLimitTicks, is looking itself, or proposes an epoch below the accepted one. A leader does so when:
+// SyncLimitTicks, is looking itself (but see isLateVoteAtObserver), or proposes an epoch below the accepted one. A
+// leader does so when:
 //   - it has had no quorum for SyncLimitTicks (InitLimitTicks before it is established), or for two pings if the
 //     followers' connections have ended;
 //   - it is not yet established and meets a learner that is ahead of it;
