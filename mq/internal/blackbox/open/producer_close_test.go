@@ -18,9 +18,14 @@ import (
 	"github.com/vivarium-go/vivarium/zk/recipes"
 )
 
-// startBilling starts a loop that closes its producer. It returns while the loop handles the only order, whose invoice
-// will linger. The channel is closed when closeProducer has returned.
+// startBilling is startBillingLoop for a loop that closes only its producer.
 func (t *idleTest) startBilling(closeProducer func(*mq.Producer) error) <-chan struct{} {
+	return t.startBillingLoop(func(_ *mq.Consumer, p *mq.Producer) { _ = closeProducer(p) })
+}
+
+// startBillingLoop starts a loop that defers closeLoop. It returns while the loop handles the only order, whose invoice
+// will linger. The channel is closed when closeLoop has returned.
+func (t *idleTest) startBillingLoop(closeLoop func(*mq.Consumer, *mq.Producer)) <-chan struct{} {
 	t.topic("orders", 1)
 	t.topic("invoices", 1)
 	t.produce("orders", 1)
@@ -30,7 +35,7 @@ func (t *idleTest) startBilling(closeProducer func(*mq.Producer) error) <-chan s
 	closed := make(chan struct{})
 	t.client.Go(func(ctx context.Context) error {
 		defer close(closed)
-		defer closeProducer(producer)
+		defer closeLoop(billing, producer)
 		return billing.Handle(ctx, mq.HandleConfig{}, func(ctx context.Context, _ *mq.Record) error {
 			close(handling)
 			<-t.client.Stopping()
@@ -74,6 +79,30 @@ func TestRecordThatFailsInCloseKeepsItsInputUncommitted(t *testing.T) {
 		c.Inject(kmsg.Produce, mqtest.Fault{Topic: "invoices", Err: mq.ErrTopicAuthorizationFailed})
 		require.ErrorIs(t, t.client.Shutdown(t.ctx), mq.ErrTopicAuthorizationFailed)
 		require.Equal(t, []int64{0, 0}, t.billed(c))
+	})
+}
+
+func TestConsumerThatClosesAfterAFailedFlushDoesNotCommit(t *testing.T) {
+	onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
+		t.delayFlush(t.startBillingLoop(func(billing *mq.Consumer, producer *mq.Producer) {
+			_ = producer.Close()
+			_ = billing.Close()
+		}))
+		c.Inject(kmsg.Produce, mqtest.Fault{Topic: "invoices", Err: mq.ErrTopicAuthorizationFailed})
+		require.ErrorIs(t, t.client.Shutdown(t.ctx), mq.ErrTopicAuthorizationFailed)
+		require.Equal(t, []int64{0, 0}, t.billed(c))
+	})
+}
+
+func TestConsumerThatClosesFirstLosesNoOutput(t *testing.T) {
+	onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
+		t.delayFlush(t.startBillingLoop(func(billing *mq.Consumer, producer *mq.Producer) {
+			_ = billing.Close()
+			_ = producer.Close()
+		}))
+		c.Inject(kmsg.Produce, mqtest.Fault{Topic: "invoices", Delay: 3 * time.Second})
+		require.NoError(t, t.client.Shutdown(t.ctx))
+		require.Equal(t, []int64{1, 1}, t.billed(c))
 	})
 }
 
