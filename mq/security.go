@@ -56,7 +56,7 @@ type TLSStores struct {
 func (s TLSStores) Load() (*tls.Config, error) {
 	c, err := tlsconn.Load(tlsconn.Stores(s))
 	if err != nil {
-		return nil, fmt.Errorf("mq: TLS: %w", err)
+		return nil, fmt.Errorf("mq: TLS: %w", escape.PathIn(err, s.KeyStore, s.KeyFile, s.TrustStore))
 	}
 	return c, nil
 }

@@ -3,6 +3,7 @@ package zk
 import (
 	"io"
 
+	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/datadir"
 )
@@ -30,7 +31,7 @@ type Imported struct {
 // belong to the owner of the enclosing directory.
 func Import(cfg Config, dataDir, dataLogDir string) (Imported, error) {
 	got, err := datadir.Import(cfg.internal(), dataDir, dataLogDir)
-	return Imported(got), err
+	return Imported(got), escape.PathIn(err, cfg.DataDir, cfg.DataLogDir, dataDir, dataLogDir)
 }
 
 // Restore creates the data directory of server cfg.ID from the output of Server.WriteSnapshot. cfg.DataDir must be
@@ -44,7 +45,7 @@ func Import(cfg Config, dataDir, dataLogDir string) (Imported, error) {
 // zxids begin 10,000 epochs after the backup's last zxid, to exceed those that the original has issued since.
 func Restore(cfg Config, r io.Reader) (Imported, error) {
 	got, err := datadir.Restore(cfg.internal(), r)
-	return Imported(got), err
+	return Imported(got), escape.PathIn(err, cfg.DataDir, cfg.DataLogDir)
 }
 
 // Recover starts a new ensemble from the data of server cfg.ID in cfg.DataDir, after a majority of the servers have
@@ -55,7 +56,7 @@ func Restore(cfg Config, r io.Reader) (Imported, error) {
 // original.
 func Recover(cfg Config) (Imported, error) {
 	got, err := datadir.Recover(cfg.internal())
-	return Imported(got), err
+	return Imported(got), escape.PathIn(err, cfg.DataDir, cfg.DataLogDir)
 }
 
 // Exported says what Export has written.
@@ -84,13 +85,13 @@ type Exported struct {
 // znodes are deleted when those expire.
 func Export(cfg Config, dir string) (Exported, error) {
 	done, err := datadir.Export(cfg.internal(), dir)
-	return Exported(done), err
+	return Exported(done), escape.PathIn(err, cfg.DataDir, cfg.DataLogDir, dir)
 }
 
 // ExportSnapshot is like Export, but reads the output of Server.WriteSnapshot, so the server can keep running.
 func ExportSnapshot(r io.Reader, dir string) (Exported, error) {
 	done, err := datadir.ExportSnapshot(r, dir)
-	return Exported(done), err
+	return Exported(done), escape.PathIn(err, dir)
 }
 
 // CheckDataDir verifies the checksums of a stopped server's log and of every snapshot, and checks that no transaction
@@ -131,5 +132,5 @@ func RepairDataDir(dataDir, dataLogDir string, apply bool) (DataDirRepair, error
 // A server that was stopped before the others lacks their last writes. In a damaged directory it visits what
 // RepairDataDir would keep, and returns the damage as its error.
 func ReadDataDir(dataDir, dataLogDir string, visit func(path string, data []byte)) error {
-	return datadir.ReadDataDir(dataDir, dataLogDir, visit)
+	return escape.PathIn(datadir.ReadDataDir(dataDir, dataLogDir, visit), dataDir, dataLogDir)
 }

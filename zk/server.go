@@ -55,7 +55,7 @@ func StartServer(ctx context.Context, cfg Config) (*Server, error) {
 func startServer(ctx context.Context, cfg servercfg.Config) (*Server, error) {
 	s, err := server.Start(ctx, cfg)
 	if err != nil {
-		return nil, escape.PathIn(err, cfg.DataDir)
+		return nil, escape.PathIn(err, cfg.DataDir, cfg.DataLogDir)
 	}
 	starthook.Started("server", s.Err, s.Close)
 	return &Server{serverAdapter{s}}, nil

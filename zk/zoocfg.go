@@ -191,7 +191,7 @@ func (f *FileConfig) Explain(err error) error { return configErrorOf(f.internal(
 // zookeeper.ssl.keystore.location, works too.
 func ClientTLSFromProperties(path string) (*tls.Config, error) {
 	c, err := zoocfg.ClientTLS(path)
-	return c, configErrorOf(err)
+	return c, escape.PathIn(configErrorOf(err), path)
 }
 
 // SASLLoginFromJAAS reads username and password of a section of a JAAS file, usually Client, whose module is
@@ -200,7 +200,7 @@ func ClientTLSFromProperties(path string) (*tls.Config, error) {
 func SASLLoginFromJAAS(path, section string) (*SASLLogin, error) {
 	user, password, err := zoocfg.Login(path, section)
 	if err != nil {
-		return nil, configErrorOf(err)
+		return nil, escape.PathIn(configErrorOf(err), path)
 	}
 	return &SASLLogin{User: user, Password: password}, nil
 }

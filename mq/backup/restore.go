@@ -120,7 +120,7 @@ func (c *RestoreConfig) complete() error {
 // left.
 func Restore(ctx context.Context, r io.Reader, cfg RestoreConfig) (Info, error) {
 	if err := cfg.complete(); err != nil {
-		return Info{}, fmt.Errorf("restore: %w", err)
+		return Info{}, fmt.Errorf("restore: %w", escape.PathIn(err, cfg.DataDir))
 	}
 	plan := restore.Plan{Brokers: cfg.Nodes, Name: cfg.Name, KeepExpired: cfg.KeepExpired, Dirs: map[int32]restore.Dir{}}
 	for id := int32(1); int(id) <= cfg.Nodes; id++ {
@@ -142,7 +142,7 @@ func Restore(ctx context.Context, r io.Reader, cfg RestoreConfig) (Info, error) 
 	restoreOwner := owner.Keep(cfg.FS, cfg.DataDir)
 	info, err := restore.Run(ctx, r, plan)
 	if err = errors.Join(err, restoreOwner()); err != nil {
-		return Info{}, fmt.Errorf("restore: %w", err)
+		return Info{}, fmt.Errorf("restore: %w", escape.PathIn(err, cfg.DataDir))
 	}
 	return Info(info), nil
 }

@@ -44,11 +44,18 @@ func TestBrief(t *testing.T) {
 	require.Equal(t, strings.Repeat("注", 341)+"… (3000 bytes)", Brief(strings.Repeat("注", 1000)))
 }
 
+func TestDetail(t *testing.T) {
+	list := strings.Repeat("a name and its failure; ", 100)
+	require.Equal(t, list+`\n`, Detail(list+"\n"))
+	require.Equal(t, strings.Repeat("k", 4096)+"… (5000 bytes)", Detail(strings.Repeat("k", 5000)))
+}
+
 func TestPathIn(t *testing.T) {
 	cause := errors.New("mkdir a\nb")
 	require.NoError(t, PathIn(nil, "a\nb"))
 	require.Same(t, cause, PathIn(cause, "a"))
 	require.EqualError(t, PathIn(cause, "a\nb/c"), `mkdir a\nb`)
+	require.EqualError(t, PathIn(cause, "", "c", "a\nb"), `mkdir a\nb`)
 	require.ErrorIs(t, PathIn(cause, "a\nb/c"), cause)
 }
 

@@ -68,7 +68,7 @@ func RepairDataDir(fsys vfs.FS, dataDir, dataLogDir string, apply bool) (out Dat
 	restoreOwner := owner.Keep(fsys, dataDir, dataLogDir) // files that root creates go to the directory's owner
 	defer func() {
 		if err != nil {
-			err = escape.PathIn(fmt.Errorf("zk: repair of %s: %w", dataDir, err), dataDir)
+			err = escape.PathIn(fmt.Errorf("zk: repair of %s: %w", dataDir, err), dataDir, dataLogDir)
 		}
 	}()
 	replay := newReplayer(fsys, dataDir, dataLogDir)
