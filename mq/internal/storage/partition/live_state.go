@@ -17,8 +17,11 @@ type liveState struct {
 	// mu guards the fields below, and is never held across I/O. Other types of this package use it too, for what has to
 	// change in one step with the state: the pending syncs, the offsets that backups still read (pins), and the tokens
 	// of transactions that are being verified (guards).
+	//
+	// Retention.raiseStart changes state under upkeepMu in place of changeMu. So changeMu alone is not enough to read
+	// the state's start, epochs, time index or transactions.
 	mu                 sync.Mutex
-	state              *state // writers hold logStore.changeMu too, so either lock is enough for reading
+	state              *state // other writers hold logStore.changeMu too, so either lock is enough for the rest
 	generation         uint64 // the log's generation, which each truncation or move raises
 	abortedForgetCount uint64 // how often aborted transactions were forgotten
 }
