@@ -40,8 +40,9 @@ func TestThinningWaitsForEveryGroup(t *testing.T) {
 		audit := t.Queue(mq.QueueConfig{Name: "audit", Topic: "mail"})
 		require.NoError(t, audit.Declare(t.Ctx))
 		t.sendNumbered(q, 300)
-		require.NoError(t, t.Client.CommitOffsets(t.Ctx, "readers", map[mq.TopicPartition]mq.CommittedOffset{{Topic: "mail"}: {Offset: 200}}))
-
+		moveReadersTo := func(offset int64) {
+			require.NoError(t, t.Client.CommitOffsets(t.Ctx, "readers", map[mq.TopicPartition]mq.CommittedOffset{{Topic: "mail"}: {Offset: offset}}))
+		}
 		postponing := func(id string) func(context.Context, *mq.Message) error {
 			return func(_ context.Context, m *mq.Message) error {
 				if m.ID == id {
@@ -50,8 +51,19 @@ func TestThinningWaitsForEveryGroup(t *testing.T) {
 				return nil
 			}
 		}
+
+		moveReadersTo(200)
 		require.Len(t, t.Receive(q, 30*time.Second, postponing("0")), 300)
+		require.Len(t, t.Records("mail"), 300, "the second queue holds every record")
+
+		moveReadersTo(0)
 		require.Len(t, t.Receive(audit, 30*time.Second, postponing("77")), 300)
+		require.Len(t, t.Records("mail"), 300, "the consumer group holds every record")
+
+		// One commit frees all the records. If they were freed one by one, a pass could come in between, and leave too
+		// few bytes for another rewrite.
+		moveReadersTo(200)
+		testwait.Sleep(30 * time.Second)
 
 		var left []int64
 		for _, r := range t.Records("mail") {
