@@ -94,6 +94,34 @@ func TestConsumerThatClosesAfterAFailedFlushDoesNotCommit(t *testing.T) {
 	})
 }
 
+func TestRebalanceAfterAFailedFlushDoesNotCommit(t *testing.T) {
+	onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
+		joining, joined := context.WithCancel(t.ctx)
+		defer joined()
+		t.delayFlush(t.startBillingLoop(func(_ *mq.Consumer, producer *mq.Producer) {
+			_ = producer.Close()
+
+			successor := harness.Must(c.Connect().NewConsumer(mq.ConsumerConfig{
+				Group:      "billing",
+				Topics:     []string{"orders"},
+				InstanceID: "successor", // a static member comes first, and so takes the only partition
+				OnAssigned: func(_ context.Context, _ *mq.Consumer, partitions []mq.TopicPartition) {
+					if len(partitions) > 0 {
+						joined()
+					}
+				},
+			}))
+			defer successor.Close()
+			for range successor.Records(joining) {
+			}
+		}))
+		c.Inject(kmsg.Produce, mqtest.Fault{Topic: "invoices", Err: mq.ErrTopicAuthorizationFailed})
+		require.ErrorIs(t, t.client.Shutdown(t.ctx), mq.ErrTopicAuthorizationFailed)
+		require.ErrorIs(t, joining.Err(), context.Canceled)
+		require.Equal(t, []int64{0, 0}, t.billed(c))
+	})
+}
+
 func TestConsumerThatClosesFirstLosesNoOutput(t *testing.T) {
 	onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
 		t.delayFlush(t.startBillingLoop(func(billing *mq.Consumer, producer *mq.Producer) {
