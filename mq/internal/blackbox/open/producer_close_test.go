@@ -122,6 +122,39 @@ func TestRebalanceAfterAFailedFlushDoesNotCommit(t *testing.T) {
 	})
 }
 
+func TestAutoCommitAfterAFailedFlushDoesNotCommit(t *testing.T) {
+	onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
+		t.topic("orders", 1)
+		t.topic("invoices", 1)
+		t.produce("orders", 1)
+		billing := harness.Must(t.client.NewConsumer(mq.ConsumerConfig{Group: "billing", Topics: []string{"orders"}, AutoCommitInterval: time.Second}))
+		producer := harness.Must(t.client.NewProducer(mq.ProducerConfig{Linger: 20 * time.Second, DeliveryTimeout: time.Minute}))
+		handling := make(chan struct{})
+		intervalsPassed := make(chan struct{})
+		t.client.Go(func(ctx context.Context) error {
+			defer time.AfterFunc(3*time.Second, func() { close(intervalsPassed) })
+			defer producer.Close()
+			for _, err := range billing.Records(ctx) {
+				if err != nil {
+					return err
+				}
+				close(handling)
+				<-t.client.Stopping()
+				if err := producer.Send(ctx, &mq.Record{Topic: "invoices"}, nil); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+		<-handling
+		t.delayFlush(intervalsPassed)
+
+		c.Inject(kmsg.Produce, mqtest.Fault{Topic: "invoices", Err: mq.ErrTopicAuthorizationFailed})
+		require.ErrorIs(t, t.client.Shutdown(t.ctx), mq.ErrTopicAuthorizationFailed)
+		require.Equal(t, []int64{0, 0}, t.billed(c))
+	})
+}
+
 func TestConsumerThatClosesFirstLosesNoOutput(t *testing.T) {
 	onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
 		t.delayFlush(t.startBillingLoop(func(billing *mq.Consumer, producer *mq.Producer) {
