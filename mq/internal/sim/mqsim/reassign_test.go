@@ -111,7 +111,7 @@ func countAmong(brokers, replicas []int32) (count int) {
 }
 
 // removed reports whether a broker is not assigned. A leader that has not seen the assignment yet can still let it into
-// the ISR, where it does no harm: it cannot be elected, and the write that assigns it again takes it out.
+// the ISR. It must not be elected, and the write that assigns it again takes it out.
 func (t *truth) removed(b int32) bool { return !slices.Contains(t.replicas, b) }
 
 // reassigned checks that a healed cluster has finished its reassignment of a partition.
