@@ -10,6 +10,39 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
+func TestSubscribersShareTheNewestPage(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		members := []*fakeMember{t.member("a", "m"), t.member("b", "m"), t.member("c", "m")}
+		for _, m := range members {
+			require.Empty(t, m.fetch(1))
+		}
+		elapse(sweepPeriod / 2) // the sweeper reads the log too, at each full second
+		log := t.logs["jobs"]
+		for _, value := range []string{"first", "second"} {
+			t.send(job(value))
+			log.change(func() { log.reads = 0 })
+			for _, m := range members {
+				require.Equal(t, value, m.fetch(1))
+			}
+			log.change(func() { require.Equal(t, 1, log.reads) })
+		}
+	})
+}
+
+func TestShortPageDisplacesNoLongOne(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		t.send(make([]message, longPageRecordsMin)...)
+		d := &dispatcher{dispatcherKey: dispatcherKey{log: t.logs["jobs"]}}
+		d.users.Store(dispatchGroupsMin)
+		long, _ := d.read(0, 0, true)
+
+		t.send(job("newest"))
+		d.read(0, longPageRecordsMin, true)
+		again, _ := d.read(0, 0, true)
+		require.Same(t, long, again)
+	})
+}
+
 // The bits of kept are the records that compaction has left in a batch, and those of listed the offsets of Page.Only.
 func FuzzPageOfListedRecords(f *testing.F) {
 	f.Add(uint16(0xffff), uint16(0x8125))
