@@ -36,7 +36,7 @@
 //	partition.go    entries, their phases and timers; changes.go saves them
 //	acquire.go      fetches; admission.go decides which records are for the group
 //	retries.go      the turns of records whose wait is over; balance.go divides a receiver's time
-//	acknowledge.go  verdicts
+//	acknowledge.go  verdicts; unsaved_accepts.go lets accepts take effect before they are saved
 //	suspects.go     how long suspects wait, and when they are given up; suspect_window.go finds them after a crash
 //	reclaim.go      locks that outlive their leader or connection; durable_locks.go has those that a leader waits out
 //	backlog.go      the records of busy keys, which have no entries

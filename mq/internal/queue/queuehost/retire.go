@@ -32,7 +32,11 @@ func (s *Service) Retire(ctx context.Context) {
 			changes = append(changes, pendingChange{p: p, change: change})
 		}
 	}
+	awaitChanges(ctx, changes)
+}
 
+// awaitChanges waits until each change is saved or its partition has ended, or until ctx ends.
+func awaitChanges(ctx context.Context, changes []pendingChange) {
 	w := backend.NewWaiter()
 	for _, pending := range changes {
 		for {
