@@ -131,6 +131,35 @@ func TestSenderWithMorePrioritiesOutlivesTheDeletion(t *testing.T) {
 	})
 }
 
+// The sweeper sees the deletion and the declaration as one change of the queue's configuration.
+func TestQueueThatIsDeclaredRightAfterItsDeletionHoldsItsEvents(t *testing.T) {
+	withService(t, "mem:", "?retention=30m", func(t *keepTest) {
+		index := mq.EventQueue("index", "orders")
+		t.publish("orders", 5)
+		require.Equal(t, 5, t.work(index))
+
+		harness.Must(t.queue(index).Delete(t.ctx))
+		t.declare(index)
+		t.pass(time.Hour)
+		require.Equal(t, 5, t.work(index))
+	})
+}
+
+func TestDeletionOfTheValueThatHasOnlySentEndsTheWait(t *testing.T) {
+	withService(t, "mem:", "?retention=10m", func(t *keepTest) {
+		tool := mq.EventQueue("tool", "prices")
+		sender := t.queue(tool)
+		require.NoError(t, sender.Send(t.ctx, &mq.Message{}))
+		harness.Must(t.queue(tool).Delete(t.ctx))
+		t.pass(time.Hour)
+		require.Equal(t, 1, t.left("prices"))
+
+		harness.Must(sender.Delete(t.ctx))
+		t.pass(time.Hour)
+		require.Zero(t, t.left("prices"))
+	})
+}
+
 func TestSenderWithoutAlterConfigsOutlivesTheDeletion(t *testing.T) {
 	harness.WithSecured(t, 1, mq.SASLConfig{}, func(ctx context.Context, t *testing.T, s *harness.Secured) {
 		mailers := renamedJobQueue("mailers", "mail")

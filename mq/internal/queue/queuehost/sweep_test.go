@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/base/intervals"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
@@ -47,6 +48,26 @@ func TestDeclaredQueueWithoutAReceiverKeepsItsMessages(t *testing.T) {
 		elapse(time.Hour)
 		require.Equal(t, "a", t.member("idle", "m").fetch(1))
 	})
+}
+
+func TestReconfiguredQueueNeedsEveryRecordUntilItsNextCheck(t *testing.T) {
+	topic := &metadata.Topic{}
+	l := &sweptLog{end: 5, watches: map[string]*watch{}}
+	groups := []string{"changed", "same"}
+	l.setQueues(nil, topic, groups, nil)
+	for _, w := range l.watches {
+		w.state = share.State{Next: 5, Recall: 5}
+		w.savedNext = 5
+		w.scannedTo = 5
+		w.nextExpiryAt = share.Never
+		w.hasState = true
+	}
+	require.EqualValues(t, 5, l.finishedBelow())
+
+	l.setQueues(nil, topic, groups, []string{"changed"})
+	require.Zero(t, l.finishedBelow())
+	require.Zero(t, l.watches["changed"].workAt())
+	require.EqualValues(t, share.Never, l.watches["same"].workAt(), "the topic's other queues cost no check")
 }
 
 func TestMessageExpiresWithoutAReceiver(t *testing.T) {
