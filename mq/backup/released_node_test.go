@@ -15,7 +15,7 @@ import (
 
 // Each of the nodeArchives has the directory of a node: address, with the secret that the node has made for itself.
 // Since 732397c3 its ZooKeeper log has epoch marks.
-var nodeArchives = []string{"node-7e23e7a3.zip", "node-732397c3.zip", "node-8a06a971.zip", "node-9f500910.zip", "node-1c5f01bd.zip", "node-d6db5714.zip"}
+var nodeArchives = []string{"node-7e23e7a3.zip", "node-732397c3.zip", "node-8a06a971.zip", "node-9f500910.zip", "node-1c5f01bd.zip", "node-d6db5714.zip", "node-342e7990.zip"}
 
 // archiveNode needs real time and the default ports, since a node of the release listens only on TCP.
 func archiveNode(t *testing.T, archive string) {

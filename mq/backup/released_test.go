@@ -51,6 +51,10 @@ var archives = map[string][]storedState{
 		gatewaysVersion1, amqpVersion2, mqttVersion2, offsetTrailer, jobsInEveryState, thinnedLog, queueTrailer, crashCounts,
 		recipeZnodes, processedTable, deadInput, coalescedJobs, redriveMarks, awaitedQueue, rememberedRetention,
 	},
+	"bus-342e7990.zip": {
+		gatewaysVersion1, amqpVersion2, mqttVersion2, offsetTrailer, jobsInEveryState, thinnedLog, queueTrailer, crashCounts,
+		recipeZnodes, processedTable, deadInput, coalescedJobs, redriveMarks, awaitedQueue, rememberedRetention, redrivenEvent,
+	},
 }
 
 var writeArchive = flag.String("write-archive", "", "the name of an archive to write, in a checkout of its release")
