@@ -31,8 +31,9 @@ const (
 	headerCorrelation = headerPrefix + "correlation-data"
 	headerUser        = headerPrefix + "user." // escapes a user property whose name looks like a reserved header
 
-	queuePrefix   = "vivarium."
-	headerSubject = queuePrefix + "subject"
+	queuePrefix     = "vivarium."
+	headerSubject   = queuePrefix + "subject"
+	headerQueueOnly = queuePrefix + "queue.only"
 )
 
 const (
@@ -205,4 +206,10 @@ func addProperty(m *session.Message, h mq.Header) {
 	case (escaped || !isReserved(name)) && packet.ValidString(name):
 		p.User = append(p.User, packet.UserProperty{Name: strings.Clone(name), Value: text})
 	}
+}
+
+// redrivenForQueue reports whether r is a copy that Queue.Redrive has sent for one queue. Devices have had the original.
+func redrivenForQueue(r *mq.Record) bool {
+	topic, marked := r.Header(headerQueueOnly)
+	return marked && string(topic) == r.Topic
 }
