@@ -49,7 +49,8 @@
 // leader does so when:
 //   - it has had no quorum for SyncLimitTicks (InitLimitTicks before it is established), or for two pings if the
 //     followers' connections have ended;
-//   - it is not yet established and meets a learner that is ahead of it;
+//   - it is not yet established and meets a learner that is ahead of it, or such a vote. A vote of an earlier round
+//     counts only after SyncLimitTicks without progress;
 //   - it is not yet established, has made no progress for two pings, and finds an established leader by asking;
 //   - it has not heard a quorum for two pings, and finds an established leader of a later epoch by asking;
 //   - it meets a learner that has accepted a later epoch (but see "After a start");
@@ -234,8 +235,9 @@
 // 1, 3 or 5 voters, and servers that may join them, under message, crash, disk, wipe, older-copy, lost-tail and
 // partition faults and random reconfigurations with all invariants after every step (siminvariants_test.go), then
 // demands that a healed majority and then everybody converge, and that servers which return too late set aside what the
-// others lack (simdamage_test.go). It also hangs one disk, and slows down all (simstall_test.go). TestMutants puts
-// known bugs back (testdata/mutants) and demands that the simulator sees their outcome.
+// others lack (simdamage_test.go). It also hangs one disk, and slows down all (simstall_test.go). TestElectionTimes
+// bounds the time to elect after a single fault. TestMutants puts known bugs back (testdata/mutants) and demands that
+// the simulator sees their outcome.
 //
 //	go test ./zk/internal/zab -run TestSim -v -seeds 1-10000
 //	go test ./zk/internal/zab -run TestMutants -v -mutants all

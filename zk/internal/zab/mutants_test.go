@@ -13,5 +13,5 @@ var outcomesFlag = flag.Bool("outcomes", false, "simulate without the checks of 
 //
 //	go test ./zk/internal/zab -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) {
-	sim.Mutants{Seeds: "1-2000", Args: []string{"-outcomes"}}.Test(t)
+	sim.Mutants{Tests: "^TestElectionTimes$", Seeds: "1-2000", Args: []string{"-outcomes"}}.Test(t)
 }
