@@ -271,3 +271,15 @@ func TestLeaderShutsItsQueueDownAfterACancelledSend(t *testing.T) {
 		require.ErrorIs(t, <-sent, mq.ErrUnknownOutcome)
 	})
 }
+
+// The stop waits for the lock's release, and meanwhile the invoice's linger ends.
+func TestRecordThatFailsWhileALockIsHeldFailsTheStop(t *testing.T) {
+	inMemory(t, "mem:", func(t *idleTest) {
+		harness.Must(recipes.NewMutex(harness.Must(t.client.ConnectZookeeper(t.ctx)), "/lock").Lock(t.ctx))
+		refusesKeyless := map[string]string{"cleanup.policy": "compact"}
+		require.NoError(t, t.client.CreateTopic(t.ctx, mq.TopicSpec{Name: "invoices", Configs: refusesKeyless}))
+		producer := harness.Must(t.client.NewProducer(mq.ProducerConfig{Linger: time.Second}))
+		require.NoError(t, producer.Send(t.ctx, &mq.Record{Topic: "invoices"}, func(*mq.Record, error) {}))
+		require.ErrorIs(t, t.client.Shutdown(t.ctx), mq.ErrInvalidRecord)
+	})
+}
