@@ -105,7 +105,7 @@ func (c *simCluster) killUnevenly(r *rand.Rand, leader *simNode) {
 	})
 }
 
-// deafen lets the leader send, but not receive, as when a tunnel in front of its port has died. Its log gets the longest.
+// deafen lets the leader send, but not receive, as when a tunnel in front of its port has died.
 func (c *simCluster) deafen(r *rand.Rand, leader *simNode) {
 	for _, nd := range c.without(leader) {
 		c.net.CutOneWay(int(nd.id)-1, int(leader.id)-1)

@@ -208,7 +208,7 @@ func addProperty(m *session.Message, h mq.Header) {
 	}
 }
 
-// redrivenForQueue reports whether r is a copy that Queue.Redrive has sent for one queue. Devices have had the original.
+// redrivenForQueue reports whether r is a copy that Queue.Redrive has sent for one queue. Devices had the original.
 func redrivenForQueue(r *mq.Record) bool {
 	topic, marked := r.Header(headerQueueOnly)
 	return marked && string(topic) == r.Topic
