@@ -221,6 +221,9 @@
 // Config bounds the window. A learner that is further behind gets entries from the leader's log on disk
 // (HistoryWanted). If that log does not reach back far enough, or the entries are too large, the learner gets SNAP.
 //
+// Trimmed entries stay in the window's array until that is replaced. An append does so when the array is full, and a
+// trim when they take over twice the memory of the others. So a restarted server does not keep its replayed log.
+//
 // # What is lost, and what notices it
 //
 // Any message may be lost, repeated, or arrive late on its own. PROPOSAL names its predecessor, PING the last entry and

@@ -16,7 +16,16 @@ type window struct {
 	start   uint64 // position of base
 	entries []Entry
 	bytes   int // sum of len(Data)
+	// trimmedMemory is the memory of the trimmed entries that are still in the array of entries.
+	trimmedMemory int
 }
+
+const (
+	// entryMemory is the size of an Entry without its data.
+	entryMemory = 32
+	// trimmedMemoryMin is the trimmedMemory that is not worth a new array, however small the window is.
+	trimmedMemoryMin = 1 << 20
+)
 
 // end returns the position after the last entry.
 func (w *window) end() uint64 { return w.start + uint64(len(w.entries)) }
@@ -65,15 +74,20 @@ func (w *window) slice(from, to uint64) []Entry {
 
 func (w *window) append(es ...Entry) {
 	if need := len(w.entries) + len(es); need > cap(w.entries) {
-		// Growing copies only the live entries, which frees the trimmed ones.
-		grown := make([]Entry, len(w.entries), max(2*need, 64))
-		copy(grown, w.entries)
-		w.entries = grown
+		w.reallocate(need)
 	}
 	w.entries = append(w.entries, es...)
 	for i := range es {
 		w.bytes += len(es[i].Data)
 	}
+}
+
+// reallocate moves the entries to an array with space for twice n, which frees the trimmed ones.
+func (w *window) reallocate(n int) {
+	moved := make([]Entry, len(w.entries), max(2*n, 64))
+	copy(moved, w.entries)
+	w.entries = moved
+	w.trimmedMemory = 0
 }
 
 // truncateAfter removes all entries after pos.
@@ -94,10 +108,17 @@ func (w *window) trim(pos uint64) {
 	n := pos - w.start
 	for _, e := range w.entries[:n] {
 		w.bytes -= len(e.Data)
+		w.trimmedMemory += len(e.Data) + entryMemory
 	}
 	w.base = base
 	w.start = pos
 	w.entries = w.entries[n:]
+
+	// Under a steady load, append reallocates before this is true. But a window that has shrunk, as after the replay of
+	// a log, would keep all its former entries until as many new ones have come.
+	if liveMemory := w.bytes + len(w.entries)*entryMemory; w.trimmedMemory > max(2*liveMemory, trimmedMemoryMin) {
+		w.reallocate(len(w.entries))
+	}
 }
 
 // reset replaces everything by the zxid of a snapshot. Positions go on from the former end.
