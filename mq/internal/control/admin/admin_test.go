@@ -24,8 +24,10 @@ import (
 )
 
 // newAdmin returns an admin with a session. No broker runs, so there is no controller.
-func newAdmin(t *testing.T, e *zktest.Ensemble) *Admin {
-	cfg := brokercfg.Config{BrokerID: 1, Zookeeper: e.ClientConfig(), Authorizer: new(acl.Authorizer)}.WithDefaults()
+func newAdmin(t *testing.T, e *zktest.Ensemble) *Admin { return newAdminWith(t, e.ClientConfig()) }
+
+func newAdminWith(t *testing.T, zookeeper zk.ClientConfig) *Admin {
+	cfg := brokercfg.Config{BrokerID: 1, Zookeeper: zookeeper, Authorizer: new(acl.Authorizer)}.WithDefaults()
 	v := zksession.NewView(t.Context(), zksession.Config{
 		Broker:      &cfg,
 		Random:      func() *rand.Rand { return rand.New(rand.NewPCG(1, 1)) },
