@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"os"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -15,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
 // rawBroker returns a pool that reaches b1:9092. The broker there writes response after the first request of each
@@ -135,4 +137,74 @@ func TestConnectionMadeWhileItsClassIsClosed(t *testing.T) {
 		p.Close()
 		require.Error(t, late.Err())
 	})
+}
+
+// slowBroker returns a pool whose broker sends the response to its second request a byte each second, and falls
+// silent after bytesMax bytes.
+func slowBroker(t *testing.T, requestTimeout time.Duration, bytesMax int) *Pool {
+	near, far := net.Pipe()
+	go func() {
+		for id := byte(1); ; id++ {
+			var head [4]byte
+			if _, err := io.ReadFull(far, head[:]); err != nil {
+				return
+			}
+			_, _ = io.CopyN(io.Discard, far, int64(binary.BigEndian.Uint32(head[:])))
+			body := (&kmsg.ApiVersionsResponse{Version: apiVersionsDefault}).AppendTo([]byte{0, 0, 0, id})
+			response := append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), body...)
+			if id == 1 {
+				_, _ = far.Write(response)
+				continue
+			}
+			for i := range min(len(response), bytesMax) {
+				if retry.Sleep(t.Context(), time.Second) != nil {
+					return
+				}
+				_, _ = far.Write(response[i : i+1])
+			}
+		}
+	}()
+
+	var dialed atomic.Bool
+	dial := func(context.Context, string, string) (net.Conn, error) {
+		if dialed.Swap(true) {
+			return nil, net.ErrClosed
+		}
+		return near, nil
+	}
+	p, _ := Open(t.Context(), Config{
+		Dial: dial, DialTimeout: time.Hour, RequestTimeout: requestTimeout, MetadataMaxAge: time.Hour, ResponseBytesMax: 1 << 20,
+		Seeds: []string{"b2:9092"}, Logger: slog.New(slog.DiscardHandler),
+		RefreshBackoff: func(int) time.Duration { return time.Second }, IntN: func(int) int { return 0 },
+		Cure: func(error) string { return "" },
+	})
+	t.Cleanup(p.Close)
+	return p
+}
+
+func TestArrivingResponseIsNotLate(t *testing.T) {
+	const requestTimeout = 5 * time.Second
+	for name, c := range map[string]struct {
+		bytesMax int
+		want     error
+		after    time.Duration
+	}{
+		"it arrives":       {100, nil, 26 * time.Second},
+		"it stops midway":  {10, os.ErrDeadlineExceeded, 10*time.Second + silentAfter},
+		"it never arrives": {0, os.ErrDeadlineExceeded, requestTimeout},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p := slowBroker(t, requestTimeout, c.bytesMax)
+				conn, err := p.Get(t.Context(), "b1:9092", QuickClass)
+				require.NoError(t, err)
+
+				began := time.Now()
+				result := make(chan error, 1)
+				require.NoError(t, conn.SendNow(kmsg.NewPtrApiVersionsRequest(), 0, func(_ []byte, err error) { result <- err }))
+				require.ErrorIs(t, <-result, c.want)
+				require.InDelta(t, c.after.Seconds(), time.Since(began).Seconds(), 1)
+			})
+		})
+	}
 }
