@@ -26,6 +26,9 @@ func (c *Client) warnWhileClosing(subject string) (stop func()) {
 
 // cure says what a person can do about an error that the client keeps retrying.
 func (cfg *ClientConfig) cure(err error) string {
+	if errors.Is(err, errFewBrokers) {
+		return cureOfFewBrokers
+	}
 	if code, ok := errors.AsType[Error](err); ok {
 		return cureOfCode(code)
 	}
