@@ -22,10 +22,10 @@ func StartFrom(t testing.TB, file string, cfg ...mq.ClusterConfig) *Cluster {
 		t.Fatalf("mqtest: %v", err)
 	}
 	defer f.Close()
-	c, _ := configOf(cfg)
+	c, opts := configOf(cfg)
 	const century = 100 * 365 * 24 * time.Hour
 	c.Backup = f
 	c.Broker.LogRetention = cmp.Or(c.Broker.LogRetention, -1)
 	c.Broker.OffsetsRetention = cmp.Or(c.Broker.OffsetsRetention, century)
-	return Start(t, append([]mq.ClusterConfig{c}, cfg...)...) // Start takes the settings from c, and only options from cfg
+	return startForTest(t, c, opts)
 }
