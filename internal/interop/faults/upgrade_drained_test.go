@@ -18,13 +18,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// TestUpgradeOfDrainedQueues rolls from the last release without start epochs, back to it, and forward again. Every job
-// runs once in each of its queues, and no drained log is reset or loses its epoch.
+// TestUpgradeOfDrainedQueues rolls from the oldest release that can, back to it, and forward again. Every job runs once
+// in each of its queues, and no drained log is reset or loses its epoch.
 func TestUpgradeOfDrainedQueues(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds a release")
 	}
-	old, now := buildPrograms(t, harness.CheckOut(t, "1c5f01bd")), buildPrograms(t, harness.Root)
+	old, now := buildPrograms(t, harness.CheckOut(t, "d6db571")), buildPrograms(t, harness.Root)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 	c := startBrokers(t, old)

@@ -22,7 +22,7 @@ func TestUpgradeOfPositionsWithoutEpochs(t *testing.T) {
 		t.Skip("builds a release")
 	}
 	withoutEpochs := buildPrograms(t, harness.CheckOut(t, "9f50091"))
-	upgradePositions(t, withoutEpochs, buildPrograms(t, harness.CheckOut(t, "1c5f01b")), buildPrograms(t, harness.Root))
+	upgradePositions(t, withoutEpochs, buildPrograms(t, harness.CheckOut(t, "d6db571")), buildPrograms(t, harness.Root))
 }
 
 // rejectsOnce counts the runs of each job, and rejects the first.
