@@ -171,3 +171,13 @@ func TestRequestOutlastsTheLimitThatAnotherReceiverHasRaised(t *testing.T) {
 		require.NoError(t, err)
 	})
 }
+
+func TestRequestEscapesARejection(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		responder := t.Start(mq.QueueConfig{}, func(*mq.Message) error { return mq.Reject(errors.New("sold\x1b[2J out\nforged line")) })
+		defer responder.Stop()
+		_, err := t.Client.Request(t.Ctx, "orders", &mq.Message{})
+		require.ErrorIs(t, err, mq.ErrRejected)
+		require.ErrorContains(t, err, `sold\u001b[2J out\nforged line`)
+	})
+}
