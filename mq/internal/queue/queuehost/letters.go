@@ -213,7 +213,11 @@ func (p *partition) sendLetters(set *share.Settings, b *batch.Builder, batchID s
 	if len(records) > topicBytesMax && set.LetterTopicGrows && len(records) <= requestBytesMax {
 		want := max(len(records), p.s.cfg.Cluster.Rules(img, from).BatchBytesMax)
 		code := p.s.cfg.Cluster.RaiseBatchBytesMax(p.s.ctx, to.Name, want)
-		p.s.cfg.Logger.Warn("max.message.bytes is raised for a dead letter", "topic", to.Name, "from", topicBytesMax, "to", want, "result", code.String())
+		log := p.s.cfg.Logger.With("topic", to.Name, "from", topicBytesMax, "to", want)
+		if code != kerr.None {
+			log = log.With("result", code.String())
+		}
+		log.Warn("max.message.bytes is raised for a dead letter")
 	}
 	return p.s.produce(to.Name, p.Index%int32(len(to.Partitions)), records)
 }

@@ -65,6 +65,7 @@ func TestLargeLetterRaisesItsTopicsLimit(t *testing.T) {
 		m.ack(share.Reject, 0)
 		elapse(time.Second)
 		require.Equal(t, "4096", t.topicConfig("dead")["max.message.bytes"])
+		require.Regexp(t, "raised for a dead letter.* to=4096\n", t.logged())
 		require.Equal(t, "a", t.valuesIn("dead"))
 	})
 }
