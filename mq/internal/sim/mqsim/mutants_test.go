@@ -11,5 +11,7 @@ import (
 //
 //	go test ./mq/internal/sim/mqsim -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) {
-	sim.Mutants{Dir: "../..", Tests: "TestLongDead|TestMoveBesideAnOutage|TestRejected|TestScripts|TestSharedStall|TestSickness", Seeds: "1-2000"}.Test(t)
+	const tests = "TestDeletionBehind.*|TestLongDead|TestMoveBesideAnOutage|TestRejected|TestScripts|TestSharedStall|TestSickness|" +
+		"TestSimOf.*"
+	sim.Mutants{Dir: "../..", Tests: tests, Seeds: "1-2000"}.Test(t)
 }

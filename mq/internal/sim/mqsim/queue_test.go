@@ -25,7 +25,7 @@ func (c *cluster) strandTail(r *rand.Rand) bool {
 	b := c.pick(r, func(b *broker) bool {
 		return b.up && b.parts[0] != nil && b.parts[0].replica.Role().Kind == replicastate.Leader
 	})
-	if b == nil || !c.allUp() || c.engine.Now() > faultPhase-6*time.Second {
+	if b == nil || !c.allUp() || c.engine.Now() > c.faultsEnd-6*time.Second {
 		return false
 	}
 	for range 40 {
@@ -34,15 +34,18 @@ func (c *cluster) strandTail(r *rand.Rand) bool {
 		b.drain()
 	}
 	b.crash(false)
-	c.engine.After(4*time.Second, func() {
-		for _, b := range c.brokers {
-			if b.up {
-				b.stop()
-			}
-			c.restartLater(b, r, 100*time.Millisecond)
-		}
-	})
+	c.engine.After(4*time.Second, func() { c.restartAll(r) })
 	return true
+}
+
+// restartAll stops the brokers that run, and starts all of them at about the same time.
+func (c *cluster) restartAll(r *rand.Rand) {
+	for _, b := range c.brokers {
+		if b.up {
+			b.stop()
+		}
+		c.restartLater(b, r, 100*time.Millisecond)
+	}
 }
 
 // finishJobsLater lets the leaders delete all committed records, again and again. Now and then the workers pause.
@@ -52,7 +55,7 @@ func (c *cluster) finishJobsLater(r *rand.Rand) {
 		pause = 4 * time.Second
 	}
 	c.engine.After(sim.Exp(r, pause), func() {
-		if c.engine.Now() >= faultPhase {
+		if !c.hasFaults() {
 			return
 		}
 		for _, n := range c.partitionIDs {
@@ -76,7 +79,7 @@ func (c *cluster) allUp() bool {
 // electWithoutTheBest lets one replica fall behind, and has it elected while the other brokers are down.
 func (c *cluster) electWithoutTheBest(r *rand.Rand) bool {
 	stale := c.pick(r, func(b *broker) bool { return b.up && b.parts[0] != nil })
-	if stale == nil || !c.allUp() || c.engine.Now() > faultPhase-15*time.Second {
+	if stale == nil || !c.allUp() || c.engine.Now() > c.faultsEnd-15*time.Second {
 		return false
 	}
 	stale.stop()

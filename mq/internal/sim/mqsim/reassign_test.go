@@ -26,7 +26,7 @@ func (c *cluster) reassign(r *rand.Rand) bool {
 	}
 	b.ctl.Reassign(c.token(), m)
 	b.drain()
-	if sim.Chance(r, 0.6) && c.engine.Now() < faultPhase {
+	if sim.Chance(r, 0.6) && c.hasFaults() {
 		c.engine.After(sim.Exp(r, 100*time.Millisecond), func() { c.reassign(r) })
 	}
 	return true

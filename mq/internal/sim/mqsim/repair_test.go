@@ -25,7 +25,7 @@ type repairStage struct {
 // scheduleCorruption damages a replica now and then, while there are faults.
 func (c *cluster) scheduleCorruption(r *rand.Rand) {
 	c.engine.After(sim.Exp(r, 3*time.Second), func() {
-		if c.engine.Now() >= faultPhase {
+		if !c.hasFaults() {
 			return
 		}
 		n := c.partitionIDs[r.IntN(len(c.partitionIDs))]
