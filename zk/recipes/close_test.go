@@ -3,6 +3,7 @@ package recipes_test
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -38,15 +39,26 @@ func TestCloseEndsALocksContextBeforeTheNextHolderBegins(t *testing.T) {
 	})
 }
 
-func TestCloseExecutesTheRequestsThatWereMadeUnderALock(t *testing.T) {
+func TestCloseFinishesTheRequestsThatWereMadeUnderALock(t *testing.T) {
 	bubble(t, func(w *world) {
 		const writes = 500
 		holder, work := w.distantHolder("/shard")
 		require.NoError(w.t, holder.EnsurePath(w.ctx, "/results"))
+		lastCall, cancel := context.WithCancel(work) // no other request shares this context
+		defer cancel()
+		awaited := background(func() (string, error) { return holder.Create(lastCall, "/awaited", nil, zk.Persistent) })
+		var succeeded atomic.Int32
 		for i := range writes {
-			holder.Go(work, zk.CreateOp(fmt.Sprint("/results/", i), make([]byte, 1000), zk.Persistent), nil)
+			holder.Go(work, zk.CreateOp(fmt.Sprint("/results/", i), make([]byte, 1000), zk.Persistent), func(result zk.OpResult) {
+				if result.Err == nil {
+					succeeded.Add(1)
+				}
+			})
 		}
+
 		require.NoError(w.t, holder.Close())
+		require.Equal(w.t, "/awaited", awaited.get(w.t))
+		require.EqualValues(w.t, writes, succeeded.Load())
 		require.Len(w.t, w.children("/results"), writes)
 	})
 }
