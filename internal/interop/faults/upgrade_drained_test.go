@@ -29,8 +29,9 @@ func TestUpgradeOfDrainedQueues(t *testing.T) {
 	defer cancel()
 	c := startBrokers(t, old)
 	s := &drainedStage{brokerCluster: c, ctx: ctx, client: c.Connect(t)}
+	deletesFinished := map[string]string{"queue.delete.finished": "true"} // also if its queues have other names
 	for _, topic := range drainedTopics {
-		require.NoError(t, s.client.CreateTopic(ctx, mq.TopicSpec{Name: topic, Partitions: 1, Replicas: 3}))
+		require.NoError(t, s.client.CreateTopic(ctx, mq.TopicSpec{Name: topic, Partitions: 1, Replicas: 3, Configs: deletesFinished}))
 	}
 	idle := s.declare("idle", "idle")
 	jobs := s.declare("jobs", "jobs")
