@@ -283,3 +283,29 @@ func TestRecordThatFailsWhileALockIsHeldFailsTheStop(t *testing.T) {
 		require.ErrorIs(t, t.client.Shutdown(t.ctx), mq.ErrInvalidRecord)
 	})
 }
+
+func TestStopWritesARecordThatACallbackSendsDuringItsFlush(t *testing.T) {
+	onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
+		t.topic("invoices", 1)
+		t.topic("archive", 1)
+		producer := harness.Must(t.client.NewProducer(mq.ProducerConfig{Linger: 20 * time.Second, DeliveryTimeout: time.Minute}))
+		archive := func(r *mq.Record, _ error) {
+			r.Topic = "archive"
+			require.NoError(t, producer.Send(t.ctx, r, nil))
+		}
+		require.NoError(t, producer.Send(t.ctx, &mq.Record{Topic: "invoices"}, archive))
+		require.NoError(t, t.client.Shutdown(t.ctx))
+		require.Len(t, c.Records("archive"), 1)
+	})
+}
+
+func TestStopEndsAlthoughCallbacksNeverStopSending(t *testing.T) {
+	onThreeBrokers(t, func(t *idleTest, _ *mqtest.Cluster) {
+		t.topic("ticks", 1)
+		producer := harness.Must(t.client.NewProducer(mq.ProducerConfig{Linger: 20 * time.Second, DeliveryTimeout: time.Minute}))
+		var sendAgain func(*mq.Record, error)
+		sendAgain = func(r *mq.Record, _ error) { _ = producer.Send(t.ctx, r, sendAgain) } // fails once the producer is closed
+		sendAgain(&mq.Record{Topic: "ticks"}, nil)
+		require.NoError(t, t.client.Shutdown(t.ctx))
+	})
+}
