@@ -262,6 +262,7 @@ func (in *inbox) dispatch(r *Record) {
 		for _, h := range r.Headers {
 			m.readHeader(h.Key, h.Value)
 		}
+		m.clipHeaders()
 		in.deliver(id, m, nil)
 		return
 	}

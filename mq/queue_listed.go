@@ -67,6 +67,7 @@ func listedMessage(op queueadmin.Op, place queueadmin.Place, in *queueadmin.Mess
 	for _, h := range in.Headers {
 		m.readHeader(string(h.Key), h.Value)
 	}
+	m.clipHeaders()
 	return m
 }
 

@@ -5,6 +5,7 @@ package open_test
 import (
 	"context"
 	"fmt"
+	"iter"
 	"slices"
 	"testing"
 	"time"
@@ -108,5 +109,28 @@ func TestCallbacksOfAGroupMayChangeTheirPartitions(t *testing.T) {
 			return nil
 		}))
 		require.Equal(c, "[v0 v1 v2]", fmt.Sprint(values))
+	})
+}
+
+func TestHeadersOfRepliesAndListedMessagesShareNoArray(t *testing.T) {
+	runPassingCell(t, "waiting, dead and reply", inputSucceeds, func(c *passingCell) {
+		appendToAll := func(list iter.Seq2[*mq.ListedMessage, error]) (n int) {
+			for m, err := range list {
+				require.NoError(c, err)
+				c.appendTwice(m.Headers)
+				n++
+			}
+			return n
+		}
+		q := harness.Must(c.client.NewQueue(mq.QueueConfig{Name: "q", Topic: "in", DeadLetters: "dead"}))
+		require.NoError(c, q.Declare(c.ctx))
+		require.Equal(c, inputCount, appendToAll(q.Waiting(c.ctx)))
+		require.NoError(c, q.Receive(c.stopAfter(time.Second), harness.RejectAll))
+		require.Equal(c, inputCount, appendToAll(q.DeadLetters(c.ctx)))
+
+		c.client.Go(func(ctx context.Context) error {
+			return q.Receive(ctx, func(ctx context.Context, m *mq.Message) error { return m.Reply(ctx, m) })
+		})
+		c.appendTwice(harness.Must(c.client.Request(c.ctx, "in", &mq.Message{Headers: passingInput(0).Headers})).Headers)
 	})
 }

@@ -18,12 +18,13 @@ import (
 
 // This file has the axes of TestEveryWayToPassOn: the ways to receive an input, and the ways to pass it on.
 
-// senders are how a handler sends records. In a transaction the two are the same.
+// senders are how a handler sends records. A transaction has only one way, and owns a record until it ends.
 type senders struct {
 	awaited, unawaited func(...*mq.Record) error
+	inTransaction      bool
 }
 
-func sendersIn(tx *mq.Transaction) senders { return senders{tx.Send, tx.Send} }
+func sendersIn(tx *mq.Transaction) senders { return senders{tx.Send, tx.Send, true} }
 
 // recordReceiver passes the records of the topic "in" to a handler until ctx ends.
 type recordReceiver struct {
@@ -110,8 +111,12 @@ var recordActs = []recordAct{
 	}},
 	{"itself to its topic", "in", func(_ *passingCell, r *mq.Record, send senders) error { return send.awaited(r) }},
 	{"itself to two topics", "out", func(_ *passingCell, r *mq.Record, send senders) error {
-		r.Topic = "other"
-		err := send.awaited(r)
+		first := r
+		if send.inTransaction {
+			first = new(*r)
+		}
+		first.Topic = "other"
+		err := send.awaited(first)
 		r.Topic = "out"
 		return errors.Join(err, send.awaited(r))
 	}},

@@ -4,6 +4,7 @@ package queue_test
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
@@ -28,6 +29,9 @@ func TestHandlerThatFailsAfterCancellingItselfIsLogged(t *testing.T) {
 				return nil
 			}
 			return q.Send(ctx, &mq.Message{ID: "medicine", Delay: time.Minute})
+		}},
+		"it cancels with a detached context": {warnings: 1, handle: func(ctx context.Context, q *mq.Queue) error {
+			return errors.Join(cancel(context.WithoutCancel(ctx), q), q.Send(ctx, &mq.Message{ID: "medicine"}))
 		}},
 		"it succeeds": {handle: cancel},
 		"another caller cancels": {handle: func(ctx context.Context, q *mq.Queue) error {
