@@ -22,7 +22,8 @@ func (q *Queue) Waiting(ctx context.Context) iter.Seq2[*ListedMessage, error] {
 }
 
 // Running yields the messages that receivers are handling or have fetched ahead, in no particular order. DeliverAt is
-// when the delivery began. An error ends the sequence. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
+// when the delivery began, or about when a leader has reserved the message after a crash or a lost connection. An error
+// ends the sequence. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) Running(ctx context.Context) iter.Seq2[*ListedMessage, error] {
 	return q.listAll(ctx, "running", queueadmin.ListRunning)
 }
