@@ -1,0 +1,84 @@
+package modeltest_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// An exception is a rule that the model needs beyond the five rules on deletion and the ordinary guarantees. A change
+// of the product that needs a new exception gives its users a new rule to learn.
+type exception string
+
+// With these, records go sooner than the five rules say, or do not arrive.
+const (
+	deleteEndsTheWait        exception = "Delete on the EventQueue value that has only sent lets its events expire (rule 4)"
+	senderPreparesOnce       exception = "a Queue value starts the wait of rule 4 only once, or when it finds its topic missing"
+	addedPartition           exception = "a stopped group holds nothing in a partition that was added meanwhile (rule 2)"
+	anyCreator               exception = "a topic that any JobQueue has created is a topic of jobs for every other JobQueue"
+	renamedJobQueue          exception = "a JobQueue on another's topic acts as an EventQueue, and so frees records in memory (rule 3)"
+	cancelDeclaresIfFound    exception = "Cancel declares the queue only if it finds a message that is due"
+	lonePurgeDropsDelayed    exception = "on a topic that nobody else uses, Purge and Cancel take a delayed message from later readers too"
+	purgeOutlivesDelete      exception = "a delayed message that a name has purged or cancelled stays hidden from it after Delete"
+	jobRedrivesToOwnTopic    exception = "a JobQueue redrives to its present Topic, and to priority 0 if it lacks the letter's"
+	valueRestoresTopicOfJobs exception = "a JobQueue value that was declared creates its deleted topic as a topic of jobs (rules 3 and 4)"
+)
+
+// With these, records or topics stay longer.
+const (
+	waitStartsAgain       exception = "after the last queue's Delete, a new sender makes the topic wait for a queue again (rule 4)"
+	subscribersOwnNothing exception = "Delete keeps the topics that an EventQueue has created, also those of priorities"
+	priorityIsATopic      exception = "a topic's own retention.ms does not apply to its higher priorities"
+	offsetsGetADay        exception = "offsets that are past their retention get a day after a broker's start"
+	skippedRecordsWait    exception = "a record that a queue will skip stays until its receiver runs"
+	redriveIsASend        exception = "Redrive creates the topic and starts the wait of rule 4, even without dead letters"
+)
+
+// These weaken other promises.
+const (
+	orphanExpiresLate        exception = "a message that expires while a killed receiver has it may wait for the next fetch"
+	widenedFilterExpiresLate exception = "a message that has arrived before a filter selected it may expire only at a fetch"
+	addedPriorityExpiresLate exception = "the messages of a priority that a sender has added expire only after Declare or Receive"
+	embedderLosesLocks       exception = "the client that embeds the only broker loses its locks if that broker alone is killed"
+	narrowerTopicRefuses     exception = "a Send can fail if its topic was deleted, and comes back with fewer partitions"
+)
+
+// witnesses has a short sequence for each exception, on which the model is wrong without it.
+var witnesses = []struct {
+	exception exception
+	place     place
+	steps     string
+}{
+	{deleteEndsTheWait, withRetention, "send event:x/a; delete event:x/a; month; look"},
+	{senderPreparesOnce, withRetention, "send job:a/a elsewhere; delete job:a/a; produce a; send job:a/a elsewhere; month; look"},
+	{addedPartition, inMemory, "declare job:a/a; consume ga/a; grow a; produce a key1; produce a key2; produce a key3; receive job:a/a; wait; consume ga/a"},
+	{anyCreator, withRetention, "send job:v/a; receive job:w/a; wait; look"},
+	{renamedJobQueue, inMemory, "produce a; receive job:w/a; wait; look"},
+	{cancelDeclaresIfFound, withRetention, "cancel job:a/a; produce a; month; look"},
+	{lonePurgeDropsDelayed, inMemory, "send job:a/a soon; purge job:a/a; declare event:x/a; wait; receive event:x/a"},
+	{purgeOutlivesDelete, withRetention, "send event:x/a soon; purge event:x/a; wait; delete event:x/a; receive event:x/a"},
+	{jobRedrivesToOwnTopic, inMemory, "send job:a/b; receive job:a/b reject; redrive job:a/a; receive job:a/a"},
+	{valueRestoresTopicOfJobs, inMemory, "receive job:a/a; delete job:a/a elsewhere; send job:a/a; receive event:x/a; wait; look"},
+
+	{waitStartsAgain, withRetention, "receive event:x/a; delete event:x/a; send event:y/a; month; look"},
+	{subscribersOwnNothing, inMemory, "declare event:x/a; delete event:x/a"},
+	{priorityIsATopic, inMemory, "declare event:x/a,levels; retention a forever; send event:x/a,levels urgent; receive event:x/a,levels; wait; look"},
+	{offsetsGetADay, inFiles, "send job:a/a; consume ga/a; month; consume ga/a"},
+	{skippedRecordsWait, inMemory, "declare event:x/a; declare job:a/a; send job:a/a soon; purge event:x/a; wait; receive job:a/a; wait; look"},
+	{redriveIsASend, inMemory, "redrive event:x/a; look"},
+
+	{orphanExpiresLate, inMemory, "send job:a/a ttl; listen job:a/a hold elsewhere; wait; wait; crash; wait; look; receive job:a/a; look"},
+	{widenedFilterExpiresLate, inMemory, "declare job:a/a,even; send job:a/a ttl; receive job:a/a fail; month; look; receive job:a/a; look"},
+	{addedPriorityExpiresLate, inMemory, "declare job:a/a; send job:a/a,levels urgent ttl; month; look; declare job:a/a,levels; look"},
+	{embedderLosesLocks, inMemory, "listen job:a/a hold; send job:a/a; bounce"},
+	{narrowerTopicRefuses, inMemory, "send job:a/a elsewhere; grow a; receive job:a/a elsewhere; delete job:a/a; send job:a/a elsewhere"},
+}
+
+func TestEachExceptionIsNeeded(t *testing.T) {
+	t.Parallel()
+	for _, w := range witnesses {
+		events := run(t, w.place, parseSequence(w.steps))
+		require.Nil(t, check(w.place, events), w.exception)
+		require.NotNil(t, replay(w.place, events, w.exception).disagreement, "the model does not need this exception: %s", w.exception)
+	}
+}

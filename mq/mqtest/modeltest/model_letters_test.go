@@ -1,0 +1,69 @@
+package modeltest_test
+
+import "slices"
+
+// This file has the calls for dead letters.
+
+// checkLetters compares a list with the queue's dead letters. Those that only may exist become sure if it has them.
+func (m *model) checkLetters(q *queue, listed []int) {
+	want := expectation[int]{}
+	for _, l := range q.letters {
+		want.add(l.record.number, l.exists)
+	}
+	want.check(m, "the list of dead letters", listed)
+
+	for number, t := range want {
+		found := len(only(listed, func(n int) bool { return n == number }))
+		if found > t.least && found < t.most { // of a message and its copies, some have become dead letters
+			m.gaveUp = true
+		}
+		for _, l := range q.letters {
+			if l.record.number == number && found == t.most && l.exists == perhaps {
+				l.exists = surely
+				q.progressOf(l.record).open = no
+			}
+		}
+	}
+}
+
+// clearLetters is Redrive, RedriveLetters or DropLetters.
+func (m *model) clearLetters(q *queue, c *call) {
+	m.checkLetters(q, c.letters)
+	chosen := only(q.letters, func(l *letter) bool {
+		return l.exists == surely && (c.verb == redrive || l.record.number == c.chosen)
+	})
+	if c.verb != redrive && len(chosen) > 1 { // of a message and its copy, the model cannot tell which was chosen
+		m.gaveUp = true
+	}
+	m.checkCount("the result of "+string(c.verb), c.count, tally{least: len(chosen), most: len(chosen)})
+
+	sends := c.verb == redrive || (c.verb == resend && len(chosen) > 0)
+	if sends && m.excepts(redriveIsASend) {
+		m.prepareTopic(c.target, surely)
+	}
+	for _, l := range chosen {
+		if c.verb != drop {
+			m.writeCopy(q, l.record, c)
+		}
+		q.lettersCleared = m.now
+	}
+	q.letters = slices.DeleteFunc(q.letters, func(l *letter) bool { return slices.Contains(chosen, l) })
+}
+
+// writeCopy redrives the dead letter of a record.
+func (m *model) writeCopy(q *queue, original *record, c *call) {
+	r := &record{
+		message: original.message, recordID: recordID{number: original.number, redrivenIn: m.step}, topic: original.topic,
+		exists: surely, sent: c.began, arrives: c.began, onlyFor: q.name,
+	}
+	by := c.target
+	lacksTopic := r.topic != by.topic || (r.level > 0 && !by.levels)
+	if m.topics[r.topic] == nil || (by.kind == jobQueue && lacksTopic && m.excepts(jobRedrivesToOwnTopic)) {
+		r.topic = by.topic
+		r.level = 0
+	}
+	r.skippedByGroup = by.kind == eventQueue || q.subscriptions[r.topic] != nil
+
+	by.topic = r.topic
+	m.ensureTopic(by).add(r)
+}

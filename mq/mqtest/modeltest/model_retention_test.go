@@ -1,0 +1,144 @@
+package modeltest_test
+
+import (
+	"slices"
+	"time"
+)
+
+// This file has the first four rules on what deletes records. The fifth is the step trim.
+
+// applyRetention notes which records of a topic may be gone by now, and which must go.
+func (m *model) applyRetention(name string, t *topic) {
+	records := m.arrived(name)
+
+	// One record can keep all others of its priority: by age a log loses only whole segments, and the model does not
+	// know the records' partitions.
+	var spared [2]bool
+	spared[0] = m.hasRunningDeletedRecord(t)
+	for _, r := range records {
+		deletes, byAge := m.deletes(t, r)
+		isHeld := m.isHeld(r) != no
+		if (byAge && !deletes) || (isHeld && (byAge || t.wide)) {
+			spared[r.level] = true
+		}
+	}
+
+	for _, r := range records {
+		deletes, _ := m.deletes(t, r)
+		held := m.isHeld(r)
+		if deletes && held != surely {
+			r.exists = perhaps
+		}
+		if !deletes || held != no || m.awaitsQueue(t, r) == perhaps { // a log is cut from its start, so the later records stay too
+			spared[r.level] = true
+		}
+		if spared[r.level] {
+			r.doomedSince = time.Time{}
+		} else if r.doomedSince.IsZero() {
+			r.doomedSince = m.now
+		}
+	}
+}
+
+// hasRunningDeletedRecord reports whether a handler still has a record that was trimmed. Its queue holds the later
+// ones.
+func (m *model) hasRunningDeletedRecord(t *topic) bool {
+	for _, q := range m.queues {
+		if slices.ContainsFunc(t.records, func(r *record) bool { return r.exists == no && q.progressOf(r).running }) {
+			return true
+		}
+	}
+	return false
+}
+
+// deletes reports whether a topic deletes a record that nobody holds, and whether the record's age decides that.
+func (m *model) deletes(t *topic, r *record) (deletes, byAge bool) {
+	hasQueue := m.hasQueue(r.topic)
+	age := m.now.Sub(r.arrives)
+	switch {
+	case t.ofJobs && hasQueue: // rule 3
+		return true, false
+	case m.hasOwnRetention(t, r): // rule 1
+		return t.retention > 0 && age > t.retention, true
+	case m.awaitsQueue(t, r) == surely: // rule 4
+		return false, false
+	case m.noHistory && hasQueue && (t.hadEventQueue || m.excepts(renamedJobQueue)): // rule 3
+		return true, false
+	}
+	return age > m.defaultRetention, true // rule 1
+}
+
+func (m *model) hasOwnRetention(t *topic, r *record) bool {
+	return t.retention != 0 && (r.level == 0 || !m.excepts(priorityIsATopic))
+}
+
+// awaitsQueue says whether no default deletes a record, because its queue may be yet to come (rule 4).
+func (m *model) awaitsQueue(t *topic, r *record) certainty {
+	if m.hasOwnRetention(t, r) {
+		return no
+	}
+	if m.hasQueue(r.topic) {
+		return min(t.jobSent[r.level], certain(!t.jobDeclared))
+	}
+	return max(t.jobSent[r.level], certain(t.jobDeclared), t.awaitsQueue[r.level])
+}
+
+// isHeld says whether a queue or a consumer group holds a record (rule 2).
+func (m *model) isHeld(r *record) (held certainty) {
+	for _, q := range m.queues {
+		if q.subscriptions[r.topic] != nil {
+			held = max(held, m.queueHolds(q, r))
+		}
+	}
+	for _, g := range m.groups {
+		if g.topic == r.topic && r.level == 0 && !g.read[r] && m.hasQueue(r.topic) {
+			held = max(held, m.groupHolds(g))
+		}
+	}
+	return held
+}
+
+func (m *model) queueHolds(q *queue, r *record) certainty {
+	held := m.isUnfinished(q, r, everything)
+	if m.excepts(skippedRecordsWait) {
+		held = max(held, atMostPerhaps(q.progressOf(r).open))
+	}
+	return max(held, m.needsID(q, r))
+}
+
+func (m *model) groupHolds(g *group) certainty {
+	if g.lacksPartition && m.excepts(addedPartition) {
+		return perhaps
+	}
+	return m.hasOffsets(g)
+}
+
+// hasOffsets says whether a group still has its committed offsets. expireOffsets drops a group that surely has none.
+func (m *model) hasOffsets(g *group) certainty {
+	if m.now.Sub(g.left) < m.offsetsRetention-5*time.Second {
+		return surely
+	}
+	return perhaps
+}
+
+func (m *model) expireOffsets() {
+	for name, g := range m.groups {
+		expiry := g.left.Add(m.offsetsRetention)
+		if m.upSince.Add(day).After(expiry) && m.upSince.After(g.left) && m.excepts(offsetsGetADay) {
+			graceIsOver := m.upSince.Sub(g.graceSince) >= 4*day || g.graceSince.Before(g.left)
+			if graceIsOver { // restarts in quick succession do not prolong it
+				g.graceSince = m.upSince
+			}
+			expiry = g.graceSince.Add(day)
+		}
+		if m.isOverdue(expiry) {
+			delete(m.groups, name)
+		}
+	}
+}
+
+// isOverdue reports whether the brokers have had the time to delete what they had to from a moment on, which may be
+// zero for never.
+func (m *model) isOverdue(since time.Time) bool {
+	return !since.IsZero() && m.now.Sub(since) > m.settle && m.now.Sub(m.upSince) > m.settle
+}

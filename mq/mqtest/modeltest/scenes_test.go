@@ -1,0 +1,54 @@
+package modeltest_test
+
+import "testing"
+
+// scenes are fixed sequences. The few seeds of an ordinary run reach these situations only by chance.
+var scenes = []struct {
+	name  string
+	place place
+	steps string
+}{
+	{
+		"a queue is declared right after its deletion", withRetention,
+		"produce a; receive event:x/a; wait; delete event:x/a; declare event:x/a; month; receive event:x/a",
+	},
+	{
+		"a deploy changes the filter", inMemory,
+		"declare job:a/a,odd; receive job:a/a,even; send job:a/a; receive job:a/a,even; look; receive job:a/a,odd; wait; look",
+	},
+	{
+		"the order of a key outlasts a restart", inFiles,
+		"send job:a/a,ordered key1; receive job:a/a,ordered fail; restart; receive job:a/a,ordered; retry job:a/a,ordered; receive job:a/a,ordered",
+	},
+	{
+		"messages expire without a receiver, and again after a redrive", inMemory,
+		"declare job:a/a; send job:a/a soon ttl; wait; look; month; look; redrive job:a/a; look; month; look",
+	},
+	{
+		"the duplicate window outlasts a kill", inFiles,
+		"send job:a/a,once; receive job:a/a,once; kill; send job:a/a,once again; receive job:a/a,once; month; send job:a/a,once again; receive job:a/a,once",
+	},
+	{
+		"a killed receiver's job goes to the next one", inMemory,
+		"listen job:a/a,ordered hold elsewhere; send job:a/a,ordered key1; crash; look; receive job:a/a,ordered; wait; look",
+	},
+	{
+		"a job that was running in a power failure is listed", inFiles,
+		"listen job:a/a hold elsewhere; send job:a/a; kill; look; receive job:a/a; look",
+	},
+	{
+		"a job keeps running while each broker is killed", onThreeBrokers,
+		"listen job:a/a hold; send job:a/a; bounce; bounce; bounce; look; finish job:a/a; kill; receive job:a/a; look",
+	},
+}
+
+func TestScenes(t *testing.T) {
+	t.Parallel()
+	for _, scene := range scenes {
+		t.Run(scene.name, func(t *testing.T) {
+			if m := verify(t, scene.place, parseSequence(scene.steps)); m.gaveUp {
+				t.Error("the model has not checked all steps")
+			}
+		})
+	}
+}

@@ -1,0 +1,85 @@
+package modeltest_test
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// look notes what can be seen of the topics and the queues. It is a step of its own and does not follow every step,
+// because it wakes what is idle, which could hide a fault.
+func (w *world) look() {
+	ctx, end := context.WithTimeout(w.ctx, time.Minute)
+	defer end()
+	w.note(w.lookAtCluster(ctx))
+	for _, t := range w.targets {
+		w.note(w.lookAtQueue(ctx, t))
+	}
+	w.pass(time.Millisecond)
+}
+
+func (w *world) lookAtCluster(ctx context.Context) *clusterSeen {
+	seen := &clusterSeen{records: map[string][]recordID{}}
+	topics, err := w.first.client.Topics(ctx)
+	w.must(err)
+	for _, t := range topics {
+		if !strings.HasPrefix(t.Name, "__") {
+			seen.records[t.Name] = w.readTopic(ctx, t.Name)
+		}
+	}
+
+	groups, err := w.first.client.ListGroups(ctx)
+	w.must(err)
+	for _, g := range groups {
+		seen.groups = append(seen.groups, g.Group)
+	}
+	return seen
+}
+
+func (w *world) readTopic(ctx context.Context, topic string) (records []recordID) {
+	client := w.first.client
+	starts, err := client.ListOffsets(ctx, topic, mq.OffsetEarliest)
+	w.must(err)
+	ends, err := client.ListOffsets(ctx, topic, mq.OffsetLatest)
+	w.must(err)
+	maps.DeleteFunc(ends, func(partition int32, end mq.ListedOffset) bool { return end.Offset == starts[partition].Offset })
+	if len(ends) == 0 {
+		return nil
+	}
+
+	consumer, err := client.NewConsumer(mq.ConsumerConfig{Topics: []string{topic}})
+	w.must(err)
+	defer consumer.Close()
+	ctx, end := context.WithTimeout(ctx, 2*time.Second) // the last records may be deleted meanwhile
+	defer end()
+	for r, err := range consumer.Records(ctx) {
+		if err != nil { // the model notices the records that are missing
+			continue
+		}
+		records = append(records, w.identify(r.Value, r.Timestamp))
+		if r.Offset+1 >= ends[r.Partition].Offset {
+			delete(ends, r.Partition)
+		}
+		if len(ends) == 0 {
+			break
+		}
+	}
+	return records
+}
+
+func (w *world) lookAtQueue(ctx context.Context, t target) *queueSeen {
+	q := w.queue(w.first, t)
+	info, infoErr := q.Info(ctx)
+	letters, lettersErr := collect(q.DeadLetters(ctx))
+	unfinished, listErr := collect(q.Waiting(ctx), q.Running(ctx), q.Retrying(ctx), q.Delayed(ctx))
+
+	seen := &queueSeen{queue: t, info: info, letters: numbersOf(letters), unfinished: numbersOf(unfinished)}
+	if err := errors.Join(infoErr, lettersErr, listErr); err != nil {
+		seen.failure = err.Error()
+	}
+	return seen
+}
