@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -16,8 +17,8 @@ import (
 
 // This file measures an event bus in memory. Each subscriber reads all topics, and the bus stores its progress.
 
-// busShape is the size of an event bus.
-type busShape struct{ topics, subscribers int }
+// busShape is the size of an event bus. handlers is how many events each subscriber may handle at a time.
+type busShape struct{ topics, subscribers, handlers int }
 
 func (s busShape) topicNames() (names []string) {
 	for i := range s.topics {
@@ -35,19 +36,21 @@ type eventBus interface {
 	Close() error
 }
 
-type openEventBus func(ctx context.Context, env *Env, topics []string) (eventBus, error)
+type openEventBus func(ctx context.Context, env *Env, shape busShape) (eventBus, error)
 
 func busRows() (rows []Row) {
-	for _, shape := range []busShape{{1, 1}, {50, 1}, {1, 8}, {50, 8}} {
-		rows = append(rows, Row{
-			Name:  fmt.Sprintf("bus/topics-%d-subscribers-%d", shape.topics, shape.subscribers),
-			Title: fmt.Sprintf("processor time for an event; topics: %d, subscribers: %d", shape.topics, shape.subscribers),
-			Unit:  "µs", Lower: true, Subjects: shape.subjects((*busLoad).perEvent),
-		})
+	for _, shape := range []busShape{{1, 1, 1}, {50, 1, 1}, {1, 8, 1}, {1, 8, 16}, {50, 8, 1}} {
+		name := fmt.Sprintf("bus/topics-%d-subscribers-%d", shape.topics, shape.subscribers)
+		title := fmt.Sprintf("processor time for an event; topics: %d, subscribers: %d", shape.topics, shape.subscribers)
+		if shape.handlers > 1 {
+			name += fmt.Sprint("-handlers-", shape.handlers)
+			title += fmt.Sprint(", handlers of each: ", shape.handlers)
+		}
+		rows = append(rows, Row{Name: name, Title: title, Unit: "µs", Lower: true, Subjects: shape.subjects((*busLoad).perEvent)})
 	}
 	return append(rows, Row{
 		Name: "bus/idle", Title: "100 idle subscribers: processor time", Unit: "µs/s", Lower: true,
-		Durs: settleDurs + idleDurs, Subjects: busShape{1, 100}.subjects((*busLoad).whileIdle),
+		Durs: settleDurs + idleDurs, Subjects: busShape{1, 100, 1}.subjects((*busLoad).whileIdle),
 	})
 }
 
@@ -56,7 +59,7 @@ func (s busShape) subjects(measure func(*busLoad, *Env) *Bench) []Subject {
 		return Subject{Name: name, Role: role, Start: func(ctx context.Context, env *Env) (*Bench, error) {
 			load := &busLoad{topics: s.topicNames(), value: payload(recordBytes), handled: make(chan struct{}, s.subscribers)}
 			var err error
-			load.bus, err = open(ctx, env, load.topics)
+			load.bus, err = open(ctx, env, s)
 			if err != nil {
 				return nil, err
 			}
@@ -66,9 +69,11 @@ func (s busShape) subjects(measure func(*busLoad, *Env) *Bench) []Subject {
 			return measure(load, env), nil
 		}}
 	}
-	return []Subject{
-		subject("consumers", Ours, openConsumerBus), subject("queues", Ours, openQueueBus), subject("NATS", Peer, openStreamBus),
+	var subjects []Subject
+	if s.handlers == 1 { // a consumer handles one record at a time
+		subjects = append(subjects, subject("consumers", Ours, openConsumerBus))
 	}
+	return append(subjects, subject("queues", Ours, openQueueBus), subject("NATS", Peer, openStreamBus))
 }
 
 // busLoad publishes one event at a time, to the topics in turn.
@@ -156,8 +161,8 @@ func (b *memoryBus) Close() error {
 // consumerBus has a consumer group for each subscriber.
 type consumerBus struct{ *memoryBus }
 
-func openConsumerBus(ctx context.Context, _ *Env, topics []string) (eventBus, error) {
-	b, err := openMemoryBus(ctx, topics)
+func openConsumerBus(ctx context.Context, _ *Env, shape busShape) (eventBus, error) {
+	b, err := openMemoryBus(ctx, shape.topicNames())
 	return consumerBus{b}, err
 }
 
@@ -176,16 +181,21 @@ func (b consumerBus) subscribe(ctx context.Context, name string, topics []string
 }
 
 // queueBus has an EventQueue for each subscriber and topic.
-type queueBus struct{ *memoryBus }
+type queueBus struct {
+	*memoryBus
+	handlers int
+}
 
-func openQueueBus(ctx context.Context, _ *Env, topics []string) (eventBus, error) {
-	b, err := openMemoryBus(ctx, topics)
-	return queueBus{b}, err
+func openQueueBus(ctx context.Context, _ *Env, shape busShape) (eventBus, error) {
+	b, err := openMemoryBus(ctx, shape.topicNames())
+	return queueBus{b, shape.handlers}, err
 }
 
 func (b queueBus) subscribe(ctx context.Context, name string, topics []string, handle func()) error {
 	for _, topic := range topics {
-		q, err := b.client.NewQueue(mq.EventQueue(name+"."+topic, topic))
+		cfg := mq.EventQueue(name+"."+topic, topic)
+		cfg.Concurrency = b.handlers
+		q, err := b.client.NewQueue(cfg)
 		if err != nil {
 			return err
 		}
@@ -208,19 +218,22 @@ type streamBus struct {
 	js        jetstream.JetStream
 	stream    jetstream.Stream
 	consumers []jetstream.ConsumeContext
+	handlers  int
+	workers   sync.WaitGroup
+	closed    chan struct{}
 }
 
-func openStreamBus(ctx context.Context, env *Env, topics []string) (eventBus, error) {
+func openStreamBus(ctx context.Context, env *Env, shape busShape) (eventBus, error) {
 	servers, err := startNATS(natsOf{servers: 1, inProcess: true, noPort: true})(ctx, env)
 	if err != nil {
 		return nil, err
 	}
-	b := &streamBus{servers: servers.(*natsServers)}
+	b := &streamBus{servers: servers.(*natsServers), handlers: shape.handlers, closed: make(chan struct{})}
 	_, b.js, err = b.servers.connect()
 	if err != nil {
 		return nil, errors.Join(err, servers.Close())
 	}
-	b.stream, err = b.js.UpdateStream(ctx, jetstream.StreamConfig{Name: mqTopic, Subjects: topics, Storage: jetstream.MemoryStorage})
+	b.stream, err = b.js.UpdateStream(ctx, jetstream.StreamConfig{Name: mqTopic, Subjects: shape.topicNames(), Storage: jetstream.MemoryStorage})
 	if err != nil {
 		return nil, errors.Join(err, b.Close())
 	}
@@ -232,15 +245,42 @@ func (b *streamBus) subscribe(ctx context.Context, name string, _ []string, hand
 	if err != nil {
 		return err
 	}
-	consuming, err := consumer.Consume(func(m jetstream.Msg) {
+	callback := func(m jetstream.Msg) {
 		handle()
 		_ = m.Ack() // it fails only once the bus closes
-	})
+	}
+	if b.handlers > 1 {
+		callback = b.startWorkers(callback)
+	}
+	consuming, err := consumer.Consume(callback)
 	if err != nil {
 		return err
 	}
 	b.consumers = append(b.consumers, consuming)
 	return nil
+}
+
+// startWorkers returns a callback that passes each message to one of several goroutines, which call handle.
+func (b *streamBus) startWorkers(handle func(jetstream.Msg)) func(jetstream.Msg) {
+	messages := make(chan jetstream.Msg)
+	for range b.handlers {
+		b.workers.Go(func() {
+			for {
+				select {
+				case m := <-messages:
+					handle(m)
+				case <-b.closed:
+					return
+				}
+			}
+		})
+	}
+	return func(m jetstream.Msg) {
+		select {
+		case messages <- m:
+		case <-b.closed:
+		}
+	}
 }
 
 func (b *streamBus) publish(ctx context.Context, topic string, value []byte) error {
@@ -252,6 +292,8 @@ func (b *streamBus) Close() error {
 	for _, consuming := range b.consumers {
 		consuming.Stop()
 	}
+	close(b.closed)
+	b.workers.Wait()
 	b.js.Conn().Close()
 	return b.servers.Close()
 }
