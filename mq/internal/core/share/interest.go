@@ -32,6 +32,13 @@ func (s *Settings) Interest(member *Filter) (in Interest, selective bool) {
 		return Interest{KeyPattern: s.KeyPattern}, true
 	}
 
+	if member == nil {
+		member = &s.Filter
+	}
+	if len(member.Subjects)+len(member.Headers) == 0 { // the usual case, which needs no list of filters
+		return in, false
+	}
+
 	// The group's receivers may each have registered a filter. If none has, the group's own filter applies.
 	filters := []*Filter{&s.Filter}
 	if s.receiverConfigs != nil {
@@ -39,9 +46,6 @@ func (s *Settings) Interest(member *Filter) (in Interest, selective bool) {
 		for i := range s.receiverConfigs {
 			filters = append(filters, &s.receiverConfigs[i].Filter)
 		}
-	}
-	if member == nil {
-		member = &s.Filter
 	}
 
 	// The settings do not list this member's filter, so an Interest built from them could miss its records.
