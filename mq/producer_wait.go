@@ -255,6 +255,13 @@ func (item *finisherItem) call() {
 	item.b.recycle()
 }
 
+// isBusy reports whether callbacks are queued or running.
+func (f *producerFinisher) isBusy() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.mu.busy
+}
+
 // barrier returns when the callbacks of everything pushed before have run.
 func (f *producerFinisher) barrier(ctx context.Context) error {
 	f.mu.Lock()

@@ -299,6 +299,25 @@ func TestStopWritesARecordThatACallbackSendsDuringItsFlush(t *testing.T) {
 	})
 }
 
+// The second record is written while the first callback still runs, so only a callback is left after the first flush.
+func TestStopWaitsForACallbackThatIsQueuedDuringItsFlush(t *testing.T) {
+	onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
+		t.topic("steps", 1)
+		producer := harness.Must(t.client.NewProducer(mq.ProducerConfig{}))
+		var sendNext func(*mq.Record, error)
+		sendNext = func(written *mq.Record, _ error) {
+			time.Sleep(50 * time.Millisecond)
+			if written.Offset < 2 {
+				_ = producer.Send(t.ctx, &mq.Record{Topic: "steps"}, sendNext) // a refusal shows in the count below
+			}
+			time.Sleep(50 * time.Millisecond)
+		}
+		require.NoError(t, producer.Send(t.ctx, &mq.Record{Topic: "steps"}, sendNext))
+		require.NoError(t, t.client.Shutdown(t.ctx))
+		require.Len(t, c.Records("steps"), 3)
+	})
+}
+
 func TestStopEndsAlthoughCallbacksNeverStopSending(t *testing.T) {
 	onThreeBrokers(t, func(t *idleTest, _ *mqtest.Cluster) {
 		t.topic("ticks", 1)
