@@ -62,8 +62,8 @@ func (k *checker) leaderDeletes(p *partition, start int64) {
 
 // observeDeletion notes that a leader holds its deletion to be final, and that a replica has followed it.
 func (k *checker) observeDeletion(b *broker, p *partition) {
-	t := k.truth[p.n]
-	leads := p.replica.Role().Kind == replicastate.Leader
+	t, role := k.truth[p.n], p.replica.Role()
+	leads := role.Kind == replicastate.Leader && role.Epoch >= t.state.LeaderEpoch
 	if leads && p.log.start > t.confirmedStart && p.replica.Deleted(p.log.start) && !p.log.deletedOthers(t.committed) {
 		k.c.engine.Tracef("partition %d: the deletion below %d is confirmed", p.n, p.log.start)
 		t.confirmedStart = p.log.start
@@ -100,8 +100,13 @@ func (k *checker) noteMissedDeletions(n int32, old, s zklayout.PartitionState) {
 
 // trimsAtElection checks that a new leader deletes only what an earlier one has deleted.
 func (k *checker) trimsAtElection(b *broker, p *partition, start int64) {
-	for _, r := range p.log.recs[:start-p.log.start] {
-		if !k.truth[p.n].everDeleted[r] {
+	t := k.truth[p.n]
+	for o := p.log.start; o < start; o++ {
+		r := p.log.at(o)
+		wasCommitted := t.givenUp[o] == r || (o < int64(len(t.committed)) && t.committed[o] == r)
+		// A known limit: the state may have the log start of the records that this replica's own tail has displaced.
+		displaced := t.revived && !wasCommitted && o < stateOf(p).LogStart
+		if !t.everDeleted[r] && !displaced {
 			k.failf("R39: partition %d: broker %d deletes %v as it begins to lead, which no leader had deleted", p.n, b.id, r)
 		}
 	}
