@@ -29,6 +29,20 @@ func TestSubscribersShareTheNewestPage(t *testing.T) {
 	})
 }
 
+func TestSharedPageHasNoDeletedRecordForAnotherSubscriber(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		early, late := t.member("a", "m"), t.member("b", "m")
+		require.Empty(t, early.fetch(1))
+		require.Empty(t, late.fetch(1))
+		elapse(sweepPeriod / 2)
+		t.send(job("deleted"), job("kept"))
+		require.Equal(t, "deleted", early.fetch(1))
+
+		t.logs["jobs"].DeleteRecords(1)
+		require.Equal(t, "kept", late.fetch(1))
+	})
+}
+
 func TestShortPageDisplacesNoLongOne(t *testing.T) {
 	withCluster(t, self, func(t *fakeCluster) {
 		t.send(make([]message, longPageRecordsMin)...)
