@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
@@ -304,13 +305,14 @@ func TestStopWaitsForACallbackThatIsQueuedDuringItsFlush(t *testing.T) {
 	onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
 		t.topic("steps", 1)
 		producer := harness.Must(t.client.NewProducer(mq.ProducerConfig{}))
+		work := func() { _ = retry.Sleep(t.ctx, 50*time.Millisecond) }
 		var sendNext func(*mq.Record, error)
 		sendNext = func(written *mq.Record, _ error) {
-			time.Sleep(50 * time.Millisecond)
+			work()
 			if written.Offset < 2 {
 				_ = producer.Send(t.ctx, &mq.Record{Topic: "steps"}, sendNext) // a refusal shows in the count below
 			}
-			time.Sleep(50 * time.Millisecond)
+			work()
 		}
 		require.NoError(t, producer.Send(t.ctx, &mq.Record{Topic: "steps"}, sendNext))
 		require.NoError(t, t.client.Shutdown(t.ctx))
