@@ -17,7 +17,7 @@ const (
 )
 
 // senderChecks tracks a client's background checks of the queues that it sends to. Some time after a Send, a check
-// warns if the queue has no receiver or lacks a setting that the sender expects (queue_sender_checks.go). A short-lived
+// warns if the queue has no receiver or lacks a setting that the sender expects (queue_send_checks.go). A short-lived
 // program would exit before that, so closing the client runs the pending checks at once. The client holds them because
 // the Queue may have been closed long before.
 type senderChecks struct {
