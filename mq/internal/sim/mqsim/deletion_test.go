@@ -68,7 +68,8 @@ func (k *checker) observeDeletion(b *broker, p *partition) {
 		k.c.engine.Tracef("partition %d: the deletion below %d is confirmed", p.n, p.log.start)
 		t.confirmedStart = p.log.start
 		for _, other := range k.c.brokers {
-			t.mayKeepDeleted[other.id] = !slices.Contains(stateOf(p).Complete(), other.id)
+			// A replica may have been restored since its last fetch.
+			t.mayKeepDeleted[other.id] = t.damaged[other.id] || !slices.Contains(stateOf(p).Complete(), other.id)
 		}
 	}
 	if p.log.start >= t.confirmedStart {
