@@ -17,5 +17,6 @@
 //	go test ./mq/mqtest/modeltest -run TestSteps -v -place file -steps 'send job:a/a; kill; look'
 //
 // The model leaves out transactions, Coalesce, DurableLocks, DuplicateWindowFixed, size limits, compaction, the order
-// of priorities, and receivers of one queue that differ in OrderByKey or DuplicateWindow.
+// of priorities, two receivers at once on one queue and topic, and receivers that differ in OrderByKey or
+// DuplicateWindow.
 package modeltest_test

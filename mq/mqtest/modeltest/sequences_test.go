@@ -91,10 +91,10 @@ func TestSteps(t *testing.T) {
 	}
 }
 
-// TestMutants plants a fault in each feature, which the seeds must find. Without the flag it only checks that the
-// faults still apply.
+// TestMutants plants a fault in each feature, which a scene or a seed must find. Without the flag it only checks that
+// the faults still apply.
 //
 //	go test ./mq/mqtest/modeltest -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) {
-	sim.Mutants{Dir: "../..", Tests: "TestSequences", Args: []string{"-seeds=1-500", "-test.parallel=5"}}.Test(t)
+	sim.Mutants{Dir: "../..", Tests: "TestScenes|TestSequences", Args: []string{"-seeds=1-100", "-test.parallel=7"}}.Test(t)
 }
