@@ -36,9 +36,10 @@ const (
 
 // These weaken other promises.
 const (
-	orphanExpiresLate        exception = "a message that expires while a killed receiver has it may wait for the next fetch"
+	orphanExpiresLate        exception = "after the last receiver was killed, a message may expire only at the next fetch"
 	widenedFilterExpiresLate exception = "a message that has arrived before a filter selected it may expire only at a fetch"
 	addedPriorityExpiresLate exception = "the messages of a priority that a sender has added expire only after Declare or Receive"
+	outageForgetsSkips       exception = "after an outage, a wider filter may get messages that the queue had skipped"
 	embedderLosesLocks       exception = "the client that embeds the only broker loses its locks if that broker alone is killed"
 	narrowerTopicRefuses     exception = "a Send can fail if its topic was deleted, and comes back with fewer partitions"
 )
@@ -70,6 +71,7 @@ var witnesses = []struct {
 	{orphanExpiresLate, inMemory, "send job:a/a ttl; listen job:a/a hold elsewhere; wait; wait; crash; wait; look; receive job:a/a; look"},
 	{widenedFilterExpiresLate, inMemory, "declare job:a/a,even; send job:a/a ttl; receive job:a/a fail; month; look; receive job:a/a; look"},
 	{addedPriorityExpiresLate, inMemory, "declare job:a/a; send job:a/a,levels urgent ttl; month; look; declare job:a/a,levels; look"},
+	{outageForgetsSkips, inFiles, "send event:x/a; listen event:x/a,odd hold; send event:x/a; kill; receive event:x/a"},
 	{embedderLosesLocks, inMemory, "listen job:a/a hold; send job:a/a; bounce"},
 	{narrowerTopicRefuses, inMemory, "send job:a/a elsewhere; grow a; receive job:a/a elsewhere; delete job:a/a; send job:a/a elsewhere"},
 }

@@ -1,6 +1,9 @@
 package modeltest_test
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // This file has the rules for Filter, TTL, DuplicateWindow and OrderByKey.
 
@@ -107,6 +110,7 @@ func (m *model) applyTTL(q *queue, r *record) {
 		return
 	}
 	s := q.subscriptions[r.topic]
+	p.orphaned = p.orphaned || (s.abandoned && m.hasExpired(r) != no)
 	if p.running || m.expiryAwaitsFetch(q, r) || m.isBlocked(q, r) != no {
 		p.stuckUntil = m.now
 	}
@@ -176,11 +180,12 @@ func (m *model) precedes(earlier, later *record) certainty {
 }
 
 // mayChangePlaces reports whether two records may be in their log in either order: delayed messages whose delays have
-// ended during an outage or at nearly the same time, and the copies of one redrive.
+// ended at nearly the same time, and the copies of one redrive. One send keeps the order of a key, unless its delay
+// ends during an outage.
 func mayChangePlaces(a, b *record) bool {
 	if a.wasDelayed && b.wasDelayed {
-		sentTogether := a.sent.Equal(b.sent) && !a.overslept
-		return !sentTogether && a.arrives.Sub(b.arrives).Abs() < 3*time.Second
+		keepOrder := a.sent.Equal(b.sent) && a.key != "" && !a.overslept
+		return !keepOrder && a.arrives.Sub(b.arrives).Abs() < 3*time.Second
 	}
 	return a.recordID.redrivenIn != 0 && a.recordID.redrivenIn == b.recordID.redrivenIn
 }
@@ -255,22 +260,20 @@ func (m *model) needsID(q *queue, r *record) certainty {
 	if !q.once {
 		return no
 	}
+	windowEnd := r.sent.Add(m.duplicateWindow())
 	const margin = 10 * time.Second
-	windowEnd := r.sent.Add(m.duplicateWindow() + margin)
-	mayNeed := m.now.Before(windowEnd)
 
 	// The queue forgets an ID only after it has read all records that could repeat it.
+	mayBeRepeated := slices.ContainsFunc(m.records(r.topic), func(other *record) bool {
+		if m.hasArrived(other) {
+			return q.progressOf(other).open != no
+		}
+		return other.sent.Before(windowEnd.Add(margin))
+	})
+
+	// After the window, and without a receiver, the broker may take six hours to notice that it has done so.
 	p := q.progressOf(r)
-	for _, other := range m.records(r.topic) {
-		if !m.hasArrived(other) && other.sent.Before(windowEnd) {
-			p.neededLate = true
-			mayNeed = true
-		}
-		if m.hasArrived(other) && q.progressOf(other).open != no {
-			mayNeed = true
-		}
-	}
-	// Without a receiver, the broker may take six hours to notice that the delayed message has arrived.
-	mayNeed = mayNeed || ((p.neededLate || r.wasDelayed) && q.subscriptions[r.topic].receiver == nil)
-	return atMostPerhaps(certain(mayNeed))
+	p.neededLate = p.neededLate || (mayBeRepeated && m.now.After(windowEnd))
+	noticesLate := p.neededLate && q.subscriptions[r.topic].receiver == nil
+	return atMostPerhaps(certain(m.now.Before(windowEnd.Add(margin)) || mayBeRepeated || noticesLate))
 }

@@ -92,6 +92,7 @@ func (m *model) checkInfo(q *queue, f *queueSeen, topics []string) {
 		if m.topics[name] == nil {
 			continue
 		}
+		isAbandoned := q.subscriptions[name] != nil && q.subscriptions[name].abandoned
 		for _, r := range m.topics[name].records {
 			pending := m.isPending(q, r, f.queue.filter)
 			all.add(pending)
@@ -103,7 +104,7 @@ func (m *model) checkInfo(q *queue, f *queueSeen, topics []string) {
 			default:
 				isRetrying := m.isRetrying(q, r, f.queue.filter)
 				isBlocked := atMostPerhaps(m.isBlocked(q, r)) // it counts as ready until a fetch reaches it
-				isReserved := atMostPerhaps(certain(q.progressOf(r).mayBeReserved))
+				isReserved := atMostPerhaps(certain(isAbandoned))
 				locked.add(min(pending, isReserved))
 				retrying.add(isRetrying)
 				blocked.add(min(pending, isBlocked))

@@ -61,7 +61,6 @@ func (q *queue) deliver(r *record, d *delivery) {
 	p := q.progressOf(r)
 	p.open = surely
 	p.wasTried = true
-	p.mayBeReserved = false
 	p.remembered = true
 	switch d.verdict {
 	case hold:
@@ -109,6 +108,7 @@ func (m *model) checkNothingIsDue(q *queue, receiver target) {
 	if q.paused {
 		return
 	}
+	q.subscriptions[receiver.topic].abandoned = false
 	for _, r := range m.arrived(receiver.topic) {
 		p := q.progressOf(r)
 		conditions := m.conditions(q, r, receiver)
@@ -119,7 +119,10 @@ func (m *model) checkNothingIsDue(q *queue, receiver target) {
 		case weakest(conditions[skipConditions:]).holds == surely: // it would have come, if it were still there
 			p.remembered = p.remembered || (r.exists == surely && p.open == surely)
 			p.open = no
-		case !r.isFor(q.name) || isUnwanted || m.isDuplicate(q, r) == surely:
+		case isUnwanted:
+			p.skipped = true
+			p.open = no
+		case !r.isFor(q.name) || m.isDuplicate(q, r) == surely:
 			p.open = no
 		}
 	}
@@ -153,12 +156,16 @@ func (f *outage) replay(m *model) {
 			if receiverDies || f.verb == kill || f.verb == bounce {
 				m.countCrash(q, topic)
 			}
+			if f.verb != crash && m.excepts(outageForgetsSkips) {
+				m.forgetSkips(q, topic)
+			}
 			isEmbedder := s.receiver != nil && !s.receiver.has(elsewhere) && !m.isCluster()
 			if f.verb == bounce && isEmbedder && m.excepts(embedderLosesLocks) {
 				m.interruptHandlers(q, topic)
 			}
 			if receiverDies {
 				m.endReceiver(q, topic)
+				s.abandoned = true
 				q.ghostsUntil = m.now.Add(sessionTimeout)
 			}
 		}
@@ -170,12 +177,18 @@ func (m *model) countCrash(q *queue, topic string) {
 	for _, r := range m.records(topic) {
 		p := q.progressOf(r)
 		p.crashes++
-		p.mayBeReserved = p.mayBeReserved || p.running
-		if p.running && r.arrives.Add(m.ttl()).Before(m.now.Add(reservation)) {
-			p.orphaned = true
-		}
 		if p.crashes > 6 && p.open != no { // the seventh crash makes a dead letter
 			m.gaveUp = true
+		}
+	}
+}
+
+// forgetSkips lets a queue read again what its filters have left out.
+func (m *model) forgetSkips(q *queue, topic string) {
+	for _, r := range m.records(topic) {
+		if p := q.progressOf(r); p.skipped {
+			p.open = perhaps
+			p.skipped = false
 		}
 	}
 }

@@ -23,13 +23,16 @@ func (m *model) applyRetention(name string, t *topic) {
 		}
 	}
 
-	for _, r := range records {
+	kept := only(records, func(r *record) bool {
 		deletes, _ := m.deletes(t, r)
-		held := m.isHeld(r)
-		if deletes && held != surely {
+		return !deletes || m.isHeld(r) != no || m.awaitsQueue(t, r) == perhaps
+	})
+	for _, r := range records {
+		if deletes, _ := m.deletes(t, r); deletes && m.isHeld(r) != surely {
 			r.exists = perhaps
 		}
-		if !deletes || held != no || m.awaitsQueue(t, r) == perhaps { // a log is cut from its start, so the later records stay too
+		// A log is cut from its start, so a record that is kept spares the later ones.
+		if slices.ContainsFunc(kept, func(k *record) bool { return k == r || (k.level == r.level && mayChangePlaces(k, r)) }) {
 			spared[r.level] = true
 		}
 		if spared[r.level] {
