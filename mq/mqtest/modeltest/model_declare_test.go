@@ -18,7 +18,7 @@ func (m *model) prepareValue(s step) {
 		m.prepareTopic(s.target, perhaps)
 	}
 
-	after := preparation{topic: m.topics[s.target.topic], ofJobs: before.ofJobs}
+	after := preparation{topic: m.topics[s.target.topic], ofJobs: before.ofJobs, bySend: before.bySend || before.topic == nil}
 	if t == nil && before.ofJobs && m.excepts(valueRestoresTopicOfJobs) {
 		after.topic.ofJobs = true
 		after.topic.jobDeclared = true

@@ -55,17 +55,20 @@ func (m *model) deleteQueue(q *queue, c *call) {
 
 	// The value that makes the call also ends the wait that it has begun by sending.
 	value := valueOf(c.step)
-	hasSent := m.prepared[value].topic != nil && c.target.kind == eventQueue
-	if t := m.topics[c.target.topic]; t != nil && hasSent && m.excepts(deleteEndsTheWait) {
-		m.endWait(c.target.topic)
+	if p := m.prepared[value]; p.topic != nil && c.target.kind == eventQueue && m.excepts(deleteEndsTheWait) {
+		m.endWait(c.target.topic, max(certain(p.bySend), perhaps))
 	}
 	delete(m.prepared, value)
 }
 
 // endWait lets the default retention apply to a topic that has no queue.
-func (m *model) endWait(name string) {
-	if !m.hasQueue(name) {
-		m.topics[name].awaitsQueue = [2]certainty{}
+func (m *model) endWait(name string, happens certainty) {
+	t := m.topics[name]
+	if t == nil || m.hasQueue(name) {
+		return
+	}
+	for level, awaits := range t.awaitsQueue {
+		t.awaitsQueue[level] = min(awaits, not(happens))
 	}
 }
 
@@ -98,6 +101,6 @@ func (m *model) leaveTopic(q *queue, name string, c *call) {
 		}
 	}
 	if q.subscriptions[name] != nil {
-		m.endWait(name)
+		m.endWait(name, surely)
 	}
 }

@@ -53,6 +53,9 @@ func (m *model) applyFilters(q *queue, r *record) {
 	if wanted != no {
 		p.wasWanted = true
 	}
+	if wanted != surely { // a new leader reads the IDs again with the present filters
+		p.remembered = false
+	}
 	if wanted == surely || p.running || p.open == no || !r.isFor(q.name) {
 		return
 	}
