@@ -15,8 +15,8 @@ const cureOfOpenTransaction = "end the open transaction, or wait for its Transac
 // By default Apache Kafka stores the state of share groups on three brokers. With fewer, a group silently never starts.
 var errFewBrokers = errors.New("the cluster has fewer than three brokers")
 
-const cureOfFewBrokers = "on a cluster that small, set the brokers' share.coordinator.state.topic.replication.factor=1 " +
-	"and share.coordinator.state.topic.min.isr=1"
+const cureOfFewBrokers = "check that the brokers set share.coordinator.state.topic.replication.factor=1 " +
+	"and share.coordinator.state.topic.min.isr=1, which a cluster that small needs; if they do, the group may still be starting"
 
 // warnWhileWaiting logs the warning what if a wait takes long. The caller calls stop when the wait is over.
 func (c *Client) warnWhileWaiting(what, subject, cure string) (stop func()) {

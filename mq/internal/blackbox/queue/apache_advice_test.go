@@ -32,11 +32,15 @@ func TestApacheOnOneBrokerNamesTheSettingsOfShareGroups(t *testing.T) {
 		go func() { _ = client.WaitIdle(d.Context()) }()
 
 		testwait.Sleep(6 * time.Second)
-		require.Contains(d, d.log.String(), `cure="on a cluster that small, set the brokers' share.coordinator.state.topic.replication.factor=1`)
+		require.Contains(d, d.log.String(), `cure="check that the brokers set share.coordinator.state.topic.replication.factor=1`)
 		promptly, cancel := context.WithTimeout(d.Context(), 100*time.Millisecond)
 		defer cancel()
 		_, err := client.DescribeTopicConfigs(promptly, "mail")
 		require.NoError(d, err)
+
+		testwait.Sleep(time.Minute)
+		require.Contains(d, d.log.String(), "did not respond in time")
+		require.NotContains(d, d.log.String(), "check that the brokers run")
 	})
 }
 
