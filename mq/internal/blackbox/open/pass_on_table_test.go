@@ -200,8 +200,8 @@ func (c *passingCell) deliver(offset int64, content string, passOn func() error)
 	if input >= inputCount { // an output, in the inputs' topic
 		return nil
 	}
-	if content != contentOfInput(input) {
-		c.Errorf("a delivery of input %d shows %q", input, content)
+	if want := contentOfInput(input); content != want {
+		c.Errorf("a delivery of input %d has the key, value and headers %q, want %q", input, content, want)
 	}
 	c.mu.Lock()
 	c.deliveries[input]++
