@@ -124,3 +124,21 @@ func TestHandlerThatExitsEndsReceive(t *testing.T) {
 		})
 	}
 }
+
+func TestReceiverLeavesACoordinatorThatHasJustMoved(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t)
+		q, err := c.Connect().NewQueue(mq.JobQueue("mail"))
+		require.NoError(t, err)
+		receiving, stop := context.WithCancel(t.Context())
+		stopped := make(chan error, 1)
+		go func() { stopped <- q.Receive(receiving, func(context.Context, *mq.Message) error { return nil }) }()
+		time.Sleep(time.Second)
+
+		c.MoveCoordinator("mail", c.Coordinator("mail")%3+1)
+		stop()
+		require.NoError(t, <-stopped)
+		_, err = q.Delete(t.Context())
+		require.NoError(t, err)
+	})
+}
