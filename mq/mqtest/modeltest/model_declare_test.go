@@ -16,9 +16,11 @@ func (m *model) prepareValue(s step) {
 		m.prepareTopic(s.target, surely)
 	case before.topic != t: // something else has created the topic again, and the value may not have noticed
 		m.prepareTopic(s.target, perhaps)
+	case !before.sent && s.target.kind == eventQueue && !m.hasQueue(s.target.topic): // its queue was deleted elsewhere
+		m.prepareTopic(s.target, perhaps)
 	}
 
-	after := preparation{topic: m.topics[s.target.topic], ofJobs: before.ofJobs, bySend: before.bySend || before.topic == nil}
+	after := preparation{topic: m.topics[s.target.topic], ofJobs: before.ofJobs, bySend: before.bySend || before.topic == nil, sent: true}
 	if t == nil && before.ofJobs && m.excepts(valueRestoresTopicOfJobs) {
 		after.topic.ofJobs = true
 		after.topic.jobDeclared = true
@@ -29,7 +31,7 @@ func (m *model) prepareValue(s step) {
 // noteDeclaration notes that the Queue value of a step has declared its queue.
 func (m *model) noteDeclaration(s step) {
 	t := m.topics[s.target.topic]
-	m.prepared[valueOf(s)] = preparation{topic: t, ofJobs: t.ofJobs && s.target.kind == jobQueue}
+	m.prepared[valueOf(s)] = preparation{topic: t, ofJobs: t.ofJobs && s.target.kind == jobQueue, sent: m.prepared[valueOf(s)].sent}
 }
 
 // prepareTopic creates a sender's topic, and makes its records wait for a queue (rule 4).

@@ -40,6 +40,10 @@ var scenes = []struct {
 		"a job keeps running while each broker is killed", onThreeBrokers,
 		"listen job:a/a hold; send job:a/a; bounce; bounce; bounce; look; finish job:a/a; kill; receive job:a/a; look",
 	},
+	{
+		"a receiver's first send after Delete makes the topic wait for a queue", withRetention,
+		"receive event:x/a; delete event:x/a elsewhere; send event:x/a; month; look",
+	},
 }
 
 func TestScenes(t *testing.T) {
