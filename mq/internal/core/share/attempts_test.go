@@ -18,7 +18,7 @@ func TestRetryNowSparesTheDurableLockOfAnEarlierLeader(t *testing.T) {
 
 func TestRunningListsARecordThatIsReservedForItsHolder(t *testing.T) {
 	const now = 70_000
-	runs := []Run{{First: 0, Last: 0, Count: 1, Claimant: ClaimantOf("m")}, {First: 1, Last: 1, Claimant: anyClaimant}}
+	runs := []Run{{First: 0, Last: 0, Claimant: ClaimantOf("m")}, {First: 1, Last: 1, Claimant: anyClaimant}}
 	p := NewPartition(now, "q", &Settings{DeliveriesMax: 5, LockDuration: 30_000}, State{Next: 2, Recall: 2, Runs: runs})
 	require.Equal(t, []Attempt{{Offset: 0, At: now, Deliveries: 1}}, p.Running(0, 9))
 }
