@@ -103,11 +103,7 @@ func (k *checker) noteMissedDeletions(n int32, old, s zklayout.PartitionState) {
 func (k *checker) trimsAtElection(b *broker, p *partition, start int64) {
 	t := k.truth[p.n]
 	for o := p.log.start; o < start; o++ {
-		r := p.log.at(o)
-		wasCommitted := t.givenUp[o] == r || (o < int64(len(t.committed)) && t.committed[o] == r)
-		// A known limit: the state may have the log start of the records that this replica's own tail has displaced.
-		displaced := t.revived && !wasCommitted && o < stateOf(p).LogStart
-		if !t.everDeleted[r] && !displaced {
+		if r := p.log.at(o); !t.everDeleted[r] {
 			k.failf("R39: partition %d: broker %d deletes %v as it begins to lead, which no leader had deleted", p.n, b.id, r)
 		}
 	}
