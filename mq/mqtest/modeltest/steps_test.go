@@ -198,11 +198,12 @@ func (t target) String() string {
 func (s step) has(w word) bool { return slices.Contains(s.words, w) }
 
 func (s step) String() string {
-	text := string(s.verb) + " " + s.target.String()
+	var text strings.Builder
+	text.WriteString(string(s.verb) + " " + s.target.String())
 	for _, w := range s.words {
-		text += " " + string(w)
+		text.WriteString(" " + string(w))
 	}
-	return strings.TrimSpace(text)
+	return strings.TrimSpace(text.String())
 }
 
 // A sequence is written with semicolons between its steps.

@@ -136,13 +136,14 @@ func passingInput(i int64) *mq.Record {
 
 // contentOf describes a record or message, without the headers that vivarium adds.
 func contentOf(key, value []byte, headers []mq.Header) string {
-	text := fmt.Sprintf("%s %s", key, value)
+	var text strings.Builder
+	fmt.Fprintf(&text, "%s %s", key, value)
 	for _, h := range headers {
 		if !strings.HasPrefix(h.Key, "__dlq.") && !strings.HasPrefix(h.Key, "vivarium.") {
-			text += "," + h.Key
+			text.WriteString("," + h.Key)
 		}
 	}
-	return text
+	return text.String()
 }
 
 func contentOfInput(i int64) string {
