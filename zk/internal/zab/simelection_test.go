@@ -25,22 +25,22 @@ func TestElectionTimes(t *testing.T) {
 // electionConfig has the limits of a server whose TickTime is 400 ms. Its InitLimitTicks lie beyond every bound below.
 var electionConfig = Config{PingTicks: 4, SyncLimitTicks: 40, InitLimitTicks: 1000, FinalizeTicks: 4, ResendTicks: 4}
 
-// electionFault is a fault that strikes the leader.
+// electionFault is a fault of the leader.
 type electionFault struct {
 	name     string
 	voters   []int
 	delayMax time.Duration // of the network's mean delay
 	ticksMax int           // until all other servers have a leader
-	strike   func(c *simCluster, r *rand.Rand, leader *simNode)
+	inject   func(c *simCluster, r *rand.Rand, leader *simNode)
 }
 
 var electionFaults = []electionFault{
 	// The others learn of a kill at once, so they must not wait for SyncLimitTicks.
-	{name: "killed", voters: []int{3, 5}, delayMax: 10 * time.Millisecond, ticksMax: 20, strike: (*simCluster).killUnevenly},
+	{name: "killed", voters: []int{3, 5}, delayMax: 10 * time.Millisecond, ticksMax: 20, inject: (*simCluster).killUnevenly},
 	// Over long distances a winner needs longer to establish itself than the deaf server needs to repeat its vote.
-	{name: "deaf", voters: []int{3, 5}, delayMax: 150 * time.Millisecond, ticksMax: 240, strike: (*simCluster).deafen},
+	{name: "deaf", voters: []int{3, 5}, delayMax: 150 * time.Millisecond, ticksMax: 240, inject: (*simCluster).deafen},
 	// The linked follower spreads the former leader's vote, so the election may repeat until a dial times out.
-	{name: "isolated", voters: []int{5}, delayMax: 10 * time.Millisecond, ticksMax: 800, strike: (*simCluster).leaveOneLink},
+	{name: "isolated", voters: []int{5}, delayMax: 10 * time.Millisecond, ticksMax: 800, inject: (*simCluster).leaveOneLink},
 }
 
 func electionSeed(e *sim.Engine) error {
@@ -63,7 +63,7 @@ func electionSeed(e *sim.Engine) error {
 	}
 
 	leader := c.leader()
-	fault.strike(c, r, leader)
+	fault.inject(c, r, leader)
 	for range fault.ticksMax {
 		if err := c.write(1, check); err != nil {
 			return err
