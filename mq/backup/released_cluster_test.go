@@ -17,7 +17,10 @@ import (
 
 // Each of the clusterArchives has the directories of three nodes that were stopped one by one. So the states of its
 // partitions name eligible replicas.
-var clusterArchives = []string{"cluster-8a06a971.zip", "cluster-9f500910.zip", "cluster-1c5f01bd.zip", "cluster-d6db5714.zip", "cluster-342e7990.zip"}
+var clusterArchives = []string{
+	"cluster-8a06a971.zip", "cluster-9f500910.zip", "cluster-1c5f01bd.zip", "cluster-d6db5714.zip",
+	"cluster-342e7990.zip", "cluster-e1aba2bd.zip",
+}
 
 // startFirstNodes starts the first nodes of three, and returns them with a client.
 func startFirstNodes(t *testing.T, dir string, count int) ([]*mq.Node, *mq.Client) {
