@@ -34,9 +34,7 @@ func TestFileSaysWhetherCertificatesAreReloaded(t *testing.T) {
 			f, err := zk.ParseConfig("zoo.cfg", strings.NewReader(platform.EscapePaths(text)))
 			require.NoError(t, err)
 			require.Empty(t, f.Warnings)
-			clients, err := f.ClientTLS()
-			require.NoError(t, err)
-			peers, err := f.PeerTLS()
+			clients, peers, err := tlsOfFile(text)
 			require.NoError(t, err)
 			var log strings.Builder // read when the server is closed
 			s, err := zk.StartServer(t.Context(), zk.Config{

@@ -2,8 +2,10 @@ package zk_test
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/x509"
+	"fmt"
 	"io"
 	"log/slog"
 	"net"
@@ -53,19 +55,14 @@ func TestConfigStores(t *testing.T) {
 	} {
 		for _, side := range []string{"ssl.", "ssl.quorum."} {
 			var text strings.Builder
-			text.WriteString("sslQuorum=true\n")
+			fmt.Fprintln(&text, "sslQuorum =", side == "ssl.quorum.")
 			for store, keys := range map[string]string{"keyStore.": c.keyStore, "trustStore.": c.trustStore} {
 				for key := range strings.FieldsSeq(strings.Replace(keys, "location=", "location="+storesDir, 1)) {
 					text.WriteString(side + store + key + "\n")
 				}
 			}
-			f, err := zk.ParseConfig("zoo.cfg", strings.NewReader(platform.EscapePaths(text.String())))
-			require.NoError(t, err)
-			build := f.ClientTLS
-			if side == "ssl.quorum." {
-				build = f.PeerTLS
-			}
-			got, err := build()
+			clients, peers, err := tlsOfFile(text.String())
+			got := cmp.Or(clients, peers)
 			if c.want != "" {
 				require.ErrorContains(t, err, strings.Replace(c.want, "ssl.", side, 1))
 				require.NotContains(t, err.Error(), "topsecret")

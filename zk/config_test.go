@@ -1,6 +1,7 @@
 package zk_test
 
 import (
+	"cmp"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -340,15 +341,30 @@ func TestMembersRoundTrip(t *testing.T) {
 	require.EqualValues(t, int64(0x100000000), g.Version)
 }
 
+// tlsOfFile returns the TLS configurations that a server gets from the lines of a zoo.cfg. The server has a secure
+// client port if the lines name a key store for it.
+func tlsOfFile(lines string) (clients, peers *tls.Config, _ error) {
+	lines += "\ndataDir=data\nclientPortAddress=localhost\nclientPort=2181"
+	if strings.Contains(lines, "ssl.keyStore.") {
+		lines += "\nsecureClientPort=2281"
+	}
+	f, err := zk.ParseConfig("zoo.cfg", strings.NewReader(platform.EscapePaths(lines)))
+	if err != nil {
+		return nil, nil, err
+	}
+	cfg, err := f.ServerConfig()
+	if err != nil {
+		return nil, nil, err
+	}
+	return cfg.Clients[len(cfg.Clients)-1].TLS, cfg.PeerTLS, nil
+}
+
 func TestConfigTLS(t *testing.T) {
 	dir := t.TempDir()
 	store, trust := writeCertificate(t, dir)
 	parse := func(lines ...string) (*tls.Config, error) {
-		f, err := zk.ParseConfig("zoo.cfg", strings.NewReader(platform.EscapePaths(strings.Join(lines, "\n"))))
-		if err != nil {
-			return nil, err
-		}
-		return f.ClientTLS()
+		clients, peers, err := tlsOfFile(strings.Join(lines, "\n"))
+		return cmp.Or(clients, peers), err
 	}
 	c, err := parse("ssl.keyStore.location="+store, "zookeeper.ssl.trustStore.location="+trust, "ssl.clientAuth=want", "ssl.enabledProtocols=TLSv1.2,TLSv1.3",
 		"ssl.ciphersuites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256")
@@ -359,9 +375,7 @@ func TestConfigTLS(t *testing.T) {
 	require.EqualValues(t, tls.VersionTLS13, c.MaxVersion)
 	require.Equal(t, []uint16{tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256}, c.CipherSuites)
 
-	f, err := zk.ParseConfig("zoo.cfg", strings.NewReader(platform.EscapePaths("sslQuorum=true\nssl.quorum.keyStore.location="+store+"\nssl.quorum.trustStore.location="+trust)))
-	require.NoError(t, err)
-	c, err = f.PeerTLS()
+	c, err = parse("sslQuorum=true", "ssl.quorum.keyStore.location="+store, "ssl.quorum.trustStore.location="+trust)
 	require.NoError(t, err)
 	require.NotNil(t, c.RootCAs)
 

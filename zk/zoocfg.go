@@ -140,6 +140,10 @@ func (f *FileConfig) MembersFile() string { return f.internal().MembersFile() }
 // or a standalone server. Where the defaults of a zoo.cfg and of a Config differ, those of zoo.cfg apply (tickTime 3 s,
 // maxSessionTimeout 20 ticks). Addresses are open to other machines where the file says so, and Warnings mentions that.
 // FS, Bootstrap and Logger are left to the caller.
+//
+// It reads the stores that the keys ssl.* and, with sslQuorum=true, ssl.quorum.* name. They may be JKS, PKCS12 or PEM
+// regardless of their file names. New connections use renewed files within a second, unless the file says
+// client.certReload=false or sslQuorumReloadCertFiles=false.
 func (f *FileConfig) ServerConfig() (Config, error) {
 	m := f.internal()
 	c, err := m.ServerConfig()
@@ -149,22 +153,6 @@ func (f *FileConfig) ServerConfig() (Config, error) {
 		out.MayWrite = f.Server.MayWrite // no file sets it, and converting it twice would slow down every write
 	}
 	return out, configErrorOf(err)
-}
-
-// ClientTLS returns the TLS configuration of secureClientPort from the keys ssl.*, or nil if there are no such keys. It
-// reads the stores that they name, which may be JKS, PKCS12 or PEM regardless of their file names. New connections use
-// renewed files within a second, unless the file says client.certReload=false.
-func (f *FileConfig) ClientTLS() (*tls.Config, error) {
-	c, err := f.internal().ClientTLS()
-	return c, configErrorOf(err)
-}
-
-// PeerTLS returns the TLS configuration for connections between servers from the keys ssl.quorum.*, or nil without
-// sslQuorum=true. It does not fall back on the keys ssl.*. New connections use renewed files within a second, unless
-// the file says sslQuorumReloadCertFiles=false.
-func (f *FileConfig) PeerTLS() (*tls.Config, error) {
-	c, err := f.internal().PeerTLS()
-	return c, configErrorOf(err)
 }
 
 // SASLUsers reads the users of the section Server (zookeeper.sasl.serverconfig) of JAASFile, for Config.SASLUsers; nil

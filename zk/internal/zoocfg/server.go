@@ -59,7 +59,7 @@ func (f *FileConfig) ServerConfig() (servercfg.Config, error) {
 	c.AllowInsecure = true // the operator has chosen the addresses in the file
 	errs = append(errs, f.setIdentity(&c), f.setClientEndpoints(&c), f.setAuth(&c), f.setJoinSecret(&c))
 	var err error
-	if c.PeerTLS, err = f.PeerTLS(); err != nil {
+	if c.PeerTLS, err = f.quorumTLS(); err != nil {
 		errs = append(errs, err)
 	}
 	return c, errors.Join(errs...)
@@ -213,7 +213,7 @@ func (f *FileConfig) setClientEndpoints(c *servercfg.Config) error {
 	}
 
 	if f.SecureClientPort != 0 || f.lines["secureClientPort"] != 0 {
-		t, err := f.ClientTLS()
+		t, err := f.clientPortTLS()
 		if err != nil {
 			errs = append(errs, err)
 		} else if t == nil {

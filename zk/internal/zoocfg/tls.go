@@ -43,18 +43,18 @@ func (f *FileConfig) applyTLSKey(key, value string) error {
 	return tlskeys.Check(key, value)
 }
 
-// ClientTLS returns the TLS configuration of secureClientPort from the keys ssl.*, or nil if there are none. It reads
-// the stores that they name: JKS, PKCS12 or PEM, whatever the file extension.
-func (f *FileConfig) ClientTLS() (*tls.Config, error) {
+// clientPortTLS returns the TLS configuration of secureClientPort from the keys ssl.*, or nil if there are none. It
+// reads the stores that they name: JKS, PKCS12 or PEM, whatever the file extension.
+func (f *FileConfig) clientPortTLS() (*tls.Config, error) {
 	if f.tls == nil {
 		return nil, nil
 	}
 	return f.buildTLS(f.tls, "ssl.", f.reloadClientTLS)
 }
 
-// PeerTLS returns the TLS configuration between servers from the keys ssl.quorum.*, or nil without sslQuorum=true.
+// quorumTLS returns the TLS configuration between servers from the keys ssl.quorum.*, or nil without sslQuorum=true.
 // The keys ssl.* do not serve as defaults.
-func (f *FileConfig) PeerTLS() (*tls.Config, error) {
+func (f *FileConfig) quorumTLS() (*tls.Config, error) {
 	if !f.sslQuorum {
 		return nil, nil
 	}
