@@ -16,7 +16,7 @@ import (
 //
 // Waiting searches as [Queue.Find] does, and needs the same ACLs as Retrying. It reads a page at a time, so a loop that
 // stops early does not pay for a long queue. An error ends the sequence. Errors: ErrClosed; errors.ErrUnsupported as
-// for Client.Queues, and if a broker's release lacks this list.
+// for Client.Queues.
 func (q *Queue) Waiting(ctx context.Context) iter.Seq2[*ListedMessage, error] {
 	return q.listAll(ctx, "waiting", queueadmin.ListWaiting)
 }

@@ -74,7 +74,7 @@ func (b *broker) connect(ctx context.Context, cfg *mq.ClientConfig) (err error) 
 		return mq.Error(versions.ErrorCode)
 	}
 	if !slices.ContainsFunc(versions.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == backupwire.Key }) {
-		return fatalError{fmt.Errorf("%w: a backup needs a release of vivarium that has backups on every broker", mq.ErrUnsupportedVersion)}
+		return fatalError{fmt.Errorf("%w: a backup needs vivarium's brokers", mq.ErrUnsupportedVersion)}
 	}
 	if cfg.SASL == nil {
 		return nil

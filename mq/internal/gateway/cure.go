@@ -4,7 +4,6 @@ import (
 	"errors"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/internal/base/release"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -21,8 +20,6 @@ func Cure(err error) string {
 		return "free space on the ZooKeeper servers' disks, delete znodes, or raise TreeBytesMax"
 	case errors.Is(err, mq.ErrKafkaStorageError):
 		return "check the free space and the health of the brokers' disks"
-	case errors.Is(err, release.ErrTooOld):
-		return release.Cure
 	default:
 		return "unless the error names a limit or a setting, check that the brokers and ZooKeeper run, and that the gateway reaches them"
 	}

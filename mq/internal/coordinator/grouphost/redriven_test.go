@@ -58,7 +58,7 @@ func TestMergeOfMarksFollowsTheirEpochs(t *testing.T) {
 		"already cut":            {stored: below(30, 2), added: cutting, want: below(30, 2)},
 		"epoch in between":       {stored: below(30, 1), added: cutting, code: kerr.FencedStateEpoch},
 		"older marks":            {stored: below(30, 3), added: cutting, code: kerr.FencedStateEpoch},
-		"released client":        {stored: below(30, 3), added: below(5, unknown), want: below(30, unknown)},
+		"marks without an epoch": {stored: below(30, 3), added: below(5, unknown), code: kerr.FencedStateEpoch},
 		"unknown marks, seen":    {stored: below(5, unknown), added: cutting, want: below(5, 2)},
 		"unknown marks, unseen":  {stored: below(30, unknown), added: cutting, want: below(30, unknown)},
 		"negative end":           {added: queueadmin.Position{Cut: queueadmin.Cut{End: -1}}, code: kerr.InvalidRequest},

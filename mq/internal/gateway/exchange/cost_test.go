@@ -103,7 +103,7 @@ func TestIdleQueuesCostNoRequests(t *testing.T) {
 	})
 }
 
-// The brokers declare a new queue in one step. Earlier releases refuse that, and the result must be the same.
+// The brokers declare a new queue in one step. Apache Kafka cannot, and the result must be the same.
 func TestQueuesWithoutTheShortcutsOfTheBrokers(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		c := s.start().connect()

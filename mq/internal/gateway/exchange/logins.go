@@ -230,12 +230,12 @@ func (a *authenticator) describeSASLListener(ctx context.Context, broker mq.Brok
 	if err != nil {
 		return "", "", err
 	}
-	return saslListener(entries)
+	address, protocol = saslListener(entries)
+	return address, protocol, nil
 }
 
-// saslListener returns a broker's first listener with SASL. The address is empty if it has none. Earlier releases do
-// not describe the protocol of every listener.
-func saslListener(entries []mq.ConfigEntry) (address, protocol string, err error) {
+// saslListener returns a broker's first listener with SASL. The address is empty if it has none.
+func saslListener(entries []mq.ConfigEntry) (address, protocol string) {
 	configs := map[string]string{}
 	for _, e := range entries {
 		configs[e.Name] = strings.ReplaceAll(e.Value, " ", "")
@@ -249,12 +249,9 @@ func saslListener(entries []mq.ConfigEntry) (address, protocol string, err error
 				protocol = p
 			}
 		}
-		if protocol == "SASL_PLAINTEXT" || protocol == "SASL_SSL" {
-			return address, protocol, nil
-		}
 		if protocol != "PLAINTEXT" && protocol != "SSL" {
-			err = fmt.Errorf("a broker does not describe the protocol of its listener %q", name)
+			return address, protocol
 		}
 	}
-	return "", "", err
+	return "", ""
 }

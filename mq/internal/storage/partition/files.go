@@ -134,8 +134,8 @@ func decodeMeta(b []byte) (meta, error) {
 	return m, nil
 }
 
-// encode writes a checkpoint, with producers sorted by id so that equal states give equal bytes. A log without
-// transactions uses the format that earlier releases read.
+// encode writes a checkpoint, with producers sorted by id so that equal states give equal bytes. Only a log with
+// transactions needs formatV3.
 func (s *state) encode() []byte {
 	format := byte(formatV2)
 	if s.sawMarkers() {

@@ -34,8 +34,8 @@ var ErrFormat = errors.New("the znode has a later format")
 // Znode is the data of a znode. One of its pointers is set, as the directory says.
 type Znode struct {
 	Format int `json:"format"`
-	// Reads is set in the znode with which a gateway registers, to the highest format that the gateway reads. It is 0
-	// for one that reads only the format 1.
+	// Reads is set in the znode with which a gateway registers, to the highest format that the gateway reads. A
+	// gateway of release 15 does not serve beside one that reads less than 2.
 	Reads int `json:"reads,omitempty"`
 
 	Host     *Host     `json:"host,omitempty"`
