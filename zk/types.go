@@ -115,7 +115,8 @@ type CreateMode int64
 
 // The kinds of znodes. Sequential ones get the parent's ten-digit counter
 // appended to their name; ephemeral ones live as long as the session that made
-// them and have no children; an emptied container is deleted by the server.
+// them and have no children; a container is deleted after its last child, unless
+// it holds data that was set after its creation.
 const (
 	Persistent           CreateMode = 0
 	Ephemeral            CreateMode = 1

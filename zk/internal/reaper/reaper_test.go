@@ -111,22 +111,36 @@ func TestFallingBehindIsLogged(t *testing.T) {
 	}
 }
 
-func TestLossOfAContainersDataIsLogged(t *testing.T) {
-	var log strings.Builder
-	r := newReaper(t, 20_000, new([]jute.OpCode))
-	r.host.Log = slog.New(slog.NewTextHandler(&log, nil))
+func TestContainerThatIsGivenDataStays(t *testing.T) {
+	r := newReaper(t, 5000, new([]jute.OpCode))
 	r.host.Config.ContainersPerMinute = 600_000
+	var proposed []*tree.Txn
+	r.host.Propose = func(txn *tree.Txn) { proposed = append(proposed, txn) }
 	znodes := r.host.Tree()
-	for _, path := range []string{"/created", "/set1", "/set2"} {
-		apply(t, znodes, jute.Op{Type: jute.OpCreateContainer, Path: path, Flags: jute.FlagContainer, Data: []byte("1")})
+	set := func(path, data string) {
+		apply(t, znodes, jute.Op{Type: jute.OpSetData, Path: path, Data: []byte(data), Version: -1})
+	}
+	created := map[string]string{"/empty": "", "/createdWithData": "1", "/set": "", "/cleared": "", "/setInFlight": ""}
+	for path, data := range created {
+		apply(t, znodes, jute.Op{Type: jute.OpCreateContainer, Path: path, Flags: jute.FlagContainer, Data: []byte(data)})
 		apply(t, znodes, jute.Op{Type: jute.OpCreate, Path: path + "/child"})
 		apply(t, znodes, jute.Op{Type: jute.OpDelete, Path: path + "/child"})
 	}
-	for _, path := range []string{"/a", "/set1", "/set2"} {
-		apply(t, znodes, jute.Op{Type: jute.OpSetData, Path: path, Data: []byte("2")})
-	}
+	set("/set", "2")
+	set("/cleared", "2")
+	set("/cleared", "")
+
 	r.Tick(reapGrace, true)
-	require.Regexp(t, "^.*WARN.*path=/set1 .*\n$", log.String())
+	set("/setInFlight", "2")
+	for _, txn := range proposed {
+		znodes.Apply(znodes.Applied()+1, txn, new(tree.Result))
+	}
+	znodes.Publish(znodes.Applied())
+
+	for path := range created {
+		n, _ := znodes.Lookup(path)
+		require.Equal(t, path == "/set" || path == "/setInFlight", n.Exists(), path)
+	}
 }
 
 func TestZnodeWrittenDuringAScanLivesItsWholeTime(t *testing.T) {
