@@ -36,7 +36,8 @@ func (q *Queue) Put(ctx context.Context, data []byte) error {
 	return q.queue.put(ctx, data, 0, q.ACL)
 }
 
-// Take waits for an item, removes it and returns it. After an error the item stays in the queue, except after
+// Take waits for an item, removes it and returns it. If ctx ends during the removal, Take still returns the item, and
+// waits for up to a session timeout for that. After an error the item stays in the queue, except after
 // ErrConnectionLoss, when it may have been removed.
 func (q *Queue) Take(ctx context.Context) ([]byte, error) { return q.queue.take(ctx, q.ACL) }
 

@@ -231,3 +231,27 @@ func TestDelayQueue(t *testing.T) {
 		require.Equal(t, 1, n)
 	})
 }
+
+func TestTakeReturnsOrLeavesItsItemWheneverItsContextEnds(t *testing.T) {
+	bubble(t, func(w *world) {
+		near, far := w.Connect(), w.distant(5*time.Millisecond)
+		outcomes := map[bool]int{}
+		for timeout := time.Millisecond; timeout < 150*time.Millisecond; timeout += 3 * time.Millisecond {
+			path := "/" + timeout.String()
+			require.NoError(t, recipes.NewQueue(near, path).Put(w.ctx, []byte("item")))
+			ctx, cancel := context.WithTimeout(w.ctx, timeout)
+			data, err := recipes.NewQueue(far, path).Take(ctx)
+			cancel()
+			outcomes[err == nil]++
+			if err != nil {
+				require.NoError(t, far.Sync(w.ctx, path))
+				ctx, cancel := context.WithTimeout(w.ctx, time.Minute)
+				data, err = recipes.NewQueue(near, path).Take(ctx)
+				cancel()
+			}
+			require.NoError(t, err, timeout)
+			require.Equal(t, "item", string(data))
+		}
+		require.Len(t, outcomes, 2)
+	})
+}

@@ -167,3 +167,20 @@ func TestPicksStaySpread(t *testing.T) {
 		require.Equal(t, even, picks(300))
 	})
 }
+
+func TestPickFailsOnceTheViewHasEnded(t *testing.T) {
+	bubble(t, func(w *world) {
+		_, err := recipes.NewRegistry(w.Connect(), "/services").Register(w.ctx, recipes.Instance{Service: "search", ID: "a"})
+		require.NoError(t, err)
+		caller := w.Connect()
+		search, err := recipes.NewRegistry(caller, "/services").Service(w.ctx, "search")
+		require.NoError(t, err)
+		_, err = search.Pick()
+		require.NoError(t, err)
+
+		require.NoError(t, caller.Close())
+		<-search.Done()
+		_, err = search.Pick()
+		require.ErrorIs(t, err, recipes.ErrLost)
+	})
+}

@@ -58,7 +58,10 @@ func TestStalePicksAreLogged(t *testing.T) {
 		require.Regexp(t, "is stale.*/services/web.*majority", log.Take())
 
 		w.outage()
-		pickFor(60)
+		for range 60 {
+			testwait.Sleep(time.Second)
+			require.Len(t, view.Instances(), 1)
+		}
 		require.Equal(t, 1, log.Count("is stale"))
 		require.Regexp(t, "is stale.*expired.*RunSessions", log.Take())
 	})
