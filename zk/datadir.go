@@ -41,8 +41,10 @@ func Import(cfg Config, dataDir, dataLogDir string) (Imported, error) {
 // data. Or restore one server and start the others empty, so that they copy its data. The result is a new ensemble: its
 // servers and those of the original refuse each other.
 //
-// Restore also reads a backup, from Server.WriteBackup or of a whole cluster. A backup has no sessions. The new
-// zxids begin 10,000 epochs after the backup's last zxid, to exceed those that the original has issued since.
+// Restore also reads a backup, from Server.WriteBackup or of a whole cluster. A backup has no sessions.
+//
+// The new zxids skip a number of epochs that grows with the age of the snapshot or backup, and 10,000 more for a
+// backup. So fencing tokens exceed those that the original, or an earlier restore, has issued since.
 func Restore(cfg Config, r io.Reader) (Imported, error) {
 	got, err := datadir.Restore(cfg.internal(), r)
 	return Imported(got), escape.PathIn(err, cfg.DataDir, cfg.DataLogDir)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"math/bits"
+	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/owner"
 	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
@@ -41,7 +42,7 @@ func Import(cfg servercfg.Config, dataDir, dataLogDir string) (Imported, error) 
 	if err != nil {
 		return Imported{}, fmt.Errorf("zk: import: %s: %w", dataDir, err)
 	}
-	return seed(cfg, t)
+	return seed(cfg, t, 0)
 }
 
 // Imported describes the state in a new data directory.
@@ -57,17 +58,53 @@ func Restore(cfg servercfg.Config, r io.Reader) (Imported, error) {
 	if err != nil {
 		return Imported{}, err
 	}
-	in := bufio.NewReader(r)
-	read := readTree
-	if magic, _ := in.Peek(len(backupfile.Magic)); string(magic) == backupfile.Magic {
-		read = migrate.ReadBackup
-	}
-	t, err := read(in, tree.Config{Schemes: cfg.Schemes()})
+	t, taken, err := readSnapshotOrBackup(r, tree.Config{Schemes: cfg.Schemes()})
 	if err != nil {
 		return Imported{}, fmt.Errorf("zk: restore: %w", err)
 	}
 	t.ForgetConfig()
-	return seed(cfg, t)
+	return seed(cfg, t, epochAtRestore(t, time.Since(taken)))
+}
+
+// readSnapshotOrBackup returns the tree, and when it was saved. A snapshot has no date, so its last write stands in.
+func readSnapshotOrBackup(r io.Reader, cfg tree.Config) (_ *tree.Tree, taken time.Time, _ error) {
+	in := bufio.NewReader(r)
+	if magic, _ := in.Peek(len(backupfile.Magic)); string(magic) == backupfile.Magic {
+		return migrate.ReadBackup(in, cfg)
+	}
+	t, err := readTree(in, cfg)
+	if err != nil {
+		return nil, taken, err
+	}
+
+	snap := t.Snapshot()
+	defer snap.Close()
+	var lastWrite int64
+	for z := range snap.Znodes() {
+		lastWrite = max(lastWrite, z.Mtime)
+	}
+	if lastWrite == 0 { // no client has written
+		return t, time.Now(), nil
+	}
+	return t, time.UnixMilli(lastWrite), nil
+}
+
+// epochAtRestore returns the epoch that a server counts as used when it is restored from a tree of some age. Clients
+// hold zxids as fencing tokens, also those of the original ensemble and of earlier restores of the same tree. Each
+// used one epoch for an election, and up to 4,351 for a start without all voters. So the epoch grows with the age:
+// quickly at first, and then slowly enough to keep zxids below 2^53 for ten months (DESIGN.md).
+//
+// The epoch is no part of the tree, so servers that are restored at different times still form one ensemble.
+func epochAtRestore(t *tree.Tree, age time.Duration) uint32 {
+	const (
+		quickAge   = 3 * 24 * time.Hour
+		slowPeriod = 15 * time.Second
+		skippedMax = 1 << 29 // leaves epochs for elections, whatever the clock says
+	)
+	age = max(age, 0)
+	skipped := min(age, quickAge)/time.Second + age/slowPeriod
+	epoch := zab.Zxid(t.Applied()).Epoch()
+	return max(epoch, min(epoch+uint32(min(skipped, skippedMax)), 2*skippedMax))
 }
 
 // Recover is zk.Recover. It makes the history in cfg.DataDir the start of a new ensemble, which servers without data
@@ -137,10 +174,10 @@ func beginEnsemble(t *tree.Tree, store *txnlog.Store, rec *zab.Recovered) (Impor
 	return imported(t), store.SetEpochs(zab.Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch, VoterMark: true})
 }
 
-// seed makes cfg.DataDir a data directory with the state of t.
-func seed(cfg servercfg.Config, t *tree.Tree) (Imported, error) {
+// seed makes cfg.DataDir a data directory with the state of t, whose first leader chooses an epoch above accepted.
+func seed(cfg servercfg.Config, t *tree.Tree, accepted uint32) (Imported, error) {
 	setEnsembleID(t)
-	if err := writeSeed(&cfg, t); err != nil {
+	if err := writeSeed(&cfg, t, accepted); err != nil {
 		return Imported{}, err
 	}
 	warnOfOptions(&cfg, t)
@@ -154,10 +191,11 @@ func setEnsembleID(t *tree.Tree) {
 	t.GiveProperty(identity.EnsembleProperty, id[:])
 }
 
-func writeSeed(cfg *servercfg.Config, t *tree.Tree) error {
+func writeSeed(cfg *servercfg.Config, t *tree.Tree, accepted uint32) error {
 	snap := snapshot.Take(t, nil, nil)
 	restoreOwner := owner.Keep(cfg.FS, cfg.DataDir, cfg.DataLogDir)
-	err := txnlog.Seed(txnlog.Config{FS: cfg.FS, Dir: cfg.DataDir, LogDir: cfg.DataLogDir, ID: zab.ServerID(cfg.ID), Logger: cfg.Logger}, snap.Zxid(), snap.Stream)
+	store := txnlog.Config{FS: cfg.FS, Dir: cfg.DataDir, LogDir: cfg.DataLogDir, ID: zab.ServerID(cfg.ID), Logger: cfg.Logger}
+	err := txnlog.Seed(store, snap.Zxid(), accepted, snap.Stream)
 	if err = errors.Join(err, restoreOwner()); err != nil {
 		return fmt.Errorf("zk: new data directory: %w", err)
 	}
@@ -168,17 +206,18 @@ func writeSeed(cfg *servercfg.Config, t *tree.Tree) error {
 // reads. Without a backup it does nothing.
 func Restorer(backup io.Reader) func(cfg *servercfg.Config) error {
 	var t *tree.Tree
+	var taken time.Time
 	return func(cfg *servercfg.Config) (err error) {
 		if backup == nil {
 			return nil
 		}
 		if t == nil {
-			if t, err = migrate.ReadBackup(backup, tree.Config{}); err != nil {
+			if t, taken, err = migrate.ReadBackup(backup, tree.Config{}); err != nil {
 				return fmt.Errorf("zk: restore: %w", err)
 			}
 			setEnsembleID(t)
 		}
-		return writeSeed(cfg, t)
+		return writeSeed(cfg, t, epochAtRestore(t, time.Since(taken)))
 	}
 }
 

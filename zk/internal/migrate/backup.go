@@ -46,9 +46,9 @@ func WriteBackup(w io.Writer, snap *tree.Snapshot, now time.Time) error {
 	return err
 }
 
-// ReadBackup reads a backup to its end, and returns the tree of its znodes. The backup of an mq cluster also has the
-// records of topics, which ReadBackup skips.
-func ReadBackup(r io.Reader, cfg tree.Config) (*tree.Tree, error) {
+// ReadBackup reads a backup to its end, and returns the tree of its znodes and its date. The backup of an mq cluster
+// also has the records of topics, which ReadBackup skips.
+func ReadBackup(r io.Reader, cfg tree.Config) (_ *tree.Tree, taken time.Time, _ error) {
 	in := backupfile.NewReader(r)
 	var b *tree.Builder // set at the header, which the reader returns first
 	var buf []byte
@@ -59,21 +59,21 @@ func ReadBackup(r io.Reader, cfg tree.Config) (*tree.Tree, error) {
 		case errors.Is(err, io.EOF):
 			t, err := b.Finish()
 			if err != nil {
-				return nil, backupfile.Damaged("%v", err)
+				return nil, taken, backupfile.Damaged("%v", err)
 			}
-			return t, nil
+			return t, in.Header.Time, nil
 		case err != nil:
-			return nil, err
+			return nil, taken, err
 		case kind == backupfile.KindHeader:
 			epoch := in.Header.Zxid>>32 + epochsSkipped
 			if in.Header.Zxid < 0 || epoch >= math.MaxInt32 {
-				return nil, backupfile.Damaged("no zxids are left above %#x", in.Header.Zxid)
+				return nil, taken, backupfile.Damaged("no zxids are left above %#x", in.Header.Zxid)
 			}
 			b = tree.NewBuilder(cfg, epoch<<32)
 		case kind == backupfile.KindZnodes:
 			err = backupfile.EachZnode(payload, func(z *backupfile.Znode) error { return addZnode(b, z) })
 			if err != nil {
-				return nil, err
+				return nil, taken, err
 			}
 		}
 	}

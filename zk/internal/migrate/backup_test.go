@@ -21,7 +21,8 @@ func readBackupOf(t *testing.T, zxid int64, paths ...string) (*tree.Tree, error)
 	}
 	_, err := w.Close()
 	require.NoError(t, err)
-	return ReadBackup(&stream, tree.Config{})
+	restored, _, err := ReadBackup(&stream, tree.Config{})
+	return restored, err
 }
 
 func TestRestoredTreeSkipsTheOriginalsLaterEpochs(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/internal/apache"
@@ -155,6 +157,69 @@ func TestRestore(t *testing.T) {
 		require.NoError(t, err)
 		require.Greater(t, c.LastZxid(), zxid)
 	})
+}
+
+// The servers are restored a minute apart. Two start alone, which skips epochs, and the third has the highest epoch.
+func TestEachRestoreIssuesHigherZxids(t *testing.T) {
+	for _, isBackup := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			ctx := t.Context()
+			original, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1})
+			require.NoError(t, err)
+			c, err := original.Connect(ctx)
+			require.NoError(t, err)
+			require.NoError(t, c.Put(ctx, "/token", nil))
+			highest := c.LastZxid()
+			require.NoError(t, c.Close())
+			var saved bytes.Buffer
+			if isBackup {
+				err = original.Server(1).WriteBackup(ctx, &saved)
+			} else {
+				_, err = original.Server(1).WriteSnapshot(ctx, &saved)
+			}
+			require.NoError(t, err)
+			require.NoError(t, original.Close())
+
+			for _, pause := range []time.Duration{time.Minute, 2 * time.Hour, 2 * time.Hour, 200 * 24 * time.Hour, 24 * time.Hour} {
+				testwait.Sleep(pause)
+				fs := vfs.NewMem()
+				network := zk.NewMemoryNetwork()
+				specs := []zk.ServerSpec{{ID: 1, Peer: "zk-1:2888"}, {ID: 2, Peer: "zk-2:2888"}, {ID: 3, Peer: "zk-3:2888"}}
+				var configs []zk.Config
+				for _, spec := range specs {
+					host := fmt.Sprint("zk-", spec.ID)
+					cfg := zk.Config{
+						ID: spec.ID, Servers: specs, FS: fs, DataDir: host, Peers: network.Host(host), Logger: slog.New(slog.DiscardHandler),
+						Clients: []zk.Endpoint{{Network: network.Host(host), Address: host + ":2181"}},
+					}
+					_, err := zk.Restore(cfg, bytes.NewReader(saved.Bytes()))
+					require.NoError(t, err)
+					configs = append(configs, cfg)
+					testwait.Sleep(time.Minute)
+				}
+
+				var servers []*zk.Server
+				for _, cfg := range configs {
+					s, err := zk.StartServer(ctx, cfg)
+					require.NoError(t, err)
+					servers = append(servers, s)
+					if cfg.ID == 1 {
+						continue
+					}
+					c, err := zk.Connect(ctx, zk.ClientConfig{Servers: []string{cfg.Clients[0].Address}, Network: network})
+					require.NoError(t, err)
+					require.NoError(t, c.Put(ctx, "/token", nil))
+					require.Greater(t, c.LastZxid(), highest)
+					highest = c.LastZxid()
+					require.NoError(t, c.Close())
+				}
+				for _, s := range servers {
+					require.NoError(t, s.Close())
+				}
+			}
+			require.Less(t, highest, int64(1)<<53)
+		})
+	}
 }
 
 // A backup of an ensemble that can be reconfigured is restored as another one, at other addresses.

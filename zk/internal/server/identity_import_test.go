@@ -32,7 +32,7 @@ func importedLong(t *testing.T, id int64) (*vfs.Mem, *tree.Tree) {
 	state, err := migrate.BuildTree(image, tree.Config{})
 	require.NoError(t, err)
 	disk := vfs.NewMem()
-	require.NoError(t, txnlog.Seed(importedStore(disk, id), zab.Zxid(state.Applied()), server.SnapshotOf(state)))
+	require.NoError(t, txnlog.Seed(importedStore(disk, id), zab.Zxid(state.Applied()), 0, server.SnapshotOf(state)))
 	require.NoError(t, disk.Remove("data/voters"))
 	return disk, state
 }

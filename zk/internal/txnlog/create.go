@@ -57,8 +57,9 @@ func Fresh(fsys vfs.FS, dir string) (bool, error) {
 }
 
 // Seed initializes the empty directory cfg.Dir with the snapshot at z that write produces. The server will vote, so the
-// snapshot must hold the complete history. If Seed is interrupted, the server does not vote.
-func Seed(cfg Config, z zab.Zxid, write func(io.Writer) error) (err error) {
+// snapshot must hold the complete history. If Seed is interrupted, the server does not vote. The first
+// leader chooses an epoch above both z and accepted.
+func Seed(cfg Config, z zab.Zxid, accepted uint32, write func(io.Writer) error) (err error) {
 	s, err := lockStore(cfg)
 	if err != nil {
 		return err
@@ -80,7 +81,7 @@ func Seed(cfg Config, z zab.Zxid, write func(io.Writer) error) (err error) {
 	// Recovery takes a log that begins with epoch 1, counter 1 for a complete history, which needs no snapshot.
 	// Recording at least epoch 1 here makes the first leader choose a later one.
 	epoch := max(z.Epoch(), 1)
-	return s.SetEpochs(zab.Epochs{Accepted: epoch, Current: epoch, VoterMark: true})
+	return s.SetEpochs(zab.Epochs{Accepted: max(epoch, accepted), Current: epoch, VoterMark: true})
 }
 
 // checkEmpty returns an error if the directory holds any state, or if there is an old log, whose entries would be

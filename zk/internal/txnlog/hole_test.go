@@ -71,7 +71,7 @@ func TestNoHoleAtStart(t *testing.T) {
 func TestSeededInEpochZero(t *testing.T) {
 	z := zab.MakeZxid
 	fs := vfs.NewMem()
-	require.NoError(t, txnlog.Seed(txnlog.Config{FS: fs, Dir: "d", ID: 1, Logger: slog.New(slog.DiscardHandler)}, z(0, 30), text(z(0, 30))))
+	require.NoError(t, txnlog.Seed(txnlog.Config{FS: fs, Dir: "d", ID: 1, Logger: slog.New(slog.DiscardHandler)}, z(0, 30), 0, text(z(0, 30))))
 	o, err := open(fs, 1)
 	require.NoError(t, err)
 	epoch := o.rec.AcceptedEpoch + 1 // of the first leader

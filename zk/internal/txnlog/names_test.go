@@ -61,7 +61,7 @@ func TestSeedWritesOnlyKnownNames(t *testing.T) {
 		return nil
 	})
 	z := zab.MakeZxid(1, 10)
-	require.NoError(t, txnlog.Seed(txnlog.Config{FS: fs, Dir: "d", ID: 1}, z, text(z)))
+	require.NoError(t, txnlog.Seed(txnlog.Config{FS: fs, Dir: "d", ID: 1}, z, 0, text(z)))
 	names, err := fs.ReadDir("d")
 	require.NoError(t, err)
 	require.NotEmpty(t, created)

@@ -32,7 +32,7 @@ func TestSeedFails(t *testing.T) {
 				return failure
 			}
 			return nil
-		})), zab.MakeZxid(5, 7), write)
+		})), zab.MakeZxid(5, 7), 0, write)
 		if err == nil && count < at {
 			require.Greater(t, at, 10)
 			return // nothing failed any more
