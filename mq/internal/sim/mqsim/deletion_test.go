@@ -19,9 +19,9 @@ type deletions struct {
 	// confirmedStart is the highest log start for which a leader would have acknowledged a DeleteRecords.
 	confirmedStart int64
 	// mayKeepDeleted has the replicas that may bring back records below confirmedStart, by the limits that
-	// replication/DESIGN.md states. Such a replica was restored, or it was out of sync at a deletion that the
-	// partition's state does not record. It leaves the set when it has deleted the records, or when a comparison of
-	// logs must have told it of them.
+	// replication/DESIGN.md states. Such a replica was restored, or a comparison with a restored one has lowered the
+	// state's log start. It leaves the set when it has deleted the records, or when a comparison of logs must have told
+	// it of them.
 	mayKeepDeleted map[int32]bool
 }
 
@@ -69,7 +69,7 @@ func (k *checker) observeDeletion(b *broker, p *partition) {
 		t.confirmedStart = p.log.start
 		for _, other := range k.c.brokers {
 			// A replica may have been restored since its last fetch.
-			t.mayKeepDeleted[other.id] = t.damaged[other.id] || !slices.Contains(stateOf(p).Complete(), other.id)
+			t.mayKeepDeleted[other.id] = t.damaged[other.id]
 		}
 	}
 	if p.log.start >= t.confirmedStart {
@@ -80,11 +80,10 @@ func (k *checker) observeDeletion(b *broker, p *partition) {
 // noteMissedDeletions updates mayKeepDeleted for a new state of a partition.
 func (k *checker) noteMissedDeletions(n int32, old, s zklayout.PartitionState) {
 	t := k.truth[n]
-	grows := s.LeaderEpoch == old.LeaderEpoch && len(s.ISR) > len(old.ISR)
-	afterRestore := len(t.damaged) > 0 || t.lostCommitted
-	if s.LogStart < old.LogStart && (grows || afterRestore) { // the state no longer reminds those that were eligible
-		for _, b := range old.Complete() {
-			t.mayKeepDeleted[b] = true
+	afterRestore := t.anyMayLack() || t.lostCommitted
+	if s.LogStart < old.LogStart && (afterRestore || t.uncleanRequested) { // the state reminds no replica any more
+		for _, b := range k.c.brokers {
+			t.mayKeepDeleted[b.id] = true
 		}
 	}
 
