@@ -43,6 +43,7 @@ func (pp *producerPartition) handleResult(b *producerBatch, attempt int, r produ
 	}
 
 	pp.progress.noteAttempt(cmp.Or(r.transportErr, codeError(int16(r.code))))
+	pp.noteSpaceLocked(&r)
 	pp.inFlight--
 	b.state = batchFailed // until found otherwise
 	if r.transportErr != nil {
@@ -87,7 +88,8 @@ func (pp *producerPartition) handleResponseLocked(i int, r producerResult) {
 	case isSequenceError(r.code) && !pp.p.cfg.DisableIdempotence:
 		pp.outOfSequenceLocked(i, r)
 	case r.code.Retriable() && !pp.unknownForLongLocked(r): // a missing topic is retried only for UnknownTopicTimeout
-		b.maybeWritten = b.maybeWritten || !notWritten(r.code)
+		refused := notWritten(r.code) || r.refusedForSpace()
+		b.maybeWritten = b.maybeWritten || !refused
 		pp.recovering = true
 		stillLeads := r.code == ErrNotEnoughReplicas || r.code == ErrNotEnoughReplicasAfterAppend || r.code == ErrConcurrentTransactions
 		if !stillLeads {
@@ -124,6 +126,9 @@ func (pp *producerPartition) endRecoveryLocked() {
 		pp.recoversFromSplit = false
 		pp.queue = slices.Concat(pp.sent, pp.queue)
 		pp.sent = pp.sent[:0]
+	}
+	if !pp.fullSince.IsZero() {
+		pp.failImpatientLocked()
 	}
 
 	if pp.needsEpochBump && (len(pp.queue) == 0 || !pp.queue[0].maybeWritten) {
@@ -180,6 +185,7 @@ func (pp *producerPartition) setLeader(s *producerSink, leaderEpoch int32) {
 
 	pp.sink = s
 	pp.leaderEpoch = leaderEpoch
+	pp.fullSince = time.Time{}
 	pp.scheduled = false // the new sink does not list the partition as ready yet
 	if s == nil {
 		return

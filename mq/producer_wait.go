@@ -79,6 +79,7 @@ func (b *producerBuffer) release(size int64) {
 type syncWait struct {
 	pending atomic.Int64
 	done    chan struct{} // one value when pending reaches zero
+	patient bool          // waits out a full disk
 
 	mu   sync.Mutex
 	errs []error

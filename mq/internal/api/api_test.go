@@ -71,6 +71,8 @@ type fakePartition struct {
 
 func (p *fakePartition) Cold(int) bool { return false }
 
+func (p *fakePartition) WhyFull(int16) string { return "" }
+
 func (p *fakePartition) AppendAlone(records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
 	p.f.alone.Add(1)
 	p.Append(records, budget, acks, done)

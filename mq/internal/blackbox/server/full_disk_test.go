@@ -63,7 +63,6 @@ func fillDisk(t *testing.T, replicas ...int32) *fullDisk {
 	d.capacity.Store(math.MaxInt64)
 	d.Cluster = mqtest.Start(t, mq.ClusterConfig{
 		Brokers: len(replicas), Servers: 1, DataDir: root, FS: vfs.Inject(vfs.OS, d.check),
-		Broker: mq.Config{LogRetentionCheckInterval: time.Second},
 	})
 	d.client = d.Connect()
 	require.NoError(t, d.client.CreateTopic(t.Context(), mq.TopicSpec{Name: "t", Assignment: [][]int32{replicas}}))

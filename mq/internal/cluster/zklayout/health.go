@@ -173,6 +173,11 @@ func (d *Diagnosis) Sick(broker int32) bool { return d.Blamed(broker) || d.Disk(
 // Disk returns the fault that a broker reports of a data directory.
 func (d *Diagnosis) Disk(broker int32) DiskFault { return d.reports[broker].Disk }
 
+// Full reports whether a broker reports that the disk with its replica of a partition is full.
+func (d *Diagnosis) Full(broker int32, topic ID, partition int32) bool {
+	return d.Disk(broker) == DiskFull && d.reports[broker].onFaultyDisk(topic, partition)
+}
+
 // Unfit reports whether a broker should lead no partition at all.
 func (d *Diagnosis) Unfit(broker int32) bool {
 	return d.Blamed(broker) || (d.Disk(broker) != "" && d.reports[broker].Partitions == nil)

@@ -77,6 +77,17 @@ func (r *Replica) Excludes(follower int32) bool {
 	return healthy >= r.cfg.MinInsync
 }
 
+// HeldUpBy reports whether faulty followers that are behind this leader leave fewer than min.insync.replicas replicas.
+func (r *Replica) HeldUpBy(faulty func(follower int32) bool) bool {
+	stuck := 0
+	for _, m := range r.members {
+		if faulty(m.broker) && m.end < r.end {
+			stuck++
+		}
+	}
+	return stuck > 0 && len(r.cfg.Replicas)-stuck < r.cfg.MinInsync
+}
+
 // lagTicks returns for how long a follower may lag before the leader drops it from the ISR.
 //
 // That is LagTicks (replica.lag.time.max) while some follower in the ISR keeps up: it has the whole log, or was caught

@@ -3,6 +3,7 @@ package replicahost
 import (
 	"errors"
 
+	"github.com/vivarium-go/vivarium/internal/storage/reserve"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
@@ -142,6 +143,10 @@ func (p *Replica) failureResult(err error) backend.AppendResult {
 	p.traffic.produced(res.Code)
 	if res.Code != kerr.KafkaStorageError {
 		res.Message = err.Error()
+	}
+	lacksSpace := errors.Is(err, logdir.ErrFull) || reserve.NoSpace(err)
+	if lacksSpace && p.log.Err() == nil { // a log that has failed may hold the batch
+		res.Message = kerr.LeaderFull
 	}
 	unavailable := res.Code == kerr.KafkaStorageError || res.Code == kerr.NotLeaderOrFollower
 	malformed := res.Code == kerr.CorruptMessage || res.Code == kerr.MessageTooLarge
