@@ -5,7 +5,7 @@
 // # Destinations
 //
 //	/queue/NAME          a durable queue, which the first SEND or SUBSCRIBE declares; so is a NAME with no leading slash
-//	/amq/queue/NAME      a queue that another client declares; a SEND to a missing queue is dropped
+//	/amq/queue/NAME      a queue that another client declares; a SEND to a missing queue ends the connection
 //	/topic/KEY           the exchange amq.topic; in a SUBSCRIBE, * stands for one word of a key and # for any number
 //	/exchange/NAME[/KEY] any exchange
 //	/temp-queue/NAME     only in reply-to: a queue of this connection, whose messages come without a SUBSCRIBE

@@ -302,6 +302,19 @@ func TestDeletedQueue(t *testing.T) {
 	})
 }
 
+func TestMessageForAMissingQueueGetsNoReceipt(t *testing.T) {
+	withGateway(t, func(g *gateway) {
+		c := g.connect()
+		c.do("SEND|destination:/reply-queue/gone||a") // its requester has left
+		c.send("SEND|destination:/amq/queue/none|receipt:r||a")
+		require.Contains(t, c.fails("not_found"), "'none' does not exist")
+
+		c = g.connect()
+		c.send("BEGIN|transaction:t||", "SEND|destination:/amq/queue/none|transaction:t||a", "COMMIT|transaction:t|receipt:r||")
+		c.fails("not_found")
+	})
+}
+
 func TestRefusedMessageGetsNoReceipt(t *testing.T) {
 	withGateway(t, func(g *gateway) {
 		c := g.connect()

@@ -51,7 +51,7 @@ var scripts = []script{
 	alike("escaped names", "1.2", "SUBSCRIBE|id:1|destination:/topic/$.#|receipt:s||", "<", "SEND|destination:/topic/$.a%2Fb%20ü||", "<"),
 	alike("a bare name is a queue", "1.2", "SEND|destination:$|receipt:r||x", "<", "SUBSCRIBE|id:1|destination:/amq/queue/$||", "<"),
 	alike("an exchange without a key", "1.2", "SUBSCRIBE|id:1|destination:/exchange/amq.fanout|receipt:s||", "<", "SEND|destination:/exchange/amq.fanout||x", "<"),
-	alike("a missing queue takes a message", "1.2", "SEND|destination:/amq/queue/$|receipt:r||x", "<"),
+	differs("a missing queue refuses a message", "RECEIPT r", "not_found", "1.2", "SEND|destination:/amq/queue/$|receipt:r||x", "<"),
 	alike("headers replace none of the server's", "1.2", subscribed, "<", "SEND|destination:/topic/$|subscription:2|redelivered:true||x", "<"),
 	alike("request and reply", "1.2", "SEND|destination:/queue/$|reply-to:/temp-queue/t||?", "1.1", "SUBSCRIBE|id:1|destination:/queue/$||", "<",
 		"SEND|destination:{reply-to}||!", "swap", "<"),

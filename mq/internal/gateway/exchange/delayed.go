@@ -53,7 +53,7 @@ type delayStore struct {
 func (d *delayStore) delay(ctx context.Context, x *topology.Exchange, principal string, original *Message, done func(error)) {
 	// The negated header tells consumers of the delay, as in RabbitMQ, and no exchange delays the message again.
 	m := *original
-	wait := topology.DelayMillis(m.Properties.Headers)
+	wait, _ := topology.ParseDelay(m.Properties.Headers) // only a dead letter gets here with an invalid delay
 	m.setHeaders(m.Properties.Headers.With(topology.DelayHeader, amqpfield.Int(-wait)))
 
 	// Admitted: the later routing does not check the principal's right to write this exchange.

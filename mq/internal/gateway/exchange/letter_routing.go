@@ -129,6 +129,19 @@ type attempt struct {
 	failure         error
 }
 
+// errPassedOver stands for errOverflow if the letter does not wait for that queue.
+var errPassedOver = errors.New("the letter passes over a full queue")
+
+// waitsForSpaceIn reports whether the letter waits while a queue is at its length limit. A delayed message does, since
+// its publisher has a confirm and cannot be told, unless the queue dead-letters what it refuses.
+func (a *attempt) waitsForSpaceIn(q *queue) bool {
+	if a.DiedIn != "" {
+		return a.atLeastOnce
+	}
+	o := q.options()
+	return o.Overflow != topology.RejectPublishDLX || o.DeadLetterExchange == nil
+}
+
 // routeLetter begins an attempt. It waits for no destination.
 func (r *letterRouter) routeLetter(l *letter) {
 	m := encodeMessage(l.message)
@@ -155,6 +168,9 @@ func (r *letterRouter) routeLetter(l *letter) {
 			if err == nil {
 				r.quotas.chargeLetterLocked(l.Principal, m.size-m.overhead())
 			}
+			if errors.Is(err, errOverflow) && !a.waitsForSpaceIn(q) {
+				err = errPassedOver
+			}
 			r.noteOutcomeLocked(a, destination{Queue: q.def.Name}, err)
 		}})
 	}
@@ -172,8 +188,8 @@ func (r *letterRouter) noteOutcomeLocked(a *attempt, to destination, err error) 
 	if oversized {
 		r.warn("drops a dead letter", err, "from", a.DiedIn, "to", cmp.Or(to.Queue, to.Exchange), "bytes", len(a.message.Body))
 	}
-	// errOverflow comes from a queue at its length limit, and errMemory from an exclusive queue that is out of memory.
-	skipsFullQueue := (errors.Is(err, errOverflow) && !a.atLeastOnce) || (errors.Is(err, errMemory) && a.transient)
+	// errMemory comes from an exclusive queue that is out of memory.
+	skipsFullQueue := errors.Is(err, errPassedOver) || (errors.Is(err, errMemory) && a.transient)
 	switch {
 	case err == nil:
 		a.accepted++

@@ -111,7 +111,7 @@ func TestDelayedExchange(t *testing.T) {
 		require.Empty(s, c.returns)
 
 		c.bind("x", "q", "") // the bindings count when a message is due
-		c.publish(delayed("x", "0", 0), delayed("x", "1", -5), delayed("x", "2", amqpfield.Int(1<<32)), delayed("x", "3", "soon"))
+		c.publish(delayed("x", "0", 0), delayed("x", "1", -5), delayed("x", "2", "0"), &exchange.Message{Exchange: "x", Body: []byte("3")})
 		s.pass(900 * time.Millisecond)
 		require.Equal(s, numbered(4), c.drain("q"))
 		c.consume("q")
@@ -130,6 +130,42 @@ func TestDelayedExchange(t *testing.T) {
 		c.exchange("x", "x-delayed-message", "x-delayed-type", "direct")
 		c.bind("x", "q", "")
 		c.expectNothing()
+	})
+}
+
+func TestDelayIsHonouredOrRefused(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		const day = 24 * 60 * 60 * 1000
+		g := s.start()
+		c := g.connect()
+		c.exchange("x", "x-delayed-message", "x-delayed-type", "fanout")
+		c.declare("q")
+		c.bind("x", "q", "")
+		for _, invalid := range []any{"soon", "10s", "NaN", true, amqpfield.Int(4000 * day)} {
+			s.refused(exchange.PreconditionFailed, "invalid x-delay", g.connect().Publish(s.ctx, delayed("x", "refused", invalid), false))
+		}
+
+		require.NotContains(s, c.publish(delayed("x", "late", amqpfield.Int(60*day)), delayed("x", "late", "5184000000.0")), false)
+		c.publish(delayed("x", "soon", " 500.5"))
+		c.consume("q")
+		c.expect("soon")
+		c.expectNothing()
+	})
+}
+
+func TestDelayedMessageWaitsForAFullQueue(t *testing.T) {
+	bothKinds(t, func(s *stage, c kind) {
+		c.exchange("x", "x-delayed-message", "x-delayed-type", "fanout")
+		c.declare("refused")
+		c.declare("q", "x-max-length", 1, "x-overflow", "reject-publish")
+		c.declare("dlx", "x-max-length", 1, "x-overflow", "reject-publish-dlx", "x-dead-letter-exchange", "", "x-dead-letter-routing-key", "refused")
+		c.bind("x", "q", "")
+		c.bind("x", "dlx", "")
+		c.publish(delayed("x", "first", 0), delayed("x", "second", 1000))
+		s.pass(10 * time.Second)
+
+		require.Equal(s, map[string]int{"first": 1, "second": 1}, c.collect("q", 2))
+		require.Equal(s, []string{"second"}, c.drain("refused"))
 	})
 }
 

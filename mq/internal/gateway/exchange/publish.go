@@ -155,6 +155,11 @@ func (c *Connection) newPublication(ctx context.Context, m *Message) (*publicati
 		if x.Internal {
 			return nil, Refuse(AccessRefused, "cannot publish to internal %s", describe("exchange", x.Name, x.VirtualHost))
 		}
+		if len(delaying) > 0 {
+			if _, err := topology.ParseDelay(m.Properties.Headers); err != nil {
+				return nil, Refuse(PreconditionFailed, "invalid %s: %v", topology.DelayHeader, err)
+			}
+		}
 		if allAllowed, err := hops.check(ctx); err != nil {
 			return nil, err
 		} else if allAllowed {

@@ -79,3 +79,28 @@ func TestFailedRepairOfATopicIsRepeated(t *testing.T) {
 		})
 	})
 }
+
+func TestQueueThatDeletesItselfAdoptsNoTopicOfOthers(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		c := s.start().connect()
+		owned := map[string]string{"queue.owned": "true"}
+		for topic, configs := range map[string]map[string]string{"amqp.plain": nil, "amqp.jobs": owned, "amqp.left": owned} {
+			require.NoError(s, s.kafka.CreateTopic(s.ctx, mq.TopicSpec{Name: topic, Configs: configs}))
+		}
+		producer, err := s.kafka.NewProducer(mq.ProducerConfig{})
+		require.NoError(s, err)
+		defer producer.Close()
+		require.NoError(s, producer.SendSync(s.ctx, &mq.Record{Topic: "amqp.jobs", Value: []byte("tea")}))
+
+		for _, name := range []string{"plain", "jobs"} {
+			for _, spec := range []exchange.QueueSpec{{Name: name, AutoDelete: true}, {Name: name, Arguments: table("x-expires", 1000)}} {
+				_, err := c.DeclareQueue(s.ctx, spec)
+				s.refused(exchange.PreconditionFailed, "the topic amqp."+name+" exists", err)
+			}
+			require.True(s, s.hasTopic("amqp."+name))
+		}
+		c.declareAs(exchange.QueueSpec{Name: "left", AutoDelete: true})
+		c.declare("jobs")
+		require.Equal(s, []string{"tea"}, c.drain("jobs"))
+	})
+}

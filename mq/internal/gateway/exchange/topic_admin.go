@@ -3,6 +3,7 @@ package exchange
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"strconv"
 	"time"
@@ -58,11 +59,41 @@ func (t *topicAdmin) exists(ctx context.Context, topic string) (bool, error) {
 	return err == nil, gateway.Ignore(err, mq.ErrUnknownTopicOrPartition)
 }
 
+// settings returns a topic's settings by name.
+func (t *topicAdmin) settings(ctx context.Context, topic string) (map[string]string, error) {
+	entries, err := t.kafka.DescribeTopicConfigs(ctx, topic)
+	settings := map[string]string{}
+	for _, e := range entries {
+		settings[e.Name] = e.Value
+	}
+	return settings, err
+}
+
+// isLeftOver reports whether a topic has no records, and a queue has created it. A receiver does so again if it outlives
+// the deletion of its queue. Apache Kafka does not store who has created a topic, so there any empty topic counts.
+func (t *topicAdmin) isLeftOver(ctx context.Context, topic string) (bool, error) {
+	settings, err := t.settings(ctx, topic)
+	if err != nil {
+		return false, err
+	}
+	_, onVivarium := settings[deleteFinished]
+	if onVivarium && settings[ownedKey] != "true" && settings[markKey] == "" {
+		return false, nil
+	}
+
+	starts, err := t.kafka.ListOffsets(ctx, topic, mq.OffsetEarliest)
+	if err != nil {
+		return false, err
+	}
+	ends, err := t.kafka.ListOffsets(ctx, topic, mq.OffsetLatest)
+	sameOffset := func(a, b mq.ListedOffset) bool { return a.Offset == b.Offset }
+	return err == nil && maps.EqualFunc(starts, ends, sameOffset), err
+}
+
 // settingIsOn reports whether a topic exists, and has a setting with the value true.
 func (t *topicAdmin) settingIsOn(ctx context.Context, topic, name string) (bool, error) {
-	entries, err := t.kafka.DescribeTopicConfigs(ctx, topic)
-	on := slices.ContainsFunc(entries, func(e mq.ConfigEntry) bool { return e.Name == name && e.Value == "true" })
-	return on, gateway.Ignore(err, mq.ErrUnknownTopicOrPartition)
+	settings, err := t.settings(ctx, topic)
+	return settings[name] == "true", gateway.Ignore(err, mq.ErrUnknownTopicOrPartition)
 }
 
 // intact returns those of the topics that still exist with deleteFinished on, so that the caller need not check them

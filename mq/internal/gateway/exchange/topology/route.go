@@ -168,7 +168,7 @@ func (t *Table) Route(from *Exchange, keys []string, headers amqpfield.Table, op
 
 	for i := 0; i < len(exchanges); i++ { // follow appends to exchanges
 		x := exchanges[i]
-		if x.Type == Delayed && DelayMillis(headers) > 0 {
+		if x.Type == Delayed && asksForDelay(headers) {
 			delaying = append(delaying, x)
 			continue
 		}
@@ -310,4 +310,10 @@ func matchHeaders(arguments, headers amqpfield.Table) bool {
 		}
 	}
 	return mode != "any"
+}
+
+// asksForDelay is true for an invalid delay too, so that the caller can refuse the message.
+func asksForDelay(headers amqpfield.Table) bool {
+	millis, err := ParseDelay(headers)
+	return millis > 0 || err != nil
 }
