@@ -21,8 +21,8 @@ var (
 	ErrReadOnly = errors.New("wal: opened read-only")
 	// ErrLocked means that another Log, in this or another process, has the directory open.
 	ErrLocked = vfs.ErrLocked
-	// ErrGone means that a reader's position was truncated away, and the caller must Seek. For a Replacement it means
-	// that the segments to replace are gone.
+	// ErrGone means that a reader's position was truncated away, and the caller must Seek. For Log.All it means that
+	// the replay would miss records, and for a Replacement that the segments to replace are gone.
 	ErrGone = errors.New("wal: position was truncated away")
 	// ErrKeyOrder says that a key given to Append is not greater than the one
 	// before it, or below Next. Nothing was appended.

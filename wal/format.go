@@ -175,7 +175,9 @@ type manifest struct {
 	// was closed.
 	clean   bool
 	nextKey uint64 // least key that may be appended if no segment remains
-	entries []manifestEntry
+	// truncatedBelow is one more than the greatest key that was removed from the log's head; 0 if none is known.
+	truncatedBelow uint64
+	entries        []manifestEntry
 }
 
 type manifestEntry struct {
@@ -202,7 +204,8 @@ func (m *manifest) encode() []byte {
 	b = binary.LittleEndian.AppendUint64(b, m.nextKey)
 	b = binary.LittleEndian.AppendUint32(b, uint32(len(m.entries)))
 	b = binary.LittleEndian.AppendUint16(b, manifestEntryBytes)
-	b = append(b, make([]byte, manifestHeaderBytes-len(b))...)
+	b = append(b, 0, 0)
+	b = binary.LittleEndian.AppendUint64(b, m.truncatedBelow)
 
 	for _, e := range m.entries {
 		flags := uint32(0)
@@ -243,9 +246,10 @@ func parseManifest(b []byte) (*manifest, error) {
 	}
 
 	m := &manifest{
-		clean:   binary.LittleEndian.Uint16(b[6:])&manifestClean != 0,
-		nextKey: binary.LittleEndian.Uint64(b[8:]),
-		entries: make([]manifestEntry, n),
+		clean:          binary.LittleEndian.Uint16(b[6:])&manifestClean != 0,
+		nextKey:        binary.LittleEndian.Uint64(b[8:]),
+		truncatedBelow: binary.LittleEndian.Uint64(b[24:]),
+		entries:        make([]manifestEntry, n),
 	}
 	for i := range m.entries {
 		e := body[manifestHeaderBytes+i*manifestEntryBytes:]

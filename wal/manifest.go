@@ -45,7 +45,7 @@ func (o *renameObserver) Rename(oldName, newName string) error {
 
 // manifestLocked describes segments as they are now.
 func (l *Log) manifestLocked(segs []*segment) *manifest {
-	m := &manifest{nextKey: l.nextKey, entries: make([]manifestEntry, len(segs))}
+	m := &manifest{nextKey: l.nextKey, truncatedBelow: l.truncatedBelow, entries: make([]manifestEntry, len(segs))}
 	for i, s := range segs {
 		m.entries[i] = manifestEntry{
 			fileNum: s.fileNum, sealed: s.sealed, id: s.id,
@@ -101,6 +101,7 @@ func (l *Log) manifestWrittenLocked(drops int) {
 	l.hasManifest = true
 	l.indexFilesDue = true // for newly sealed segments
 	if drops > 0 {
+		l.truncatedBelow = l.segs[drops-1].lastKey + 1
 		l.dropSegmentsLocked(l.segs[:drops])
 		// A new array: a flush may be looking at the old one.
 		l.segs = append([]*segment(nil), l.segs[drops:]...)

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"io"
 	"io/fs"
-	"iter"
 	"slices"
 	"sort"
 
@@ -256,29 +255,4 @@ func (b *backBlock) split(seed uint32) (int64, bool) {
 	}
 	b.bounds = append(b.bounds, end)
 	return end, len(b.bounds) > 1
-}
-
-// All iterates over the records in order, starting at a key and including records that are not synced yet. It stops
-// where the log ends at that moment, or after it has yielded an error. A payload is valid until the next iteration.
-func (l *Log) All(from uint64) iter.Seq2[Record, error] {
-	return l.iterate(from, (*Reader).Next)
-}
-
-// Backward iterates over the records with keys below a key, from the last one back to the first; the greatest uint64
-// selects all records. Otherwise it behaves like All.
-func (l *Log) Backward(below uint64) iter.Seq2[Record, error] {
-	return l.iterate(below, (*Reader).Prev)
-}
-
-func (l *Log) iterate(from uint64, step func(*Reader) (Record, error)) iter.Seq2[Record, error] {
-	return func(yield func(Record, error) bool) {
-		r := l.NewReader(from)
-		defer r.Close()
-		for {
-			rec, err := step(r)
-			if err == io.EOF || !yield(rec, err) || err != nil {
-				return
-			}
-		}
-	}
 }

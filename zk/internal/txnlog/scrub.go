@@ -168,13 +168,17 @@ func (s *Store) scrubLog(uncached vfs.FS) (err error) {
 	if last, _ := log.Last(); last < synced {
 		return damagef(dir, "the log ends at %v, and was durable up to %v", zab.Zxid(last), zab.Zxid(synced))
 	}
-	first, _ := log.First()
-	for _, err := range log.All(first) {
+	r := log.NewReader(0)
+	defer r.Close()
+	for {
+		_, err := r.Next()
+		if err == io.EOF {
+			return nil
+		}
 		if err != nil {
 			return classify(dir, err)
 		}
 	}
-	return nil
 }
 
 // verifyHistory reads back the newest snapshot and the log. Nothing else may change the log meanwhile.
