@@ -22,7 +22,7 @@ var backupTool = &tool{
 	name: "backup", about: "writes a backup of a running cluster, or verifies one", run: backUp,
 	flags: []flag{
 		bootstrapFlag, secretFlag, configFileFlag,
-		{"file", "FILE", "the backup, which is replaced only by a complete one; - for standard output or input"},
+		{"file", "FILE", "the backup, which is replaced only by a complete one of the same cluster; - for standard output or input"},
 		{"verify", "[FILE]", "read a backup and check it, without a cluster"},
 		{"keep-ms", "LONG", "fail if brokers have to hold back retention for more than this many milliseconds; 3600000"},
 		{"keep-bytes", "LONG", "fail if a broker has to hold back more than this many bytes from retention; 8589934592"},
@@ -78,6 +78,9 @@ func backUp(c *call) error {
 		}
 		c.warnf("backed up %s\n", describeBackup(info)) // to standard error, since standard output has the backup
 		return nil
+	}
+	if err := c.checkReplaceable(name); err != nil {
+		return err
 	}
 	if err := replaceFile(name, write); err != nil {
 		return err

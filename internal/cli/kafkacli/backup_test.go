@@ -3,6 +3,7 @@
 package kafkacli
 
 import (
+	"bytes"
 	"io"
 	"os"
 	"path/filepath"
@@ -13,6 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/storage/writeback"
 	"github.com/vivarium-go/vivarium/internal/testtools/unsynced"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/backup"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
@@ -44,6 +46,22 @@ func TestBackupAndRestore(t *testing.T) {
 		left, err := os.ReadDir(dir)
 		require.NoError(t, err)
 		require.Len(t, left, 2, "a failed backup leaves no file")
+	})
+}
+
+func TestBackupReplacesOnlyOneOfTheSameCluster(t *testing.T) {
+	withShell(t, oneBroker, func(t *testing.T, sh *shell) {
+		file := sh.file("")
+		sh.ok("backup $B --file " + file)
+		sh.ok("backup $B --file " + file)
+		sh.fails("backup $B --file "+sh.file("notes"), "is no backup of this cluster")
+
+		var other bytes.Buffer
+		info, err := backup.Write(t.Context(), mqtest.Start(t).Connect(), &other, backup.Config{})
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(file, other.Bytes(), 0o600))
+		sh.fails("backup $B --file "+file, "is a backup of cluster "+info.Cluster)
+		require.Contains(t, sh.ok("backup --verify "+file), info.Cluster)
 	})
 }
 

@@ -76,6 +76,7 @@ func TestLongLines(t *testing.T) {
 		r := sh.run("console-producer $B --topic a --timeout 1000", many+strings.Repeat("y", 1<<20), strings.Repeat("z", 30000), "last")
 		require.Contains(t, r.stderr, "line 1001 is longer")
 		require.Contains(t, r.stderr, "2 of 1003 records failed")
+		require.Equal(t, 1, r.status)
 		require.True(t, many+"last\n" == sh.ok("console-consumer $B --topic a --from-beginning --timeout-ms 1000"))
 	})
 }

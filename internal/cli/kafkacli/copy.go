@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/cli/transfer"
 	"github.com/vivarium-go/vivarium/mq"
@@ -26,7 +27,7 @@ var copyTool = &tool{
 		{"replication-factor", "INT", "of the topics that are created; without it the source's"},
 		{"follow", "", "keep copying new records, topics and positions until interrupted"},
 		{"verify", "", "copy nothing: compare what was copied"},
-		{"accept", "KINDS", "what --verify allows to be left behind, of delayed,groups,queues,records,security,settings"},
+		{"accept", "KINDS", "what may be left behind, of delayed,groups,queues,records,security,settings"},
 		{"timeout-ms", "INT", "give up when there is no progress for this many milliseconds; 120000"},
 	},
 }
@@ -79,7 +80,7 @@ func copyTopics(c *call) error {
 	}
 	c.printf("copied %s\n", counts(sum))
 	c.printLeftBehind(sum)
-	return nil
+	return refuseUnaccepted(sum.Left, cfg.Accept)
 }
 
 func counts(s transfer.Summary) string {
@@ -96,11 +97,22 @@ func (c *call) printLeftBehind(s transfer.Summary) {
 	}
 }
 
+// refuseUnaccepted returns an error if a copy has left a kind of data behind that --accept does not list.
+func refuseUnaccepted(left []transfer.Left, accepted []transfer.Kind) error {
+	var kinds []string
+	for _, l := range left {
+		if !slices.Contains(accepted, l.Kind) {
+			kinds = append(kinds, string(l.Kind))
+		}
+	}
+	if len(kinds) == 0 {
+		return nil
+	}
+	return fmt.Errorf("the copy is incomplete; --accept %s allows that", strings.Join(slices.Compact(kinds), ","))
+}
+
 // accepted reads --accept.
 func (c *call) accepted() (kinds []transfer.Kind, _ error) {
-	if c.hasFlag("accept") && !c.hasFlag("verify") {
-		return nil, usagef("--accept goes with --verify")
-	}
 	for _, word := range commaList(c.flagText("accept")) {
 		if !slices.Contains(transfer.Kinds, transfer.Kind(word)) {
 			return nil, usagef("--accept: %q is none of %v", word, transfer.Kinds)

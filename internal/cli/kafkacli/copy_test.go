@@ -38,7 +38,6 @@ func TestCopy(t *testing.T) {
 		require.Equal(t, "verified topics=2 partitions=2 records=2 positions=1 removed=0 behind=0\n", sh.ok(line+" --verify"))
 		require.Equal(t, "two\n", sh.ok("console-consumer --bootstrap-server other:9092 --topic a --group g --max-messages 1"))
 
-		sh.fails(line+" --accept delayed", "goes with --verify")
 		sh.fails(line+" --verify --accept all", `"all" is none of [delayed groups queues records security settings]`)
 		q, err := sh.Connect().NewQueue(mq.QueueConfig{Name: "mail", Topic: "a"})
 		require.NoError(t, err)
@@ -49,5 +48,9 @@ func TestCopy(t *testing.T) {
 		require.Contains(t, sh.ok(line+" --verify --accept queues,delayed"), "behind=0\n"+left+"\n")
 		require.Equal(t, "copied topics=2 partitions=2 records=0 positions=0 delayed=1 queue-positions=0\n", sh.ok(line))
 		sh.ok(line + " --verify")
+
+		sh.ok("configs $B --alter --add-config producer_byte_rate=1000000 --entity-type clients --entity-name shop")
+		sh.fails(line+" --accept queues", "the copy is incomplete; --accept security allows that")
+		require.Contains(t, sh.ok(line+" --accept security"), "left behind (security")
 	})
 }

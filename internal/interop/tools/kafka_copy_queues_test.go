@@ -30,7 +30,7 @@ func TestKafkaCopyOfQueues(t *testing.T) {
 	first, apache, last := ours("/first"), copySideAt(t, harness.StartKraftKafkasAs(t, "4.4.0", 1, true).Addrs[0]), ours("/last")
 	copies := func(from, to copySide, accept string, left ...string) {
 		args := []string{"copy", "--from", from.addr, "--to", to.addr, "--state", filepath.Join(t.TempDir(), "state")}
-		for i, more := range [][]string{nil, {"--verify"}, {"--verify", "--accept", accept}} {
+		for i, more := range [][]string{{"--accept", accept}, {"--verify"}, {"--verify", "--accept", accept}} {
 			out, err := exec.CommandContext(ctx, vivarium, append(args, more...)...).CombinedOutput()
 			require.Equal(t, i == 1, err != nil, "%s", out)
 			require.Equal(t, len(left), strings.Count(string(out), "left behind"), "%s", out)
