@@ -69,8 +69,8 @@ func (t *topicAdmin) settings(ctx context.Context, topic string) (map[string]str
 	return settings, err
 }
 
-// isLeftOver reports whether a topic has no records, and a queue has created it. A receiver does so again if it outlives
-// the deletion of its queue. Apache Kafka does not store who has created a topic, so there any empty topic counts.
+// isLeftOver reports whether a topic has no records, and a queue has created it. A receiver does so again if it
+// outlives its queue. Apache Kafka does not store who has created a topic, so there any empty topic counts.
 func (t *topicAdmin) isLeftOver(ctx context.Context, topic string) (bool, error) {
 	settings, err := t.settings(ctx, topic)
 	if err != nil {
