@@ -27,6 +27,8 @@ type groupClient struct {
 	transactions bool            // group is a TransactionalID
 	queue        bool            // group is a queue's share group, of which a client may use thousands
 	class        transport.Class // selects which of the client's connections to the broker is used
+	// ignoresPending makes fetches of offsets return the stored ones, without waiting for commits in flight.
+	ignoresPending bool
 	// expiresOffsets is set if the coordinator lets offsets expire even while members subscribe to the topic.
 	expiresOffsets atomic.Bool
 	// retention is the time.Duration for which the coordinator keeps offsets or the TransactionalID; 0: unknown.

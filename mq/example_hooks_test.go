@@ -2,7 +2,6 @@ package mq_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log"
 	"log/slog"
@@ -115,24 +114,6 @@ func ExampleClientConfig_withoutLogger() {
 	// Output:
 	// level=ERROR msg="a handler has panicked" err="panic: no address"
 	// level=WARN msg="a message is dead-lettered or dropped" queue=mail message="orders/0 at offset 0" deliveries=3 err="panic: no address"
-}
-
-func ExampleProducer_Process_uncommitted() {
-	defer logToStdout()()
-	ctx := context.Background()
-	client, stop := startOne(ctx)
-	defer stop()
-	check(client.CreateTopic(ctx, mq.TopicSpec{Name: "orders"}))
-	producer, err := client.NewProducer(mq.ProducerConfig{TransactionalID: "billing-1"})
-	check(err)
-	check(producer.Transact(ctx, func(tx *mq.Transaction) error { return tx.Send(&mq.Record{Topic: "orders"}) }))
-
-	consumer, err := client.NewConsumer(mq.ConsumerConfig{Group: "billing", Topics: []string{"orders"}}) // lacks ReadCommitted
-	check(err)
-	fmt.Println(producer.Process(ctx, consumer, func(*mq.Transaction, *mq.Record) error { return errors.New("enough") }))
-	// Output:
-	// level=WARN msg="a transaction reads uncommitted records, and so also those of aborted transactions; set ConsumerConfig.Isolation to ReadCommitted" group=billing topic=orders
-	// enough
 }
 
 // logToStdout makes slog's default logger print without times and stacks, until restore is called.

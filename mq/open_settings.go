@@ -3,6 +3,8 @@ package mq
 import (
 	"fmt"
 	"log/slog"
+	"maps"
+	"strconv"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/address"
@@ -12,16 +14,15 @@ import (
 
 // brokerConfigOf returns the configuration that a mem:, file: or node: address gives to its broker. It writes no file.
 func brokerConfigOf(addr address.Address, log *slog.Logger) (Config, error) {
-	for _, name := range configkeys.Find("log.retention.ms").Spellings() {
-		if addr.Retention > 0 && addr.Settings[name] != "" {
-			return Config{}, fmt.Errorf(`mq: open: option "retention" is the same setting as %s: give only one`, name)
-		}
+	settings, err := settingsOf(addr)
+	if err != nil {
+		return Config{}, err
 	}
 
 	// As on Apache Kafka, a topic is created for a producer that asks.
-	c := Config{AutoCreateTopicsEnable: true, LogRetention: addr.Retention}
-	if len(addr.Settings) > 0 {
-		if err := c.applySettings(addr.Settings, log); err != nil {
+	c := Config{AutoCreateTopicsEnable: true}
+	if len(settings) > 0 {
+		if err := c.applySettings(settings, log); err != nil {
 			return Config{}, err
 		}
 	}
@@ -33,6 +34,23 @@ func brokerConfigOf(addr address.Address, log *slog.Logger) (Config, error) {
 		}
 	}
 	return c, nil
+}
+
+// settingsOf returns the broker's settings in an address. The option retention is log.retention.ms among them.
+func settingsOf(addr address.Address) (map[string]string, error) {
+	if addr.Retention == 0 {
+		return addr.Settings, nil
+	}
+
+	const key = "log.retention.ms"
+	for _, name := range configkeys.Find(key).Spellings() {
+		if addr.Settings[name] != "" {
+			return nil, fmt.Errorf(`mq: open: option "retention" is the same setting as %s: give only one`, name)
+		}
+	}
+	settings := map[string]string{key: strconv.FormatInt(addr.Retention.Milliseconds(), 10)}
+	maps.Copy(settings, addr.Settings)
+	return settings, nil
 }
 
 // freesHeap reports whether a broker is in memory and was given a retention, after which it frees records promptly.
@@ -50,7 +68,7 @@ func (c *Config) applySettings(settings map[string]string, log *slog.Logger) err
 		return err
 	}
 
-	c.file = brokercfg.NewAddressFile(parsed.Written(), c.internal())
+	c.file = brokercfg.NewFile(parsed.Written(), c.internal(), withConfigDefaults)
 	for _, warning := range parsed.Warnings {
 		log.Warn("check a setting in the address", "setting", warning)
 	}

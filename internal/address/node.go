@@ -93,7 +93,7 @@ func (h Host) String() string {
 }
 
 // optionPattern finds options that have become part of the directory's name, because the "?" is missing.
-var optionPattern = lazy.Regexp{Expr: `hosts=|secret-file=|&(id|listen|port|network|unlisted)=`}
+var optionPattern = lazy.Regexp{Expr: `hosts=|secret-file=|&(id|listen|port|network|unlisted|retention)=`}
 
 // readNode reads what follows "node:". A host's entry gives no port, only the clients' port, or all.
 func (a *Address) readNode(text string, portsPerNode int) (err error) {
@@ -174,7 +174,7 @@ func (a *Address) setNodeOption(name, value string) error {
 		}
 		a.Node.CustomNetwork = true
 	default:
-		return errors.New("is none of hosts, secret-file, id, listen, port, unlisted and network")
+		return errors.New("is none of hosts, secret-file, id, listen, port, unlisted and network, nor retention or a broker's setting in mq.Open")
 	}
 	return nil
 }

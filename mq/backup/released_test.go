@@ -112,7 +112,7 @@ func checkArchive(t *testing.T, archive string, states []storedState) {
 
 	for name, cfg := range map[string]mq.ClusterConfig{
 		"directory": {Brokers: 1, Servers: 1, DataDir: filepath.Join(dir, "data")},
-		"backup":    {Brokers: 1, Servers: 1, Backup: bytes.NewReader(stream)},
+		"backup":    {Brokers: 1, Servers: 1, Backup: bytes.NewReader(stream), Broker: mq.Config{LogRetention: -1}}, // as on a disk
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

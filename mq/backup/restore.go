@@ -73,8 +73,8 @@ type RestoreConfig struct {
 	// Name is any text that no other restore of this backup has used. The new cluster's identity is derived from it. It
 	// is required if Node is one of several. Empty: a random one.
 	Name string
-	// KeepExpired sets retention.ms=-1 on all topics but the internal ones. All nodes need the same value. False:
-	// retention soon removes the records that have expired since the backup.
+	// KeepExpired sets retention.ms=-1 on all topics but the internal ones. All nodes need the same value. False: a
+	// retention that is set on a topic or the brokers soon removes the records that have expired since the backup.
 	KeepExpired bool
 }
 

@@ -26,7 +26,7 @@
 // user properties, if they are text without control characters.
 //
 // Retained messages are stored in the compacted topic mqtt.retained. The gateway creates missing topics with the
-// brokers' defaults. If you need more partitions or a different retention, create the topics yourself first.
+// brokers' defaults. If you need more partitions or a retention, create the topics yourself first.
 //
 // # Guarantees
 //
@@ -45,9 +45,9 @@
 //
 // # Limits
 //
-// The topics' retention limits how far a subscriber can fall behind. When you add partitions, messages from before and
-// after the change may be reordered. A retained message that is published during a SUBSCRIBE may arrive twice: once as
-// retained, and once as new.
+// A retention of the topics limits how far a subscriber can fall behind. When you add partitions, messages from before
+// and after the change may be reordered. A retained message that is published during a SUBSCRIBE may arrive twice: once
+// as retained, and once as new.
 //
 // A starting gateway waits 5 s for a partition without a leader, and then serves without that partition. Publishing to
 // the partition, and delivery from it, wait until it has a leader. If the partition holds the retained messages, they

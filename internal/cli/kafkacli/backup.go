@@ -172,8 +172,8 @@ func restore(c *call) error {
 		c.warnf("vivarium restore: the brokers' znodes are below %q: node and up find that chroot, and broker needs it in zookeeper.connect\n", info.Chroot)
 	}
 	if age := time.Since(info.Time); age > oldBackup && !cfg.KeepExpired {
-		c.warnf("vivarium restore: the backup is %v old, and retention will remove what has expired since; "+
-			"to keep it, restore again with --keep-expired, and start the brokers with a higher offsets.retention.minutes\n", age.Round(time.Hour))
+		c.warnf("vivarium restore: the backup is %v old, and a retention that is set will remove what has expired since; "+
+			"to keep it, restore again with --keep-expired\n", age.Round(time.Hour))
 	}
 	return nil
 }

@@ -42,6 +42,9 @@ func LogDirsOf(t *testing.T, cl *mq.Client, broker int32) []mq.LogDir {
 	return slices.SortedFunc(slices.Values(dirs), func(a, b mq.LogDir) int { return strings.Compare(a.Path, b.Path) })
 }
 
+// KafkaRetention gives brokers the log.retention.hours=168 of Apache Kafka, on which others' test suites may count.
+func KafkaRetention(cfg *mq.ClusterConfig) { cfg.Broker.LogRetention = 168 * time.Hour }
+
 // StartOurKafka starts a cluster of ours: over TCP on loopback, or in memory.
 func StartOurKafka(t testing.TB, brokers int, memory bool, modify ...func(*mq.ClusterConfig)) *KafkaTarget {
 	t.Helper()

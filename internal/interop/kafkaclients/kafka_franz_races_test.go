@@ -22,7 +22,7 @@ func TestFranzRace(t *testing.T) {
 	}
 	harness.CompareRacingTest(t, 20,
 		func(t *testing.T, runs int) int {
-			return repeatFranzRace(t, harness.StartOurKafka(t, 3, false).Seeds, runs)
+			return repeatFranzRace(t, harness.StartOurKafka(t, 3, false, harness.KafkaRetention).Seeds, runs)
 		},
 		func(t *testing.T, runs int) int {
 			return repeatFranzRace(t, harness.StartKraftKafkasWith(t, "4.4.0", 3, harness.KraftOptions{Newest: true}).Addrs, runs)

@@ -52,7 +52,7 @@ func TestFranzTests(t *testing.T) {
 	if *franzApache {
 		seeds = harness.StartKraftKafkasWith(t, "4.4.0", 3, harness.KraftOptions{Newest: true, More: limit + "=" + *franzDeliveries + "\n"}).Addrs
 	} else {
-		seeds = harness.StartOurKafka(t, 3, false, func(cfg *mq.ClusterConfig) { cfg.Broker.Properties = map[string]string{limit: *franzDeliveries} }).Seeds
+		seeds = harness.StartOurKafka(t, 3, false, harness.KafkaRetention, func(cfg *mq.ClusterConfig) { cfg.Broker.Properties = map[string]string{limit: *franzDeliveries} }).Seeds
 	}
 	run := func(args ...string) []byte {
 		cmd := exec.Command("go", append([]string{"test", "-v", "github.com/twmb/franz-go/pkg/kgo"}, args...)...)

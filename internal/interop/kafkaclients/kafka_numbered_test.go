@@ -62,7 +62,8 @@ func startPropertied(ctx context.Context, args string) (*numberedCluster, error)
 	if err != nil {
 		return nil, err
 	}
-	file, err := mq.ParseConfig("the test's properties", strings.NewReader(strings.Join(words[1:], "\n")))
+	properties := "log.retention.hours=168\n" + strings.Join(words[1:], "\n") // the tests count on Apache Kafka's default
+	file, err := mq.ParseConfig("the test's properties", strings.NewReader(properties))
 	if err != nil {
 		return nil, err
 	}

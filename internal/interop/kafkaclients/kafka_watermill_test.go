@@ -16,7 +16,7 @@ import (
 // TestWatermill runs Watermill's conformance tests for Pub/Subs on queues: once with messages side by side, and once with one key, whose order is kept.
 // ExactlyOnceDelivery has the tests fail on any duplicate, which queues avoid only while nothing fails. It also skips two tests, so one run is without it.
 func TestWatermill(t *testing.T) {
-	tg := harness.StartOurKafka(t, 1, true, func(cfg *mq.ClusterConfig) {
+	tg := harness.StartOurKafka(t, 1, true, harness.KafkaRetention, func(cfg *mq.ClusterConfig) {
 		cfg.Broker.Properties = map[string]string{"group.share.max.delivery.count.limit": "1000"} // Watermill never gives a message up
 	})
 	for name, key := range map[string][]byte{"unordered": nil, "ordered": []byte("k")} {

@@ -26,8 +26,8 @@ type Config[M fsm.Machine] struct {
 	// Replicated delays loading until the whole log is replicated. A new leader may have records that the next one
 	// lacks, and a machine with irreversible effects must not act on those.
 	Replicated bool
-	// Loaded is called when a machine has been loaded, before any request reaches it. It may be nil.
-	Loaded func(m M, now int64)
+	// Loaded is called when a partition's machine has been loaded, before any request reaches it. It may be nil.
+	Loaded func(partition int32, m M, now int64)
 	// Effect is called for each of fsm.Ready.Effects, in order within a shard and without its mutex, so it may call the
 	// shard. It must not block. It may be nil if the machines have no effects.
 	Effect func(s *Shard[M], effect any)

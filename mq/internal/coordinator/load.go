@@ -74,7 +74,7 @@ func (s *Shard[M]) open(m M) {
 	now := s.readClock(m)
 	m.Tick(now)
 	if s.cfg.Loaded != nil {
-		s.cfg.Loaded(m, now)
+		s.cfg.Loaded(s.partition, m, now)
 	}
 	for _, report := range s.mu.deferredReports {
 		report(m, now)

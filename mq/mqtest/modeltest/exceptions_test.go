@@ -6,32 +6,29 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// An exception is a rule that the model needs beyond the five rules on deletion and the ordinary guarantees. A change
+// An exception is a rule that the model needs beyond the four rules on deletion and the ordinary guarantees. A change
 // of the product that needs a new exception gives its users a new rule to learn.
 type exception string
 
-// With these, records go sooner than the five rules say, or do not arrive.
+// With these, records go sooner than the four rules say, or do not arrive.
 const (
-	deleteEndsTheWait        exception = "Delete on the EventQueue value that has only sent lets its events expire (rule 4)"
-	senderPreparesOnce       exception = "a Queue value starts the wait of rule 4 only once, or when it finds its topic missing"
-	addedPartition           exception = "a stopped group holds nothing in a partition that was added meanwhile (rule 2)"
 	anyCreator               exception = "a topic that any JobQueue has created is a topic of jobs for every other JobQueue"
-	renamedJobQueue          exception = "a JobQueue on another's topic acts as an EventQueue, and so frees records in memory (rule 3)"
+	renamedJobQueue          exception = "a JobQueue on another's topic acts as an EventQueue, and so frees records in memory (rule 2)"
 	cancelDeclaresIfFound    exception = "Cancel declares the queue only if it finds a message that is due"
 	lonePurgeDropsDelayed    exception = "on a topic that nobody else uses, Purge and Cancel take a delayed message from later readers too"
 	purgeOutlivesDelete      exception = "a delayed message that a name has purged or cancelled stays hidden from it after Delete"
 	jobRedrivesToOwnTopic    exception = "a JobQueue redrives to its present Topic, and to priority 0 if it lacks the letter's"
-	valueRestoresTopicOfJobs exception = "a JobQueue value that was declared creates its deleted topic as a topic of jobs (rules 3 and 4)"
+	valueRestoresTopicOfJobs exception = "a JobQueue value that was declared creates its deleted topic as a topic of jobs (rule 2)"
 )
 
 // With these, records or topics stay longer.
 const (
-	waitStartsAgain       exception = "after the last queue's Delete, a new sender makes the topic wait for a queue again (rule 4)"
+	recordsAwaitAQueue    exception = "what a queue has sent outlasts the brokers' retention until a queue is declared"
 	subscribersOwnNothing exception = "Delete keeps the topics that an EventQueue has created, also those of priorities"
 	priorityIsATopic      exception = "a topic's own retention.ms does not apply to its higher priorities"
-	offsetsGetADay        exception = "offsets that are past their retention get a day after a broker's start"
+	offsetsGetADay        exception = "a group that has been away for too long gets a day after a broker's start"
 	skippedRecordsWait    exception = "a record that a queue will skip stays until its receiver runs"
-	redriveIsASend        exception = "Redrive creates the topic and starts the wait of rule 4, even without dead letters"
+	redriveIsASend        exception = "Redrive creates the topic and makes it wait for a queue, even without dead letters"
 )
 
 // These weaken other promises.
@@ -50,9 +47,6 @@ var witnesses = []struct {
 	place     place
 	steps     string
 }{
-	{deleteEndsTheWait, withRetention, "send event:x/a; delete event:x/a; month; look"},
-	{senderPreparesOnce, withRetention, "send job:a/a elsewhere; delete job:a/a; produce a; send job:a/a elsewhere; month; look"},
-	{addedPartition, inMemory, "declare job:a/a; consume ga/a; grow a; produce a key1; produce a key2; produce a key3; receive job:a/a; wait; consume ga/a"},
 	{anyCreator, withRetention, "send job:v/a; receive job:w/a; wait; look"},
 	{renamedJobQueue, inMemory, "produce a; receive job:w/a; wait; look"},
 	{cancelDeclaresIfFound, withRetention, "cancel job:a/a; produce a; month; look"},
@@ -61,10 +55,10 @@ var witnesses = []struct {
 	{jobRedrivesToOwnTopic, inMemory, "send job:a/b; receive job:a/b reject; redrive job:a/a; receive job:a/a"},
 	{valueRestoresTopicOfJobs, inMemory, "receive job:a/a; delete job:a/a elsewhere; send job:a/a; receive event:x/a; wait; look"},
 
-	{waitStartsAgain, withRetention, "receive event:x/a; delete event:x/a; send event:y/a; month; look"},
+	{recordsAwaitAQueue, withRetention, "send event:x/a; month; look"},
 	{subscribersOwnNothing, inMemory, "declare event:x/a; delete event:x/a"},
 	{priorityIsATopic, inMemory, "declare event:x/a,levels; retention a forever; send event:x/a,levels urgent; receive event:x/a,levels; wait; look"},
-	{offsetsGetADay, inFiles, "send job:a/a; consume ga/a; month; consume ga/a"},
+	{offsetsGetADay, withLimits, "send job:a/a; consume ga/a; month; consume ga/a"},
 	{skippedRecordsWait, inMemory, "declare event:x/a; declare job:a/a; send job:a/a soon; purge event:x/a; wait; receive job:a/a; wait; look"},
 	{redriveIsASend, inMemory, "redrive event:x/a; look"},
 

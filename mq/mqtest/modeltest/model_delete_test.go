@@ -26,7 +26,7 @@ func (m *model) isUsed(topic string, level int, queue string) (used certainty) {
 	}
 	for _, g := range m.groups {
 		if g.topic == topic {
-			used = max(used, m.hasOffsets(g))
+			used = max(used, m.groupHolds(g))
 		}
 	}
 	return used
@@ -55,13 +55,13 @@ func (m *model) deleteQueue(q *queue, c *call) {
 
 	// The value that makes the call also ends the wait that it has begun by sending.
 	value := valueOf(c.step)
-	if p := m.prepared[value]; p.topic != nil && c.target.kind == eventQueue && m.excepts(deleteEndsTheWait) {
+	if p := m.prepared[value]; p.topic != nil && c.target.kind == eventQueue {
 		m.endWait(c.target.topic, max(certain(p.bySend), perhaps))
 	}
 	delete(m.prepared, value)
 }
 
-// endWait lets the default retention apply to a topic that has no queue.
+// endWait lets the brokers' retention apply to a topic that has no queue.
 func (m *model) endWait(name string, happens certainty) {
 	t := m.topics[name]
 	if t == nil || m.hasQueue(name) {

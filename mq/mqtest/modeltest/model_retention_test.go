@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// This file has the first four rules on what deletes records. The fifth is the step trim.
+// This file has the first three rules on what deletes records. The fourth is the step trim.
 
 // applyRetention notes which records of a topic may be gone by now, and which must go.
 func (m *model) applyRetention(name string, t *topic) {
@@ -59,13 +59,13 @@ func (m *model) deletes(t *topic, r *record) (deletes, byAge bool) {
 	hasQueue := m.hasQueue(r.topic)
 	age := m.now.Sub(r.arrives)
 	switch {
-	case t.ofJobs && hasQueue: // rule 3
+	case t.ofJobs && hasQueue: // rule 2
 		return true, false
 	case m.hasOwnRetention(t, r): // rule 1
 		return t.retention > 0 && age > t.retention, true
-	case m.awaitsQueue(t, r) == surely: // rule 4
+	case m.awaitsQueue(t, r) == surely:
 		return false, false
-	case m.noHistory && hasQueue && (t.hadEventQueue || m.excepts(renamedJobQueue)): // rule 3
+	case m.noHistory && hasQueue && (t.hadEventQueue || m.excepts(renamedJobQueue)): // rule 2
 		return true, false
 	}
 	return age > m.defaultRetention, true // rule 1
@@ -75,9 +75,9 @@ func (m *model) hasOwnRetention(t *topic, r *record) bool {
 	return t.retention != 0 && (r.level == 0 || !m.excepts(priorityIsATopic))
 }
 
-// awaitsQueue says whether no default deletes a record, because its queue may be yet to come (rule 4).
+// awaitsQueue says whether the brokers' retention spares a record, because its queue may be yet to come.
 func (m *model) awaitsQueue(t *topic, r *record) certainty {
-	if m.hasOwnRetention(t, r) {
+	if m.hasOwnRetention(t, r) || !m.excepts(recordsAwaitAQueue) {
 		return no
 	}
 	if m.hasQueue(r.topic) {
@@ -86,7 +86,7 @@ func (m *model) awaitsQueue(t *topic, r *record) certainty {
 	return max(t.jobSent[r.level], certain(t.jobDeclared), t.awaitsQueue[r.level])
 }
 
-// isHeld says whether a queue or a consumer group holds a record (rule 2).
+// isHeld says whether a queue or a consumer group holds a record (rule 3).
 func (m *model) isHeld(r *record) (held certainty) {
 	for _, q := range m.queues {
 		if q.subscriptions[r.topic] != nil {
@@ -109,19 +109,20 @@ func (m *model) queueHolds(q *queue, r *record) certainty {
 	return max(held, m.needsID(q, r))
 }
 
+// groupHolds says whether a group has been away for so short a time that it holds records.
 func (m *model) groupHolds(g *group) certainty {
-	if g.lacksPartition && m.excepts(addedPartition) {
-		return perhaps
+	switch {
+	case g.isAway:
+		return no
+	case m.now.Sub(g.left) < m.offsetsRetention-5*time.Second:
+		return surely
 	}
-	return m.hasOffsets(g)
+	return perhaps
 }
 
 // hasOffsets says whether a group still has its committed offsets. expireOffsets drops a group that surely has none.
 func (m *model) hasOffsets(g *group) certainty {
-	if m.now.Sub(g.left) < m.offsetsRetention-5*time.Second {
-		return surely
-	}
-	return perhaps
+	return max(certain(m.keepsOffsets), m.groupHolds(g))
 }
 
 func (m *model) expireOffsets() {
@@ -134,7 +135,8 @@ func (m *model) expireOffsets() {
 			}
 			expiry = g.graceSince.Add(day)
 		}
-		if m.isOverdue(expiry) {
+		g.isAway = m.isOverdue(expiry)
+		if g.isAway && !m.keepsOffsets {
 			delete(m.groups, name)
 		}
 	}

@@ -1,8 +1,14 @@
 package modeltest_test
 
-import "time"
+import (
+	"math"
+	"time"
+)
 
-const day = 24 * time.Hour
+const (
+	day       = 24 * time.Hour
+	unlimited = time.Duration(math.MaxInt64)
+)
 
 // A place is a kind of brokers, with the times that go with it. Virtual time costs processor time while a broker runs.
 // So brokers with a disk are off while a month passes, and in memory a month has four minutes, with retentions to
@@ -15,12 +21,13 @@ type place struct {
 	wholeSeeds, sampleSeeds string
 
 	defaultRetention time.Duration
-	offsetsRetention time.Duration
+	offsetsRetention time.Duration // for so long an absent group holds records
 	settle           time.Duration // after this time, what must be deleted is gone
 	month            time.Duration
 
-	inMemory  bool
-	noHistory bool // the brokers are in memory, and were given no retention
+	keepsOffsets bool // offsets outlast offsetsRetention
+	inMemory     bool
+	noHistory    bool // the brokers are in memory, and were given no retention
 }
 
 const quickChecks = "log.retention.check.interval.ms=10000&offsets.retention.check.interval.ms=10000"
@@ -38,19 +45,26 @@ var (
 	}
 	inFiles = place{
 		name: "file", address: "file:DIR?" + quickChecks, wholeSeeds: "41-50", sampleSeeds: "41-44",
+		defaultRetention: unlimited, offsetsRetention: 7 * day, settle: 70 * time.Second, month: 30 * day,
+		keepsOffsets: true,
+	}
+	withLimits = place{
+		name: "limits", address: inFiles.address + "&retention=168h&offsets.retention.minutes=10080", wholeSeeds: "59-66", sampleSeeds: "59-60",
 		defaultRetention: 7 * day, offsetsRetention: 7 * day, settle: 70 * time.Second, month: 30 * day,
 	}
 	onThreeBrokers = place{
 		name: "cluster", wholeSeeds: "51-56", sampleSeeds: "51-52",
-		defaultRetention: 7 * day, offsetsRetention: 7 * day, settle: 70 * time.Second, month: 30 * day,
+		defaultRetention: unlimited, offsetsRetention: 7 * day, settle: 70 * time.Second, month: 30 * day,
+		keepsOffsets: true,
 	}
 	// withDefaults is the only place that has the default intervals between the brokers' checks.
 	withDefaults = place{
 		name: "defaults", address: "file:DIR", wholeSeeds: "57-58", sampleSeeds: "57",
-		defaultRetention: 7 * day, offsetsRetention: 7 * day, settle: 16 * time.Minute, month: 30 * day,
+		defaultRetention: unlimited, offsetsRetention: 7 * day, settle: 16 * time.Minute, month: 30 * day,
+		keepsOffsets: true,
 	}
 
-	places = []place{inMemory, withRetention, inFiles, onThreeBrokers, withDefaults}
+	places = []place{inMemory, withRetention, inFiles, withLimits, onThreeBrokers, withDefaults}
 )
 
 func (p place) isCluster() bool { return p.address == "" }

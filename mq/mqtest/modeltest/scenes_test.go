@@ -44,6 +44,18 @@ var scenes = []struct {
 		"a receiver's first send after Delete makes the topic wait for a queue", withRetention,
 		"receive event:x/a; delete event:x/a elsewhere; send event:x/a; month; look",
 	},
+	{
+		"a stopped group holds a partition that is added", inMemory,
+		"declare job:a/a; consume ga/a; grow a; produce a key1; produce a key2; produce a key3; receive job:a/a; wait; consume ga/a",
+	},
+	{
+		"records and offsets outlast a month on a disk", inFiles,
+		"produce a; consume ga/a; produce a; month; wait; days; wait; look; consume ga/a",
+	},
+	{
+		"a group that stays away keeps its offsets, but no finished jobs", inFiles,
+		"send job:a/a; consume ga/a; send job:a/a; receive job:a/a; month; wait; days; wait; wait; wait; look; retire ga/a",
+	},
 }
 
 func TestScenes(t *testing.T) {

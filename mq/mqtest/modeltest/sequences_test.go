@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -17,13 +18,30 @@ var (
 	placeFlag = flag.String("place", inMemory.name, "where TestSteps runs")
 )
 
+// The model checks nothing after it has given up, so it may do that on few sequences. A handful of seeds proves no
+// rate.
+const gaveUpPercentMax, sequencesForRate = 5, 50
+
 func TestSequences(t *testing.T) {
 	t.Parallel()
+	var sequences, gaveUp atomic.Int64
+	t.Cleanup(func() {
+		all, unchecked := sequences.Load(), gaveUp.Load()
+		if all >= sequencesForRate && unchecked*100 > all*gaveUpPercentMax {
+			t.Errorf("the model gave up on %d of %d sequences, which is over %d %%", unchecked, all, gaveUpPercentMax)
+		}
+	})
+
 	for _, p := range places {
 		t.Run(p.name, func(t *testing.T) {
 			t.Parallel()
 			for _, seed := range sim.Seeds(t, p.wholeSeeds, p.sampleSeeds) {
-				t.Run(fmt.Sprint(seed), func(t *testing.T) { verify(t, p, generate(seed, p)) })
+				t.Run(fmt.Sprint(seed), func(t *testing.T) {
+					sequences.Add(1)
+					if verify(t, p, generate(seed, p)).gaveUp {
+						gaveUp.Add(1)
+					}
+				})
 			}
 		})
 	}

@@ -50,8 +50,8 @@ const (
 // These verbs have no target.
 const (
 	wait    verb = "wait"    // until all that must be deleted is gone
-	days    verb = "days"    // less than any default retention
-	month   verb = "month"   // more than every default retention
+	days    verb = "days"    // less than the brokers' retentions
+	month   verb = "month"   // more than each of the brokers' retentions
 	restart verb = "restart" // stop everything in order, and start the brokers again
 	kill    verb = "kill"    // kill all processes at once, and start the brokers again
 	bounce  verb = "bounce"  // kill one broker and start it again, while the clients keep running

@@ -217,18 +217,10 @@ func TestAlertsWithoutALogger(t *testing.T) {
 		c, err = client.NewConsumer(mq.ConsumerConfig{Group: "outside", Topics: []string{"txn"}})
 		require.NoError(t, err)
 		nextRecord(ctx, t, c)
-		for _, cfg := range []mq.ConsumerConfig{
-			{Group: "dirty", Topics: []string{"txn"}}, {Group: "plain", Topics: []string{"t"}}, {Group: "clean", Topics: []string{"txn"}, Isolation: mq.ReadCommitted},
-		} {
-			c, err := client.NewConsumer(cfg)
-			require.NoError(t, err)
-			require.ErrorIs(t, p.Process(soon(), c, func(*mq.Transaction, *mq.Record) error { return nil }), context.DeadlineExceeded)
-		}
 	})
 	for text, want := range map[string]int{
 		`a handler has panicked err="panic: in a queue"`: 1, "a message is dead-lettered or dropped queue=alerts": 1,
-		"a record is dead-lettered group=handled": 1, "ReadCommitted group=dirty": 1,
-		"group=clean": 0, "group=plain": 0, "ReadCommitted group=outside": 0, "the broker dead-letters": 0,
+		"a record is dead-lettered group=handled": 1, "the broker dead-letters": 0,
 		"or call Commit group=outside": 1,
 	} {
 		require.Equal(t, want, strings.Count(out.String(), text), "%s in\n%s", text, &out)

@@ -44,7 +44,7 @@ func WithDistantClocks(t *testing.T, clocks clock.Machines, latency time.Duratio
 		memnet.Of(network).EnableIdleMode()
 		memnet.Of(network).Delay("mq-1", "mq-3", latency)
 		cluster := StartCluster(ctx, t, mq.ClusterConfig{Brokers: len(clocks), Servers: 1, Network: network, Logger: log.Logger(), Broker: mq.Config{
-			LogRetentionCheckInterval: time.Second, OffsetsTopicNumPartitions: 1, TxnTopicNumPartitions: 1,
+			LogRetention: 7 * 24 * time.Hour, LogRetentionCheckInterval: time.Second, OffsetsTopicNumPartitions: 1, TxnTopicNumPartitions: 1,
 			Properties: map[string]string{"offsets.retention.check.interval.ms": "1000"},
 		}})
 		c, err := cluster.Connect(ctx)

@@ -23,7 +23,7 @@ func (c *Log) writeLostSettings() {
 		if now == nil || now.ID != was.ID || img.Deleting[name] {
 			continue
 		}
-		c.log.Error("a topic has lost its settings, so the default retention may delete its records: "+
+		c.log.Error("a topic has lost its settings, so the brokers' retention may delete its records: "+
 			"a client of ZooKeeper has deleted or overwritten their znode",
 			"topic", name, "znode", zklayout.TopicConfigPath(name), "settings", was.Config,
 			"cure", "set them again, check those of queues, brokers and users, and give the program's own znodes a Chroot")

@@ -52,7 +52,8 @@ func TestRetentionFollowsGrowth(t *testing.T) {
 // A topic whose records have all expired frees their disk space without another append, and goes on under another
 // leader.
 func TestQuietTopicFreesItsDiskSpace(t *testing.T) {
-	withTopic(t, localcluster.Config{Broker: brokercfg.Config{LogRetentionCheckInterval: time.Second}}, 3, func(ctx context.Context, t *testing.T, c *localcluster.Cluster, r *rawClient) {
+	broker := brokercfg.Config{LogRetention: 7 * 24 * time.Hour, LogRetentionCheckInterval: time.Second}
+	withTopic(t, localcluster.Config{Broker: broker}, 3, func(ctx context.Context, t *testing.T, c *localcluster.Cluster, r *rawClient) {
 		for range 20 {
 			r.mustProduce("t", 0, -1, records(nil, strings.Repeat("a", 10_000)))
 		}

@@ -29,6 +29,23 @@ func (s *service) runAfter(pause time.Duration) {
 	testwait.Sleep(20 * time.Second)
 }
 
+var keepsOffsetsForAWeek = mq.ClusterConfig{Brokers: 1, Broker: mq.Config{OffsetsRetention: 7 * day}}
+
+func TestOffsetsStayOnADisk(t *testing.T) {
+	for _, w := range allWays() {
+		if w.broadcast {
+			continue
+		}
+		inBubble(t, w.name, func(t *testing.T) {
+			s := startService(t, w, mq.ClusterConfig{Brokers: 1})
+			s.consume(5)
+			s.runAfter(30 * day)
+			s.runAfter(2 * day) // beyond the grace period
+			s.consume(5)
+		})
+	}
+}
+
 // Workers that were switched off with the bus have a day after its start to come back, however often it restarts.
 func TestWorkersHaveADayToComeBack(t *testing.T) {
 	for _, w := range allWays() {
@@ -36,7 +53,7 @@ func TestWorkersHaveADayToComeBack(t *testing.T) {
 			continue
 		}
 		inBubble(t, w.name, func(t *testing.T) {
-			s := startService(t, w, mq.ClusterConfig{Brokers: 1})
+			s := startService(t, w, keepsOffsetsForAWeek)
 			s.consume(5)
 			for _, holiday := range []time.Duration{8 * day, 7*day - time.Hour} {
 				s.runAfter(holiday)
@@ -54,7 +71,7 @@ func TestWorkersHaveADayToComeBack(t *testing.T) {
 func TestAbandonedGroupsExpire(t *testing.T) {
 	for name, protocol := range protocols {
 		inBubble(t, name, func(t *testing.T) {
-			s := startService(t, way{run: handle, protocol: protocol}, mq.ClusterConfig{Brokers: 1})
+			s := startService(t, way{run: handle, protocol: protocol}, keepsOffsetsForAWeek)
 			s.consume(5)
 			for range 13 {
 				s.runAfter(12 * time.Hour)
@@ -68,7 +85,7 @@ func TestAbandonedGroupsExpire(t *testing.T) {
 	}
 
 	inBubble(t, "running", func(t *testing.T) {
-		s := startService(t, way{run: handle}, mq.ClusterConfig{Brokers: 1})
+		s := startService(t, way{run: handle}, keepsOffsetsForAWeek)
 		s.consume(5)
 		s.switchOffFor(8 * day)
 		testwait.Sleep(23 * time.Hour)

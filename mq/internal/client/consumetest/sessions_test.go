@@ -132,8 +132,8 @@ func (c *comparison) startReader(r *comparedReader) {
 	if !r.hasSessions {
 		cfg.Rack = "without-brokers"
 	}
-	if r.committed {
-		cfg.Isolation = mq.ReadCommitted
+	if !r.committed {
+		cfg.Isolation = mq.ReadUncommitted
 	}
 	client, err := c.cluster.ConnectWith(c.t.Context(), mq.ClientConfig{ClientID: r.name})
 	require.NoError(c.t, err)

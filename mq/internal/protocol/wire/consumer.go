@@ -7,6 +7,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
+// WholeTopicMetadata is the metadata of a committed offset by which a group without members says that it reads all
+// partitions of the topic. The group then also holds the records of a partition that is added later.
+const WholeTopicMetadata = "whole topic"
+
 // ConsumerGroupHeartbeat (KIP-848) has two extensions here, so that a consumer that was written for classic groups
 // behaves the same under that protocol. One is the assignor below. The other is a tagged field in which the member asks
 // for a session timeout, as it does in a classic group, and the broker returns the one that it grants.

@@ -342,7 +342,7 @@ func TestSharedSubscription(t *testing.T) {
 		s.awaitZnodes("/mqtt/shares", 0)
 		testwait.Within(s, 2*time.Minute, "the queues are deleted", func() bool {
 			groups, err := s.kafka.ListGroups(s.ctx)
-			return err == nil && len(groups) == 0
+			return err == nil && len(groups) == 1 && groups[0].Group == "mqtt.sessions"
 		})
 	})
 }

@@ -37,24 +37,33 @@ type store struct {
 
 // session returns a stored session, or nil if there is none. The current SessionExpiryMax applies to it.
 func (s *store) session(ctx context.Context, name string) (*session.State, error) {
-	state, bytes, err := s.readState(ctx, s.Path(sessionsDir, name))
+	state, bytes, err := s.readSession(ctx, name)
 	if err != nil {
 		return nil, err
-	}
-
-	// A large session keeps its often-changing part in a second znode, so that saving it stays cheap.
-	if state != nil && state.Progress != "" {
-		progress, _, err := s.readState(ctx, s.Path(progressDir, state.Progress))
-		if err != nil {
-			return nil, err
-		}
-		state.Join(progress)
 	}
 	if state != nil {
 		state.Expiry = s.limitExpiry(state.Expiry)
 	}
 	s.seen(name, state, bytes)
 	return state, nil
+}
+
+// readSession returns a session as it is stored, with the size of its znode, or nil if there is none.
+func (s *store) readSession(ctx context.Context, name string) (_ *session.State, bytes int, _ error) {
+	state, bytes, err := s.readState(ctx, s.Path(sessionsDir, name))
+	if err != nil {
+		return nil, 0, err
+	}
+
+	// A large session keeps its often-changing part in a second znode, so that saving it stays cheap.
+	if state != nil && state.Progress != "" {
+		progress, _, err := s.readState(ctx, s.Path(progressDir, state.Progress))
+		if err != nil {
+			return nil, 0, err
+		}
+		state.Join(progress)
+	}
+	return state, bytes, nil
 }
 
 // readState returns the state in a znode with its size, or nil if there is no such znode.
