@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -11,6 +12,7 @@ import (
 	"os/exec"
 	"runtime"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -37,22 +39,39 @@ func showConsole(ctx context.Context, data string, port int, stdout io.Writer) e
 	if err != nil {
 		return err
 	}
-	page, err := console.New(console.Config{Cluster: cluster, AllowWrites: true, AllowFaults: true})
+	password := rand.Text()
+	page, err := console.New(console.Config{Cluster: cluster, Password: password, AllowWrites: true, AllowFaults: true})
 	if err != nil {
 		return err
 	}
-	server := &http.Server{Handler: page, ReadHeaderTimeout: 10 * time.Second}
+	url := fmt.Sprintf("http://vivarium:%s@%s/", password, listener.Addr())
+	entrance := "/" + rand.Text() // for the browser's command line, which all users of the machine can read
+	mux := http.NewServeMux()
+	mux.Handle("/", page)
+	mux.Handle(entrance, redirectOnce(url))
+	server := &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second}
 	running, ctx := errgroup.WithContext(ctx)
 	running.Go(func() error { return server.Serve(listener) })
 	running.Go(func() error { business.run(ctx); return nil })
 
-	url := "http://" + listener.Addr().String() + "/"
 	fmt.Fprintf(stdout, "The console is at %s\nKill a broker there, and watch the cluster heal. Ctrl-C stops.\n", url)
 	if f, ok := stdout.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
-		openBrowser(url)
+		openBrowser("http://" + listener.Addr().String() + entrance)
 	}
 	<-ctx.Done()
 	return errors.Join(server.Close(), page.Close(), cluster.Close(), running.Wait())
+}
+
+// redirectOnce sends only its first visitor to url.
+func redirectOnce(url string) http.HandlerFunc {
+	var used atomic.Bool
+	return func(w http.ResponseWriter, r *http.Request) {
+		if used.Swap(true) {
+			http.Error(w, "open the address that the program has printed", http.StatusGone)
+			return
+		}
+		http.Redirect(w, r, url, http.StatusSeeOther)
+	}
 }
 
 // openBrowser tries to open a browser. A failure is harmless, because the address has been printed.

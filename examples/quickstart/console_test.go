@@ -5,6 +5,7 @@ import (
 	"context"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"regexp"
 	"testing"
 	"time"
@@ -25,10 +26,19 @@ func TestConsole(t *testing.T) {
 	}()
 	line, err := bufio.NewReader(out).ReadString('\n')
 	require.NoError(t, err)
-	resp, err := http.Get(regexp.MustCompile(`http://127\.0\.0\.1:\d+/`).FindString(line) + "api/watch?view=topics")
+	resp, err := http.Get(regexp.MustCompile(`http://vivarium:\w+@127\.0\.0\.1:\d+/`).FindString(line) + "api/watch?view=topics")
 	require.NoError(t, err)
 	defer resp.Body.Close()
 	require.True(t, regexp.MustCompile(`"name":"receipts"[^}]*"records":"[1-9][^}]*"mailer"`).MatchReader(bufio.NewReader(resp.Body)))
 	stop()
 	require.Zero(t, <-ended)
+}
+
+func TestEntranceWorksOnce(t *testing.T) {
+	entrance := redirectOnce("http://vivarium:sesame@127.0.0.1/")
+	for _, location := range []string{"http://vivarium:sesame@127.0.0.1/", ""} {
+		w := httptest.NewRecorder()
+		entrance(w, httptest.NewRequest(http.MethodGet, "/", nil))
+		require.Equal(t, location, w.Header().Get("Location"))
+	}
 }

@@ -19,7 +19,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Config says what a console shows, to whom, and what they may do. It needs Cluster, Kafka.Seeds or Zookeeper.Servers.
+// Config says what a console shows, to whom, and what they may do. It needs Cluster, Kafka.Seeds or Zookeeper.Servers,
+// and a login: Password or Hosts. A console without a login responds to every request with 403.
 type Config struct {
 	// Cluster is a cluster in this process. The console shows its ensemble too, if that is in this process.
 	Cluster *mq.Cluster
@@ -35,9 +36,12 @@ type Config struct {
 	// AllowFaults lets viewers kill, restart, cut off and slow down the brokers and servers of Cluster. The last two
 	// need a network in memory or, for brokers, that of NewFaultNetwork.
 	AllowFaults bool
-	// Hosts are names or IP addresses, without ports, under which the console serves any machine or proxy that reaches
-	// it. Put a login in front of it then. Nil: it serves only requests from loopback for localhost or a loopback
-	// address.
+	// Password is the console's own login. The browser asks for it (HTTP Basic), and any user name will do. Use a long
+	// random text, and HTTPS if viewers are on other machines.
+	Password string
+	// Hosts are the names or IP addresses, without ports, under which other machines may open the console. Without a
+	// Password they declare that the program has wrapped the handler in a login of its own. Localhost and loopback
+	// addresses always need the Password, because every user of the machine and every proxy on it can use them.
 	Hosts []string
 	// RequestsMax bounds the requests that are served at once. An open page takes one, and its live tail another. 0:
 	// 64.
@@ -156,7 +160,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *Handler) route(w http.ResponseWriter, r *http.Request) error {
-	if err := checkHost(r, h.cfg.Hosts); err != nil {
+	if err := checkLogin(w, r, &h.cfg); err != nil {
 		return err
 	}
 

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"net"
 	"net/http"
+	"net/url"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -35,29 +36,55 @@ func TestConfigIsChecked(t *testing.T) {
 	require.ErrorIs(t, err, zk.ErrBadArguments)
 }
 
-func TestOnlyLoopbackAndNamedHosts(t *testing.T) {
-	b := open(t, Config{Kafka: nowhere(), Hosts: []string{"ops.test"}})
+func TestEveryRequestNeedsALogin(t *testing.T) {
+	hosts := []string{"ops.test", "localhost", "127.0.0.1", "::1"}
 	for _, c := range []struct {
-		host, from, forwarded string
-		status                int
+		password    string
+		hosts       []string
+		host, given string
+		status      int
+		says        string
 	}{
-		{"localhost", "127.0.0.1:1", "", 200},
-		{"[::1]:80", "[::1]:1", "", 200},
-		{"127.0.0.1:80", "[::ffff:127.0.0.1]:1", "", 200},
-		{"OPS.test:443", "192.0.2.1:1", "192.0.2.2", 200},
-		{"rebound.test", "127.0.0.1:1", "", 403},
-		{"localhost.rebound.test", "127.0.0.1:1", "", 403},
-		{"0.0.0.0:80", "127.0.0.1:1", "", 403},
-		{"", "127.0.0.1:1", "", 403},
-		{"localhost", "192.0.2.1:1", "", 403},
-		{"localhost", "127.0.0.1:1", "192.0.2.2", 403},
+		{"", nil, "localhost", "", 403, "Password: "},
+		{"", nil, "127.0.0.1:80", "made up", 403, "Password: "},
+		{"", nil, "ops.test", "", 403, "Config.Hosts"},
+		{"", nil, "", "", 403, "Password: "},
+		{"", hosts, "OPS.test:443", "", 200, ""},
+		{"", hosts, "LOCALHOST:80", "", 403, "Password: "},
+		{"", hosts, "127.0.0.1:80", "", 403, "Password: "},
+		{"", hosts, "[::1]:80", "", 403, "Password: "},
+		{"", hosts, "rebound.test", "", 403, `"rebound.test"`},
+		{password, nil, "localhost", password, 200, ""},
+		{password, nil, "ops.test", password, 200, ""},
+		{password, nil, "localhost", "", 401, "password"},
+		{password, nil, "localhost", password + " ", 401, "password"},
+		{password, hosts[:1], "localhost", password, 200, ""},
+		{password, hosts, "ops.test", password, 200, ""},
+		{password, hosts, "ops.test", "", 401, "password"},
+		{password, hosts, "rebound.test", password, 403, `"rebound.test"`},
 	} {
-		r := request("/", "")
-		r.Host, r.RemoteAddr = c.host, c.from
-		r.Header.Set("X-Forwarded-For", c.forwarded)
-		w := serve(b.handler, r)
-		require.Equal(t, c.status, w.Code, c)
-		require.Contains(t, w.Header().Get("Content-Security-Policy"), "default-src 'none'")
+		h := must(New(Config{Kafka: nowhere(), Password: c.password, Hosts: c.hosts}))
+		paths := []string{"/", "/assets/main.js"}
+		if c.status != http.StatusOK {
+			for name := range routes {
+				paths = append(paths, "/api/"+name)
+			}
+		}
+
+		for _, path := range paths {
+			r := request(path, "")
+			r.Host = c.host
+			r.Header.Del("Authorization")
+			if c.given != "" {
+				r.SetBasicAuth("", c.given)
+			}
+			w := serve(h, r)
+			require.Equal(t, c.status, w.Code, "%s %v", path, c)
+			require.Contains(t, w.Body.String(), c.says, c)
+			require.Equal(t, c.status == http.StatusUnauthorized, w.Header().Get("WWW-Authenticate") != "", c)
+			require.Contains(t, w.Header().Get("Content-Security-Policy"), "default-src 'none'")
+		}
+		require.NoError(t, h.Close())
 	}
 }
 
@@ -182,26 +209,13 @@ func TestCloseEndsStreams(t *testing.T) {
 func TestStreamsOutlastTheServersTimeouts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := zk.NewMemoryNetwork()
-		server := &http.Server{Handler: open(t, Config{Kafka: nowhere(), Hosts: []string{"ops"}}).handler, ReadTimeout: time.Second, WriteTimeout: time.Second}
+		server := &http.Server{Handler: open(t, Config{Kafka: nowhere()}).handler, ReadTimeout: time.Second, WriteTimeout: time.Second}
 		go server.Serve(must(network.Listen(t.Context(), "tcp", "ops:80")))
 		defer server.Close()
-		resp := must((&http.Client{Transport: &http.Transport{DialContext: network.DialContext}}).Get("http://ops/api/watch?view=topics"))
+		resp := must((&http.Client{Transport: &http.Transport{DialContext: network.DialContext}}).Get("http://ann:" + url.PathEscape(password) + "@ops/api/watch?view=topics"))
 		defer resp.Body.Close()
 		for lines, start := bufio.NewScanner(resp.Body), time.Now(); time.Since(start) < 2*transferTimeout; {
 			require.True(t, lines.Scan(), "the stream ended after %v", time.Since(start))
 		}
 	})
-}
-
-func TestSignsOfAProxy(t *testing.T) {
-	b := open(t, Config{Kafka: nowhere(), Hosts: []string{"ops.test"}})
-	for _, name := range []string{"Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Real-IP"} {
-		for host, status := range map[string]int{"localhost": 403, "ops.test": 200} {
-			r := request("/", "")
-			r.Host, r.RemoteAddr = host, "127.0.0.1:1"
-			r.Header.Add(name, "")
-			r.Header.Add(name, "proxy")
-			require.Equal(t, status, serve(b.handler, r).Code, name)
-		}
-	}
 }

@@ -23,9 +23,9 @@ func TestZnodesWithoutSecrets(t *testing.T) {
 		z := must(b.cluster.Ensemble().Connect(ctx))
 		defer z.Close()
 		owner := zk.DigestACL(zk.PermAll, "ann", "hunter2")
-		must(z.Create(ctx, "/app", []byte("one"), zk.Persistent, owner, zk.WorldACL(zk.PermAll)))
+		must(z.Create(ctx, "/app", []byte("token"), zk.Persistent, owner, zk.WorldACL(zk.PermAll)))
 		v := b.watch("znode&name=/app")
-		require.NotContains(b, v.until("detail", `'text':'one'.*'digest','ann:\(hidden\)','cdrwa'`), owner.ID.ID)
+		require.NotContains(b, v.until("detail", `'text':'token'.*'digest','ann:\(hidden\)','cdrwa'`), owner.ID.ID)
 		must(z.Set(ctx, "/app", []byte{0xff}, -1))
 		v.until("detail", `'hex':'ff'.*'version','1'`)
 		for i := range listMax + 1 {
@@ -43,17 +43,13 @@ func TestZnodesWithoutSecrets(t *testing.T) {
 	})
 }
 
-func TestSecretSigns(t *testing.T) {
-	for _, data := range []string{
-		`{"SCRAM-SHA-512":"salt=…"}`, `{"ssl.keystore.key":"x"}`, "DB_PASSWORD=x", "p\x00a\x00s\x00s\x00w\x00d\x00", "-----BEGIN EC PRIVATE KEY-----",
-		"postgres://ann:x@db/shop", "redis://:x@cache", "ann:x@tcp(db)/shop", "apiKey: x",
-	} {
-		require.True(t, isSecret("/app", []byte(data)), data)
+func TestCredentialsAreKnownByTheirPaths(t *testing.T) {
+	for _, path := range []string{"/config/users/ann", "/kafka/config/users/ann", "/config/brokers/1", "/delegation_token/tokens/1"} {
+		require.True(t, holdsCredentials(path), path)
 	}
-	for _, path := range []string{"/kafka/config/users/ann", "/delegation_token/tokens/1", "/app/Secrets/db"} {
-		require.True(t, isSecret(path, []byte("x")), path)
+	for _, path := range []string{"/app/secrets/db", "/brokers/ids/1", "/config/topics/tokens"} {
+		require.False(t, holdsCredentials(path), path)
 	}
-	require.False(t, isSecret("/brokers/ids/1", []byte(`{"endpoints":["SASL_SSL://mq-1:9092"]}`)))
 }
 
 func TestSessionsInThisProcess(t *testing.T) {

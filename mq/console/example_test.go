@@ -2,6 +2,7 @@ package console_test
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"log"
 	"net/http"
@@ -21,14 +22,15 @@ func Example() {
 	server := httptest.NewServer(mux) // stands for the program's own server
 	defer server.Close()
 
-	page, err := console.New(console.Config{Cluster: cluster})
+	password := rand.Text() // or from the program's configuration
+	page, err := console.New(console.Config{Cluster: cluster, Password: password})
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer page.Close()
 	mux.Handle("/debug/mq/", page)
 
-	resp, err := http.Get(server.URL + "/debug/mq/")
+	resp, err := http.Get("http://viewer:" + password + "@" + server.Listener.Addr().String() + "/debug/mq/")
 	if err != nil {
 		log.Fatal(err)
 	}

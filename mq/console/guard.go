@@ -1,6 +1,8 @@
 package console
 
 import (
+	"crypto/sha256"
+	"crypto/subtle"
 	"net/http"
 	"net/url"
 	"slices"
@@ -9,8 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/loopback"
 )
 
-// The console has no login. These checks and response headers keep other machines, and other web sites in the viewer's
-// browser, from using it.
+// These checks and response headers keep strangers, and other web sites in the viewer's browser, from using the console.
 
 // contentSecurityPolicy lets the page load nothing but its own files, and makes the browser refuse any string as
 // markup.
@@ -25,20 +26,38 @@ func setSecurityHeaders(h http.Header) {
 	h.Set("Cache-Control", "no-store")
 }
 
-// checkHost refuses requests from other machines, unless they name one of the hosts. It checks the Host header too,
-// since any site can point its own name at 127.0.0.1. A proxy on this machine counts as another machine.
-func checkHost(r *http.Request, hosts []string) error {
+// checkLogin admits a request that has the password. Without a password, it admits a request for one of the hosts, which
+// has passed the program's own login. A loopback address proves nothing, so it is neither such a host nor a login.
+func checkLogin(w http.ResponseWriter, r *http.Request, cfg *Config) error {
 	host := hostOf(r.Host)
-	if slices.ContainsFunc(hosts, func(h string) bool { return strings.EqualFold(h, host) }) {
+	local := loopback.IsHost(host)
+	listed := slices.ContainsFunc(cfg.Hosts, func(h string) bool { return strings.EqualFold(h, host) })
+
+	switch {
+	case len(cfg.Hosts) > 0 && !listed && !local:
+		return statusError(http.StatusForbidden, "this console does not serve the host %q: add the name to Config.Hosts", host)
+	case cfg.Password != "":
+		return checkPassword(w, r, cfg.Password)
+	case listed && !local:
 		return nil
 	}
-	if !loopback.IsHost(host) {
-		return statusError(http.StatusForbidden, "this console does not serve the host %q: open it as localhost, or add the name to Config.Hosts", host)
+	return statusError(http.StatusForbidden, `this console has no login for the host %q. Add this line to its console.Config, and set the variable:
+
+	Password: os.Getenv("CONSOLE_PASSWORD"),
+
+If the program has wrapped the console in a login of its own, list the site's name in Config.Hosts instead. Localhost does not count there.`, host)
+}
+
+// checkPassword uses HTTP Basic, which a browser keeps for one port. It would send a cookie to all ports of the machine,
+// and so to the servers of other users.
+func checkPassword(w http.ResponseWriter, r *http.Request, password string) error {
+	_, given, _ := r.BasicAuth()
+	got, want := sha256.Sum256([]byte(given)), sha256.Sum256([]byte(password)) // so that the time does not reveal the length
+	if subtle.ConstantTimeCompare(got[:], want[:]) == 1 {
+		return nil
 	}
-	if loopback.IsProxied(r.Header) || !loopback.IsPeer(r.RemoteAddr) {
-		return statusError(http.StatusForbidden, "this console serves other machines and proxies only under the names in Config.Hosts")
-	}
-	return nil
+	w.Header().Set("WWW-Authenticate", `Basic realm="vivarium console", charset="UTF-8"`)
+	return statusError(http.StatusUnauthorized, "log in with the console's password, and any user name")
 }
 
 func hostOf(address string) string { return (&url.URL{Host: address}).Hostname() }

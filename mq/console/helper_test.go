@@ -33,7 +33,11 @@ type bench struct {
 	client  *mq.Client
 }
 
+const password = "open sesame"
+
+// open returns a console with the password.
 func open(t *testing.T, cfg Config) *bench {
+	cfg.Password = password
 	h, err := New(cfg)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, h.Close()) })
@@ -74,10 +78,11 @@ func numbered(topic string, n int) (records []*mq.Record) {
 	return records
 }
 
-// request is one of a browser on this machine: a POST if it has a body.
+// request is one of a browser that has logged in: a POST if it has a body.
 func request(target, body string) *http.Request {
 	r := httptest.NewRequest(http.MethodGet, target, strings.NewReader(body))
 	r.Host, r.RemoteAddr = "localhost:8080", "127.0.0.1:50000"
+	r.SetBasicAuth("ann", password)
 	if body != "" {
 		r.Method = http.MethodPost
 		r.Header.Set("Content-Type", "application/json")

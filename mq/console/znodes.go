@@ -1,7 +1,6 @@
 package console
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -10,12 +9,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// The znode view shows one znode's data, Stat, ACL and children. The console has no login, so it hides data and ACL ids
-// that may be secrets.
+// The znode view shows one znode's data, Stat, ACL and children. It hides the cluster's own credentials, with which a
+// viewer could get more rights than the console gives.
 
 const znodeBytesMax = 64 << 10
 
@@ -76,8 +74,8 @@ func (be *backend) znode(ctx context.Context, query url.Values) (any, error) {
 }
 
 func (z *znode) setData(path string, data []byte) {
-	if isSecret(path, data) {
-		z.Withheld = "Hidden: this znode may hold a password or a key."
+	if len(data) > 0 && holdsCredentials(path) {
+		z.Withheld = "Hidden: the cluster keeps credentials here."
 		return
 	}
 	z.Data = newBlob(data, znodeBytesMax)
@@ -99,16 +97,12 @@ func statFields(s zk.Stat) [][2]string {
 	}
 }
 
-// secretPattern matches Kafka's path for credentials under any chroot, the usual words for secrets, and a URL or a DSN
-// with a password.
-var secretPattern = lazy.Regexp{Expr: `/config/users/|passw|passphrase|\bpass\b|pwd|secret|token|credential|jaas|scram-|stored_key|` +
-	`(private|api|access|keystore).?key|://[^\s/@]*:[^\s@]+@|:\S+@tcp\(`}
+// credentialPaths are where brokers keep SCRAM hashes, the passwords among their dynamic settings, and delegation tokens.
+var credentialPaths = []string{"/config/users/", "/config/brokers/", "/delegation_token/"}
 
-// isSecret guesses whether a znode holds a secret, and errs on the side of hiding. It searches twice as many bytes as
-// the page shows, and ignores zero bytes so that the pattern also matches text in UTF-16.
-func isSecret(path string, data []byte) bool {
-	text := bytes.ReplaceAll(firstN(data, 2*znodeBytesMax), []byte{0}, nil)
-	return len(data) > 0 && (secretPattern.Get().MatchString(strings.ToLower(path)) || secretPattern.Get().Match(bytes.ToLower(text)))
+// holdsCredentials reports whether a znode is below one of credentialPaths, under any chroot.
+func holdsCredentials(path string) bool {
+	return slices.ContainsFunc(credentialPaths, func(below string) bool { return strings.Contains(path, below) })
 }
 
 // publicID returns an ACL's id in a form that is safe to show. It hides the hash of a digest, and the whole id of a

@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"flag"
 	"fmt"
@@ -20,7 +21,7 @@ import (
 // Console runs "vivarium console", which serves the web console of a cluster that runs elsewhere.
 func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	set := cmdline.NewFlags("console")
-	var cfg console.Config
+	cfg := console.Config{Password: rand.Text()}
 	brokers := cmdline.ServerFlag(set, "", "host:port[,host:port…] of Kafka brokers", "kafka")
 	commandConfig := set.String("command-config", "", cmdline.CommandConfigUsage)
 	var secretFile string
@@ -28,7 +29,7 @@ func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	servers := set.String("zookeeper", "", "host:port[,host:port…] of ZooKeeper servers")
 	zookeeperConfig := set.String("client-configuration", "", cmdline.ClientConfigurationUsage)
 	jaas := set.String("jaas", "", "a JAAS file whose section Client is the login at ZooKeeper")
-	port := set.Uint("port", 8080, "port of 127.0.0.1 for the page, which has no login; 0: a free one")
+	port := set.Uint("port", 8080, "port of 127.0.0.1 for the page; 0: a free one")
 	set.BoolVar(&cfg.AllowWrites, "writes", false, "let the console produce records, create topics, change settings, reset offsets, and manage and delete queues")
 	checkOnly := addCheckFlag(set)
 	logging := addLogFlags(set, slog.LevelInfo)
@@ -67,9 +68,15 @@ func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error
 		return fmt.Errorf("-port: %w", err)
 	}
 	defer serveHTTP(l, "console", page, logging.newLog(stderr)).Close()
-	fmt.Fprintf(stdout, "ready console=http://%s/\n", l.Addr())
+	fmt.Fprintf(stdout, "ready console=%s\n", loginURL(l, cfg.Password))
 	<-ctx.Done()
 	return nil
+}
+
+// loginURL returns the address that opens a console and logs in. Only stdout may show it: other users of the machine can
+// read a service's status, and often its log.
+func loginURL(l net.Listener, password string) string {
+	return fmt.Sprintf("http://vivarium:%s@%s/", password, l.Addr())
 }
 
 // upConsole is the web console that "vivarium up" serves for its own cluster. Without -console-port it does nothing.
@@ -81,7 +88,7 @@ type upConsole struct {
 }
 
 func (c *upConsole) addFlags(set *flag.FlagSet) {
-	set.Func("console-port", "serve the console, a web page without a login, at this `port` of 127.0.0.1; 0: a free one", func(text string) error {
+	set.Func("console-port", "serve the web console, with a new password, at this `port` of 127.0.0.1; 0: a free one", func(text string) error {
 		port, err := strconv.ParseUint(text, 10, 16)
 		if err != nil {
 			return errors.New("not a port")
@@ -131,6 +138,7 @@ func (c *upConsole) serve(cluster *mq.Cluster, log *slog.Logger) string {
 		return ""
 	}
 	c.cfg.Cluster = cluster
+	c.cfg.Password = rand.Text()
 	page, _ := console.New(c.cfg) // cannot fail with a cluster
 	server := serveHTTP(c.listener, "console", page, log)
 	c.stop = func() {
@@ -140,7 +148,7 @@ func (c *upConsole) serve(cluster *mq.Cluster, log *slog.Logger) string {
 			_ = cluster.Close() // injected faults have left no quorum, which a controlled shutdown needs
 		}
 	}
-	return fmt.Sprintf(" console=http://%s/", c.listener.Addr())
+	return " console=" + loginURL(c.listener, c.cfg.Password)
 }
 
 func (c *upConsole) close() { c.stop() }

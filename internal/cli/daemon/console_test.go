@@ -47,6 +47,7 @@ func TestConsoleOfARunningCluster(t *testing.T) {
 	t.Cleanup(func() { require.Zero(t, <-ended) })
 	line, _ := bufio.NewReader(out).ReadString('\n')
 	url := strings.TrimSpace(strings.TrimPrefix(line, "ready console="))
+	require.Equal(t, http.StatusUnauthorized, postToConsole(t, withoutLogin(url)+"api/produce", `{"topic":"t"}`))
 	require.Equal(t, http.StatusOK, postToConsole(t, url+"api/produce", `{"topic":"t"}`))
 	ends, err := client.ListOffsets(t.Context(), "t", mq.OffsetLatest)
 	require.NoError(t, err)

@@ -30,7 +30,7 @@ func upWithConsole(t *testing.T, flags ...string) (seeds []string, url string) {
 	}()
 	t.Cleanup(func() { require.Zero(t, <-ended) })
 	line, _ := bufio.NewReader(out).ReadString('\n')
-	m := regexp.MustCompile(`kafka=(\S+).* console=(http://127\.0\.0\.1:\d+/)`).FindStringSubmatch(line)
+	m := regexp.MustCompile(`kafka=(\S+).* console=(http://vivarium:\w{26}@127\.0\.0\.1:\d+/)`).FindStringSubmatch(line)
 	require.NotNil(t, m, line)
 	return strings.Split(m[1], ","), m[2]
 }
@@ -42,11 +42,17 @@ func postToConsole(t *testing.T, url, body string) int {
 	return resp.StatusCode
 }
 
-func TestUpConsoleIsReadOnly(t *testing.T) {
+func withoutLogin(url string) string {
+	_, address, _ := strings.Cut(url, "@")
+	return "http://" + address
+}
+
+func TestUpConsoleIsReadOnlyAndNeedsItsPassword(t *testing.T) {
 	t.Parallel()
 	_, url := upWithConsole(t, "-servers", "1", "-brokers", "1")
 	require.Equal(t, http.StatusForbidden, postToConsole(t, url+"api/fault", "{}"))
 	require.Equal(t, http.StatusForbidden, postToConsole(t, url+"api/produce", "{}"))
+	require.Equal(t, http.StatusUnauthorized, postToConsole(t, withoutLogin(url)+"api/search", "{}"))
 	taken := strings.Trim(url[strings.LastIndex(url, ":"):], ":/")
 	for flag, code := range map[string]int{"-console-faults": 2, "-console-port=65536": 2, "-console-port=" + taken: 1} {
 		var says bytes.Buffer

@@ -36,6 +36,7 @@ type consoleStage struct {
 }
 
 func serveConsole(t *testing.T, cfg console.Config) (*httptest.Server, string) {
+	cfg.Password = "sesame"
 	page, err := console.New(cfg)
 	require.NoError(t, err)
 	mux := http.NewServeMux()
@@ -45,7 +46,7 @@ func serveConsole(t *testing.T, cfg console.Config) (*httptest.Server, string) {
 		require.NoError(t, page.Close())
 		server.Close()
 	})
-	return server, server.URL + "/debug/mq/"
+	return server, "http://viewer:sesame@" + server.Listener.Addr().String() + "/debug/mq/"
 }
 
 func newConsoleStage(t *testing.T, browser *chromium, size int) *consoleStage {
