@@ -11,7 +11,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/loopback"
 )
 
-// These checks and response headers keep strangers, and other web sites in the viewer's browser, from using the console.
+// These checks and response headers keep strangers, and other web sites in the viewer's browser, from using the
+// console.
 
 // contentSecurityPolicy lets the page load nothing but its own files, and makes the browser refuse any string as
 // markup.
@@ -26,8 +27,9 @@ func setSecurityHeaders(h http.Header) {
 	h.Set("Cache-Control", "no-store")
 }
 
-// checkLogin admits a request that has the password. Without a password, it admits a request for one of the hosts, which
-// has passed the program's own login. A loopback address proves nothing, so it is neither such a host nor a login.
+// checkLogin admits a request that has the password. Without a password, it admits a request for one of the hosts,
+// which has passed the program's own login. A loopback address proves nothing, so it is neither such a host nor a
+// login.
 func checkLogin(w http.ResponseWriter, r *http.Request, cfg *Config) error {
 	host := hostOf(r.Host)
 	local := loopback.IsHost(host)
@@ -48,8 +50,8 @@ func checkLogin(w http.ResponseWriter, r *http.Request, cfg *Config) error {
 If the program has wrapped the console in a login of its own, list the site's name in Config.Hosts instead. Localhost does not count there.`, host)
 }
 
-// checkPassword uses HTTP Basic, which a browser keeps for one port. It would send a cookie to all ports of the machine,
-// and so to the servers of other users.
+// checkPassword uses HTTP Basic, which a browser keeps for one port. It would send a cookie to all ports of the
+// machine, and so to the servers of other users.
 func checkPassword(w http.ResponseWriter, r *http.Request, password string) error {
 	_, given, _ := r.BasicAuth()
 	got, want := sha256.Sum256([]byte(given)), sha256.Sum256([]byte(password)) // so that the time does not reveal the length

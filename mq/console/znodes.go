@@ -97,7 +97,8 @@ func statFields(s zk.Stat) [][2]string {
 	}
 }
 
-// credentialPaths are where brokers keep SCRAM hashes, the passwords among their dynamic settings, and delegation tokens.
+// credentialPaths are where brokers keep SCRAM hashes, the passwords among their dynamic settings, and delegation
+// tokens.
 var credentialPaths = []string{"/config/users/", "/config/brokers/", "/delegation_token/"}
 
 // holdsCredentials reports whether a znode is below one of credentialPaths, under any chroot.

@@ -73,8 +73,8 @@ func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	return nil
 }
 
-// loginURL returns the address that opens a console and logs in. Only stdout may show it: other users of the machine can
-// read a service's status, and often its log.
+// loginURL returns the address that opens a console and logs in. Only stdout may show it: other users of the machine
+// can read a service's status, and often its log.
 func loginURL(l net.Listener, password string) string {
 	return fmt.Sprintf("http://vivarium:%s@%s/", password, l.Addr())
 }
