@@ -14,7 +14,6 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/internal/security/secret"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/membership"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
@@ -133,8 +132,7 @@ func (s *Set) Open(ctx context.Context) error {
 // warnOfOpenJoining logs a warning if a certificate is all that a new server needs to join. The peers' certificate
 // authority may also issue certificates to others, which this server cannot know.
 func (s *Set) warnOfOpenJoining() {
-	hasSecret := len(s.cfg.PeerJoinSecret) > 0 || len(s.cfg.PeerSecret) > 0 || secret.IsUsedBy(s.cfg.PeerTLS)
-	if s.cfg.ReconfigEnabled && s.cfg.PeerTLS != nil && !hasSecret {
+	if s.cfg.ReconfigEnabled && s.cfg.PeerTLS != nil && !s.cfg.PeersProveSecret() && !s.cfg.JoiningBypassesLogins() {
 		loglimit.IfSet(s.log).Warn("any process with a certificate from the servers' authority, even a client, can join the ensemble and read every znode",
 			"cure", "set peerJoinSecretPath (Config.PeerJoinSecret), or on nodes zookeeper.set.acl")
 	}

@@ -84,6 +84,32 @@ func TestJoinSecret(t *testing.T) {
 	}
 }
 
+func TestEnsembleWithLoginsAdmitsNoServerWithoutASecret(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &joinFlock{secrets: map[int64]string{}}
+		f.flock = newFlock(t, func(cfg *servercfg.Config) {
+			cfg.PeerJoinSecret = []byte(f.secrets[cfg.ID])
+			if cfg.ID <= 3 {
+				cfg.RequireAuth = []string{servercfg.SchemeSASL}
+				cfg.SASLUsers = map[string]string{"app": "sesame"}
+			}
+		})
+		for id := int64(1); id <= 3; id++ {
+			f.start(id, true, specs(1, 2, 3)...)
+		}
+		f.ready(1, 2, 3)
+		for _, secret := range []string{"", "made up"} {
+			f.restart(4, secret)
+			f.refused(4)
+		}
+
+		for id := int64(1); id <= 4; id++ {
+			f.restart(id, "right")
+		}
+		f.ready(1, 2, 3, 4)
+	})
+}
+
 func TestMayWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		asked := map[string]zk.Perm{}

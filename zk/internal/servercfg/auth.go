@@ -12,6 +12,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/security/digestid"
 	"github.com/vivarium-go/vivarium/internal/security/digestmd5"
+	"github.com/vivarium-go/vivarium/internal/security/secret"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
@@ -181,4 +182,21 @@ func (c *Config) SASLKeys() map[string]digestmd5.Key {
 // SatisfiesRequireAuth reports whether these identities satisfy RequireAuth.
 func (c *Config) SatisfiesRequireAuth(ids []jute.ID) bool {
 	return len(c.RequireAuth) == 0 || slices.ContainsFunc(ids, func(id jute.ID) bool { return slices.Contains(c.RequireAuth, id.Scheme) })
+}
+
+// ClientsMustLogIn reports whether every client needs a login or a certificate.
+func (c *Config) ClientsMustLogIn() bool {
+	needsNoCertificate := func(e Endpoint) bool { return !AuthenticatesClients(e.TLS) }
+	return len(c.RequireAuth) > 0 || (len(c.Clients) > 0 && !slices.ContainsFunc(c.Clients, needsNoCertificate))
+}
+
+// PeersProveSecret reports whether a server that joins has to know a secret.
+func (c *Config) PeersProveSecret() bool {
+	return len(c.PeerJoinSecret) > 0 || len(c.PeerSecret) > 0 || secret.IsUsedBy(c.PeerTLS)
+}
+
+// JoiningBypassesLogins reports whether a new server, which gets every znode, would have to prove less than a client.
+func (c *Config) JoiningBypassesLogins() bool {
+	certificatesOnBothPorts := len(c.RequireAuth) == 0 && c.PeerTLS != nil
+	return c.ClientsMustLogIn() && !certificatesOnBothPorts && !c.PeersProveSecret()
 }
