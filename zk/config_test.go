@@ -247,9 +247,9 @@ func TestConfigsInUse(t *testing.T) {
 			name: "a reconfiguration has changed the client port", text: limits + "clientPortAddress=127.0.0.3\n", myid: "3", dynamic: strings.ReplaceAll(dynamic, "2181", "2182"),
 			id: 3, client: "127.0.0.3:2182", warning: "clientPort 2181 is out of date",
 		},
-		{name: "one line without myid", text: limits + "server.1=localhost:2888:3888", id: 1, client: ":2181"},
-		{name: "one line, another myid", text: limits + "server.1=localhost:2888:3888", myid: "7", id: 1, client: ":2181"},
-		{name: "from 0, alone", text: limits + "server.0=localhost:2888:3888", id: 254, client: ":2181", warning: "server.0 is known as server.254"},
+		{name: "one line without myid", text: limits + "server.1=localhost:2888:3888", id: 1, client: "127.0.0.1:2181"},
+		{name: "one line, another myid", text: limits + "server.1=localhost:2888:3888", myid: "7", id: 1, client: "127.0.0.1:2181"},
+		{name: "from 0, alone", text: limits + "server.0=localhost:2888:3888", id: 254, client: "127.0.0.1:2181", warning: "server.0 is known as server.254"},
 		{
 			name: "from 0", text: limits + "server.0=a:2888:3888\nserver.1=b:2888:3888\nserver.2=c:2888:3888\ngroup.1=0:1:2\nweight.0=2", myid: "0", id: 254, client: ":2181",
 			check: func(c zk.Config) bool { return c.Servers[0].Weight == 2 },
@@ -264,30 +264,30 @@ func TestConfigsInUse(t *testing.T) {
 			check: func(c zk.Config) bool { return c.Servers[0].Observer && c.Servers[0].More[0].Peer == "b:1" },
 		},
 		{
-			name: "no limits, said in another way", text: "clientPort=1\nmaxClientCnxns=-1\nautopurge.purgeInterval=-1\nsnapCount=0", id: 1, client: ":1", warning: "snapCount 0 is taken as 2",
+			name: "no limits, said in another way", text: "clientPort=1\nmaxClientCnxns=-1\nautopurge.purgeInterval=-1\nsnapCount=0", id: 1, client: "127.0.0.1:1", warning: "snapCount 0 is taken as 2",
 			check: func(c zk.Config) bool { return c.ClientCnxnsMax < 0 && c.PurgeInterval < 0 && c.SnapCount == 2 },
 		},
 		{
-			name: "large frames", text: "clientPort=1\njute.maxbuffer=104857600", id: 1, client: ":1", warning: "jute.maxbuffer 104857600 is taken as 33554432",
+			name: "large frames", text: "clientPort=1\njute.maxbuffer=104857600", id: 1, client: "127.0.0.1:1", warning: "jute.maxbuffer 104857600 is taken as 33554432",
 			check: func(c zk.Config) bool { return c.FrameBytesMax == 32<<20 },
 		},
 		{
-			name: "a prefix that means nothing", text: "clientPort=1\nzookeeper.tickTime=77", id: 1, client: ":1", warning: "zookeeper.tickTime has no effect",
+			name: "a prefix that means nothing", text: "clientPort=1\nzookeeper.tickTime=77", id: 1, client: "127.0.0.1:1", warning: "zookeeper.tickTime has no effect",
 			check: func(c zk.Config) bool { return c.TickTime == 3*time.Second },
 		},
 		{name: "no port", text: "tickTime=2000", id: 1, warning: "no client can connect"},
-		{name: "classes", text: "clientPort=1\nauthProvider.1=com.example.OurProvider", id: 1, client: ":1", warning: "has no OurProvider"},
+		{name: "classes", text: "clientPort=1\nauthProvider.1=com.example.OurProvider", id: 1, client: "127.0.0.1:1", warning: "has no OurProvider"},
 		{
-			name: "who is asked, and what for", id: 1, client: ":1",
+			name: "who is asked, and what for", id: 1, client: "127.0.0.1:1",
 			text: "clientPort=1\nauthProvider.1=org.apache.zookeeper.server.auth.EnsembleAuthenticationProvider\nzookeeper.ensembleAuthName= blue, azure \nDigestAuthenticationProvider.enabled=false",
 			check: func(c zk.Config) bool {
 				return slices.Equal(c.EnsembleNames, []string{"blue", "azure"}) && c.DisableDigest
 			},
 		},
-		{name: "metrics", text: "clientPort=1\nmetricsProvider.className=org.example.Mine", id: 1, client: ":1", warning: "has no org.example.Mine"},
-		{name: "no syncing", text: "clientPort=1\nforceSync=no", id: 1, client: ":1", warning: "always synced"},
-		{name: "mistyped refusal", text: "clientPort=1\nquorum.auth.enableSasl=ture", id: 1, client: ":1", warning: "counts as false"},
-		{name: "audit", text: "clientPort=1\naudit.enable=true", id: 1, client: ":1", warning: "no audit log"},
+		{name: "metrics", text: "clientPort=1\nmetricsProvider.className=org.example.Mine", id: 1, client: "127.0.0.1:1", warning: "has no org.example.Mine"},
+		{name: "no syncing", text: "clientPort=1\nforceSync=no", id: 1, client: "127.0.0.1:1", warning: "always synced"},
+		{name: "mistyped refusal", text: "clientPort=1\nquorum.auth.enableSasl=ture", id: 1, client: "127.0.0.1:1", warning: "counts as false"},
+		{name: "audit", text: "clientPort=1\naudit.enable=true", id: 1, client: "127.0.0.1:1", warning: "no audit log"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			dir := t.TempDir()

@@ -25,9 +25,9 @@ type FileConfig struct {
 	DataLogDir string       // dataLogDir; empty: as DataDir
 
 	ClientPort        int    // 0: a free one if the file says so, else none
-	ClientAddress     string // clientPortAddress; empty: all interfaces
+	ClientAddress     string // clientPortAddress; empty: see ServerConfig
 	SecureClientPort  int    // 0: none
-	SecureAddress     string // secureClientPortAddress; empty: all interfaces
+	SecureAddress     string // secureClientPortAddress; empty: see ServerConfig
 	ListenOnAll       bool   // quorumListenOnAllIPs
 	Observer          bool   // peerType=observer
 	DynamicConfigFile string // already read by LoadConfig; see Config.OnMembership
@@ -47,7 +47,7 @@ type FileConfig struct {
 
 // AdminConfig is where the AdminServer's commands are served (Server.AdminHandler).
 type AdminConfig struct {
-	Disabled   bool   // admin.enableServer=false
+	Disabled   bool   // admin.enableServer=false; see also FileConfig.ServerConfig
 	Address    string // admin.serverAddress; empty: loopback, where Apache ZooKeeper takes all interfaces
 	Port       int    // admin.serverPort; 0: 8080
 	CommandURL string // admin.commandURL; empty: /commands
@@ -57,7 +57,7 @@ type AdminConfig struct {
 // MetricsConfig is where metrics are served (Server.MetricsHandler).
 type MetricsConfig struct {
 	Enabled bool   // metricsProvider.className names the Prometheus provider
-	Host    string // metricsProvider.httpHost; empty: all interfaces
+	Host    string // metricsProvider.httpHost; empty: all interfaces, but see FileConfig.ServerConfig
 	Port    int    // metricsProvider.httpPort; 0: 7000
 }
 
@@ -138,16 +138,18 @@ func (f *FileConfig) MembersFile() string { return f.internal().MembersFile() }
 
 // ServerConfig returns the configuration of the server that the file describes: the entry of Members with the id MyID,
 // or a standalone server. Where the defaults of a zoo.cfg and of a Config differ, those of zoo.cfg apply (tickTime 3 s,
-// maxSessionTimeout 20 ticks). Addresses are open to other machines where the file says so, and Warnings mentions that.
-// FS, Bootstrap and Logger are left to the caller.
+// maxSessionTimeout 20 ticks). FS, Bootstrap and Logger are left to the caller.
 //
-// It reads the stores that the keys ssl.* and, with sslQuorum=true, ssl.quorum.* name. They may be JKS, PKCS12 or PEM
-// regardless of their file names. New connections use renewed files within a second, unless the file says
-// client.certReload=false or sslQuorumReloadCertFiles=false.
+// A port without an address listens on all interfaces. But if the server is standalone, or all members are fixed on
+// loopback, a port without logins or client certificates listens on loopback, unless Server.AllowInsecure is set.
+// Metrics.Host then follows the client ports. Where clients must log in, ServerConfig sets Admin.Disabled, unless the
+// file has admin.enableServer=true. Warnings says how to open each port.
 func (f *FileConfig) ServerConfig() (Config, error) {
 	m := f.internal()
 	c, err := m.ServerConfig()
 	f.Warnings = m.Warnings
+	f.Admin = AdminConfig(m.Admin)
+	f.Metrics = MetricsConfig(m.Metrics)
 	out := configOf(c)
 	if out.MayWrite != nil {
 		out.MayWrite = f.Server.MayWrite // no file sets it, and converting it twice would slow down every write

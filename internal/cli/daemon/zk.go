@@ -29,6 +29,7 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	set := cmdline.NewFlags("zk")
 	path := set.String("config", "", "the zoo.cfg")
 	jaas := set.String("jaas", "", "the JAAS file with the clients' users, if neither the zoo.cfg nor KAFKA_OPTS names it (java.security.auth.login.config)")
+	allowInsecure := set.Bool("allow-insecure", false, "let a standalone server without logins listen on all interfaces")
 	check := addCheckFlag(set)
 	logging := addLogFlags(set, slog.LevelInfo)
 	isNew := set.Bool("new", false, "let a majority start a new ensemble while other servers are missing. Use it only at each server's first start (the file initialize in dataDir has the same effect, and is then removed). A new ensemble whose servers are all up needs no flag")
@@ -61,6 +62,7 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 
 	file.JAASFile = cmp.Or(*jaas, file.JAASFile)
 	file.Server.Logger = log
+	file.Server.AllowInsecure = *allowInsecure
 	takeJavaOptions(file)
 	cfg, err := file.ServerConfig()
 	if err != nil {

@@ -7,10 +7,15 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
+	"net/url"
+	"os"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
+	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -51,14 +56,14 @@ func serveAdmin(ctx context.Context, s *zk.Server, file *zk.FileConfig, inEnsemb
 	if a := file.Admin; !a.Disabled {
 		host := cmp.Or(a.Address, "127.0.0.1")
 		port := a.Port
-		url := cmp.Or(a.CommandURL, "/commands")
+		path := cmp.Or(a.CommandURL, "/commands")
 		if port == 0 && !a.Explicit { // an explicit 0 in the file asks for any free port
 			port = adminPort
 		}
 		mux := http.NewServeMux()
-		mux.Handle(url, s.AdminHandler())
-		mux.Handle(url+"/", s.AdminHandler())
-		if err := open("AdminServer", host, port, mux, a.Explicit && !inEnsemble); err != nil {
+		mux.Handle(path, s.AdminHandler())
+		mux.Handle(path+"/", s.AdminHandler())
+		if err := open("AdminServer", host, port, checkingHost(mux, host), a.Explicit && !inEnsemble); err != nil {
 			stop()
 			return nil, err
 		}
@@ -73,6 +78,22 @@ func serveAdmin(ctx context.Context, s *zk.Server, file *zk.FileConfig, inEnsemb
 		}
 	}
 	return stop, nil
+}
+
+// checkingHost refuses a request over loopback whose Host header names another site. Any web page can point its own
+// name at 127.0.0.1, and then read the responses in a browser on this machine. configured is the host of the listener.
+func checkingHost(next http.Handler, configured string) http.HandlerFunc {
+	machine, _ := os.Hostname()
+	return func(w http.ResponseWriter, r *http.Request) {
+		host := (&url.URL{Host: r.Host}).Hostname()
+		_, notAnAddress := netip.ParseAddr(host)
+		isOwn := notAnAddress == nil || loopback.IsHost(host) || strings.EqualFold(host, configured) || strings.EqualFold(host, machine)
+		if !isOwn && loopback.IsPeer(r.RemoteAddr) {
+			http.Error(w, fmt.Sprintf("the AdminServer does not serve the host %q: use localhost or an IP address", host), http.StatusForbidden)
+			return
+		}
+		next.ServeHTTP(w, r)
+	}
 }
 
 // serveHTTP serves until the caller closes the server. Its connections count towards the process's budget of file

@@ -199,6 +199,13 @@ func TestServerAlone(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, res.Body.Close())
 		require.Contains(t, string(b), want, what)
+		if what == "AdminServer" {
+			res.Request.Host = "rebound.test"
+			res, err = http.DefaultClient.Do(res.Request)
+			require.NoError(t, err)
+			require.NoError(t, res.Body.Close())
+			require.Equal(t, http.StatusForbidden, res.StatusCode)
+		}
 	}
 	var out bytes.Buffer
 	require.Zero(t, command.Run(t.Context(), []string{"status", "-server", addrs[0]}, &out, io.Discard))

@@ -53,6 +53,7 @@ type FileConfig struct {
 	reloadClientTLS, reloadPeerTLS bool
 
 	joinSecretPath string
+	withClientHost []int64 // the members whose line server.N has an address before its client port
 
 	sasl     saslConfig
 	ensemble struct {

@@ -36,6 +36,9 @@ func (f *FileConfig) addMember(number, value string) error {
 		return err
 	}
 	f.Members = append(f.Members, spec)
+	if _, client, _ := strings.Cut(value, ";"); strings.Contains(client, ":") {
+		f.withClientHost = append(f.withClientHost, id)
+	}
 	return nil
 }
 

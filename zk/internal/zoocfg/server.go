@@ -31,8 +31,8 @@ const vivariumDir = "vivarium"
 const fileTickTime = 3 * time.Second
 
 // ServerConfig returns the configuration of the member with the id MyID, or of a standalone server. Keys that are not
-// set get Apache ZooKeeper's defaults: a tickTime of 3 s, and a maxSessionTimeout of 20 ticks. Listening on all
-// interfaces without TLS is allowed, and adds to Warnings. The caller sets FS, Bootstrap and Logger.
+// set get Apache ZooKeeper's defaults: a tickTime of 3 s, and a maxSessionTimeout of 20 ticks. It also
+// applies the rules of exposure.go to Admin and Metrics. The caller sets FS, Bootstrap and Logger.
 func (f *FileConfig) ServerConfig() (servercfg.Config, error) {
 	c := f.Server
 	var errs []error
@@ -58,6 +58,8 @@ func (f *FileConfig) ServerConfig() (servercfg.Config, error) {
 	}
 	c.AllowInsecure = true // the operator has chosen the addresses in the file
 	errs = append(errs, f.setIdentity(&c), f.setClientEndpoints(&c), f.setAuth(&c), f.setJoinSecret(&c))
+	f.limitExposure(&c)
+	f.limitAdminServer(&c)
 	var err error
 	if c.PeerTLS, err = f.quorumTLS(); err != nil {
 		errs = append(errs, err)
@@ -168,7 +170,8 @@ func (f *FileConfig) keyOfAddress(at *listen.AddressError) string {
 		{"clientPortAddress", "clientPort", address(f.ClientAddress, f.ClientPort)},
 		{"secureClientPortAddress", "secureClientPort", address(f.SecureAddress, f.SecureClientPort)},
 	} {
-		matches := at.Whose == "client" && at.Address == c.address && f.lines[c.portKey] != 0
+		asWritten := at.Address == c.address || at.Address == loopbackHost+c.address // see limitExposure
+		matches := at.Whose == "client" && asWritten && f.lines[c.portKey] != 0
 		if !matches {
 			continue
 		}
@@ -207,9 +210,6 @@ func (f *FileConfig) setClientEndpoints(c *servercfg.Config) error {
 
 	if plain != "" {
 		c.Clients = append(c.Clients, servercfg.Endpoint{Address: plain})
-		if host, port, _ := net.SplitHostPort(plain); membership.IsUnspecified(host) {
-			f.warn("the server listens for clients on all interfaces, port %s, without TLS: no address is set", port)
-		}
 	}
 
 	if f.SecureClientPort != 0 || f.lines["secureClientPort"] != 0 {
@@ -260,6 +260,8 @@ func (f *FileConfig) plainAddress(static string, self membership.ServerSpec) (st
 		return self.Client, f.keyError("clientPort", "is %s, and server.%d says %s", staticPort, self.ID, memberPort)
 	case hasStaticHost && differ(staticHost, memberHost):
 		return self.Client, f.keyError("clientPortAddress", "is %s, and server.%d says %s", staticHost, self.ID, memberHost)
+	case hasStaticHost && membership.IsUnspecified(memberHost):
+		return static, nil
 	}
 	return self.Client, nil
 }

@@ -76,7 +76,7 @@ public class TestingZooKeeperServer implements Closeable {
         try (OutputStream out = Files.newOutputStream(config.toPath())) {
             properties.store(out, null);
         }
-        List<String> command = new ArrayList<>(List.of(System.getProperty("server"), "zk", "-config", config.toString()));
+        List<String> command = new ArrayList<>(List.of(System.getProperty("server"), "zk", "-allow-insecure", "-config", config.toString()));
         if (!new File(dir, "vivarium").exists()) {
             command.add("-new");
         }
