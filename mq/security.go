@@ -160,11 +160,15 @@ type OAuthConfig struct {
 	// JWKSRefresh (sasl.oauthbearer.jwks.endpoint.refresh.ms) is how long keys are used before they are read again. 0:
 	// an hour.
 	JWKSRefresh time.Duration
-	// Issuer (sasl.oauthbearer.expected.issuer) must be the token's. Empty: any.
+	// Issuer (sasl.oauthbearer.expected.issuer) must be the token's. JWKSURL needs it, since a provider may sign the
+	// tokens of all its tenants with the same keys.
 	Issuer string
-	// Audiences (sasl.oauthbearer.expected.audience): a token must be for one of them. Empty: a signed token must name
-	// none, as in Kafka.
+	// Audiences (sasl.oauthbearer.expected.audience): a token must be for one of them. JWKSURL needs them.
 	Audiences []string
+	// AllowUnverifiedIssuer (sasl.oauthbearer.allow.unverified.issuer) permits an empty Issuer, which accepts any.
+	AllowUnverifiedIssuer bool
+	// AllowUnverifiedAudience (sasl.oauthbearer.allow.unverified.audience) permits empty Audiences, which accept any.
+	AllowUnverifiedAudience bool
 	// SubjectClaim (sasl.oauthbearer.sub.claim.name) names the user. Empty: sub.
 	SubjectClaim string
 	// ClockSkew (sasl.oauthbearer.clock.skew.seconds) is how far the issuer's clock may be off. 0: 30 s; negative: not
@@ -173,7 +177,7 @@ type OAuthConfig struct {
 	// CheckToken validates tokens instead of the fields above. A zero expiry means never.
 	CheckToken func(ctx context.Context, token string, extensions map[string]string) (user string, expiry time.Time, err error)
 	// Unsigned accepts tokens without a signature, as Kafka's default validator does: any client can be any user. It is
-	// for tests; beyond loopback the broker warns of it at its start.
+	// for tests, and a listener that other machines reach refuses it.
 	Unsigned bool
 }
 

@@ -145,6 +145,7 @@ sasl.mechanism.inter.broker.protocol=OAUTHBEARER
 sasl.oauthbearer.jwks.endpoint.url=file:/keys
 sasl.oauthbearer.token.endpoint.url=file:/token
 sasl.oauthbearer.expected.audience=a, b
+sasl.oauthbearer.allow.unverified.issuer=TRUE
 zookeeper.ssl.client.enable=true
 `+strings.ReplaceAll(trustLines, "ssl.", "zookeeper.ssl.")))
 	first, second := c.Listeners[0], c.Listeners[1]
@@ -152,6 +153,7 @@ zookeeper.ssl.client.enable=true
 		[]any{first.TLS.ClientAuth, first.TLS.InsecureSkipVerify, second.TLS.ClientAuth, second.TLS.InsecureSkipVerify})
 	require.Equal(t, &mq.SASLConfig{Mechanisms: []string{"OAUTHBEARER"}, SessionMax: time.Minute, OAuth: &mq.OAuthConfig{
 		JWKSURL: "file:/keys", JWKSRefresh: time.Hour, Audiences: []string{"a", "b"}, SubjectClaim: "sub", ClockSkew: 30 * time.Second,
+		AllowUnverifiedIssuer: true,
 	}}, first.SASL)
 	require.Equal(t, &mq.SASLLogin{Mechanism: "OAUTHBEARER", User: "b", Password: "s3cret", TokenURL: "file:/token", Extensions: map[string]string{"a": "b"}}, c.InterBrokerSASL)
 	require.NotNil(t, c.Zookeeper.TLS.RootCAs)

@@ -51,6 +51,7 @@ func TestIdentityProviderWithPrivateAuthority(t *testing.T) {
 
 	start := func(module string) (*mq.Cluster, error) {
 		cfg := harness.MustBrokerOf(t, spelledOut("$SASL\nsasl.enabled.mechanisms=OAUTHBEARER\nsasl.oauthbearer.jwks.endpoint.url="+provider.URL+
+			"\nsasl.oauthbearer.allow.unverified.issuer=true\nsasl.oauthbearer.allow.unverified.audience=true"+
 			"\nlistener.name.sasl_plaintext.oauthbearer.sasl.jaas.config="+module))
 		return mq.StartCluster(t.Context(), mq.ClusterConfig{Brokers: 1, Servers: 1, Listen: func(int32) []mq.Listener {
 			return []mq.Listener{{Address: "mq-1:9092"}, {Address: "mq-1:9093", SASL: cfg.Listeners[1].SASL}}
@@ -145,22 +146,31 @@ func (n posingNetwork) Listen(ctx context.Context, network, address string) (net
 
 func (l posingListener) Addr() net.Addr { return &net.TCPAddr{IP: l.ip, Port: 9093} }
 
-func TestUnsignedTokensBeyondLoopbackAreAWarning(t *testing.T) {
-	for ip, want := range map[string]int{"127.0.0.1": 0, "::1": 0, "192.0.2.1": 1, "0.0.0.0": 1} {
+func TestUnsignedTokensBeyondLoopbackAreRefused(t *testing.T) {
+	for ip, refused := range map[string]bool{"127.0.0.1": false, "::1": false, "192.0.2.1": true, "0.0.0.0": true} {
+		unsigned := &mq.SASLConfig{OAuth: &mq.OAuthConfig{Unsigned: true}}
+		overTCP := mq.Config{
+			AllowInsecureNonLoopback: true, Zookeeper: zk.ClientConfig{Servers: []string{"localhost"}},
+			Listeners: []mq.Listener{{Address: "localhost:9092"}, {Address: net.JoinHostPort(ip, "9093"), Advertised: "mq-1:9093", SASL: unsigned}},
+		}
+		require.Equal(t, refused, overTCP.Validate() != nil, ip)
+
 		harness.InBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
-			var log strings.Builder // read when the cluster is closed
 			c, err := mq.StartCluster(ctx, mq.ClusterConfig{
-				Brokers: 1, Servers: 1, Logger: slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn})),
+				Brokers: 1, Servers: 1,
 				Listen: func(int32) []mq.Listener {
 					return []mq.Listener{{Address: "mq-1:9092"}, {
 						Address: "mq-1:9093", Network: posingNetwork{zk.NewMemoryNetwork(), net.ParseIP(ip)},
-						SASL: &mq.SASLConfig{OAuth: &mq.OAuthConfig{Unsigned: true}},
+						SASL: unsigned,
 					}}
 				},
 			})
+			if refused {
+				require.ErrorContains(t, err, "unsigned tokens")
+				return
+			}
 			require.NoError(t, err)
 			require.NoError(t, c.Close())
-			require.Equal(t, want, strings.Count(log.String(), "unsigned tokens"), ip)
 		})
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"strconv"
 
 	"github.com/vivarium-go/vivarium/internal/base/loopback"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
 )
 
 // violations collects the errors of one validation.
@@ -89,6 +90,9 @@ func (c Config) validateListeners(v *violations) {
 		}
 		_, overTCP := l.Network.(*TCPNetwork)
 		exposed := err == nil && overTCP && !loopback.IsHost(host)
+		if exposed && l.SASL.TakesUnsignedTokens() {
+			v.addf("Listeners[%d].Address %q: %w", i, l.Address, sasl.ErrUnsignedExposed)
+		}
 		if exposed && !c.IsSecure(&l) && !c.AllowInsecureNonLoopback {
 			v.addf("Listeners[%d].Address %q is reachable from other machines without TLS or authentication; set AllowInsecureNonLoopback to permit it", i, l.Address)
 		}

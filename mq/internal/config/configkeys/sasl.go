@@ -92,7 +92,9 @@ func (s scope) oauth(modules *jaasConfig) *sasl.OAuthConfig {
 			JWKSURL: s.value(url), JWKSTLS: s.providerTLS(modules, s.value(url)),
 			JWKSRefresh: s.duration("sasl.oauthbearer.jwks.endpoint.refresh.ms"),
 			Issuer:      s.value("sasl.oauthbearer.expected.issuer"), Audiences: split(s.value("sasl.oauthbearer.expected.audience"), ","),
-			SubjectClaim: s.value("sasl.oauthbearer.sub.claim.name"), ClockSkew: cmp.Or(s.duration("sasl.oauthbearer.clock.skew.seconds"), noSkew),
+			AllowUnverifiedIssuer:   s.value("sasl.oauthbearer.allow.unverified.issuer") == "true",
+			AllowUnverifiedAudience: s.value("sasl.oauthbearer.allow.unverified.audience") == "true",
+			SubjectClaim:            s.value("sasl.oauthbearer.sub.claim.name"), ClockSkew: cmp.Or(s.duration("sasl.oauthbearer.clock.skew.seconds"), noSkew),
 		}
 	}
 	if apacheClass(s.value(handler)) == "OAuthBearerValidatorCallbackHandler" {

@@ -16,15 +16,17 @@ import (
 
 // OAuthConfig is the internal form of mq.OAuthConfig, which documents the fields.
 type OAuthConfig struct {
-	JWKSURL      string
-	JWKSTLS      *tls.Config
-	JWKSRefresh  time.Duration
-	Issuer       string
-	Audiences    []string
-	SubjectClaim string
-	ClockSkew    time.Duration
-	CheckToken   func(ctx context.Context, token string, extensions map[string]string) (user string, expiry time.Time, err error)
-	Unsigned     bool
+	JWKSURL                 string
+	JWKSTLS                 *tls.Config
+	JWKSRefresh             time.Duration
+	Issuer                  string
+	Audiences               []string
+	AllowUnverifiedIssuer   bool
+	AllowUnverifiedAudience bool
+	SubjectClaim            string
+	ClockSkew               time.Duration
+	CheckToken              func(ctx context.Context, token string, extensions map[string]string) (user string, expiry time.Time, err error)
+	Unsigned                bool
 }
 
 func (c *OAuthConfig) validate() error {
@@ -44,6 +46,12 @@ func (c *OAuthConfig) validate() error {
 		return fmt.Errorf("OAuth.JWKSURL: %w", err)
 	case c.JWKSTLS != nil && !IsHTTPS(c.JWKSURL):
 		return errors.New("OAuth.JWKSTLS is set, but JWKSURL is not https")
+	case c.JWKSURL != "" && c.Issuer == "" && !c.AllowUnverifiedIssuer:
+		return errors.New("OAuth would accept tokens of any issuer: set Issuer (sasl.oauthbearer.expected.issuer), " +
+			"or AllowUnverifiedIssuer (sasl.oauthbearer.allow.unverified.issuer)")
+	case c.JWKSURL != "" && len(c.Audiences) == 0 && !c.AllowUnverifiedAudience:
+		return errors.New("OAuth would accept tokens for any service: set Audiences (sasl.oauthbearer.expected.audience), " +
+			"or AllowUnverifiedAudience (sasl.oauthbearer.allow.unverified.audience)")
 	}
 	return nil
 }
@@ -153,9 +161,6 @@ func (t *tokenChecker) checkJWT(ctx context.Context, text string, _ map[string]s
 		return "", expiry, err
 	}
 
-	if claims["aud"] != nil && len(t.Audiences) == 0 && !t.Unsigned {
-		return "", expiry, errors.New("the token is for an audience, and the listener expects none")
-	}
 	end, err := claims.GetExpirationTime()
 	if err != nil {
 		return "", expiry, err

@@ -131,10 +131,20 @@ func TestSignedTokens(t *testing.T) {
 		require.True(t, passes(jwt.SigningMethodEdDSA, second, nil))
 		require.False(t, passes(jwt.SigningMethodES256, first, nil))
 
-		s = newServer(t, Config{OAuth: &OAuthConfig{JWKSURL: "file:///" + strings.TrimPrefix(filepath.ToSlash(file), "/")}})
-		require.False(t, passes(jwt.SigningMethodEdDSA, second, nil), "it is for somebody")
+		s = newServer(t, Config{OAuth: &OAuthConfig{JWKSURL: "file:///" + strings.TrimPrefix(filepath.ToSlash(file), "/"), AllowUnverifiedIssuer: true, AllowUnverifiedAudience: true}})
+		require.True(t, passes(jwt.SigningMethodEdDSA, second, jwt.MapClaims{"iss": "another", "aud": "another"}))
 		require.True(t, passes(jwt.SigningMethodEdDSA, second, jwt.MapClaims{"aud": nil}))
 	})
+}
+
+func TestKeysNeedAnIssuerAndAnAudience(t *testing.T) {
+	for want, c := range map[string]OAuthConfig{
+		"expected.issuer":   {Audiences: []string{"kafka"}, AllowUnverifiedAudience: true},
+		"expected.audience": {Issuer: "i", AllowUnverifiedIssuer: true},
+	} {
+		c.JWKSURL = "file:keys"
+		require.ErrorContains(t, c.validate(), want)
+	}
 }
 
 func TestTokenEndpoint(t *testing.T) {
@@ -172,7 +182,7 @@ func FuzzMessages(f *testing.F) {
 	f.Add("r=xy,s=AA==,i=4096", "salt=AA==,stored_key=AA==,server_key=AA==,iterations=4096")
 	file, users := filepath.Join(f.TempDir(), "keys"), map[string]string{"a": rand.Text()}
 	require.NoError(f, os.WriteFile(file, []byte(keys), 0o600))
-	s := newServer(f, Config{PlainUsers: users, SCRAMUsers: users, OAuth: &OAuthConfig{JWKSURL: "file:" + file}})
+	s := newServer(f, Config{PlainUsers: users, SCRAMUsers: users, OAuth: &OAuthConfig{JWKSURL: "file:" + file, AllowUnverifiedIssuer: true, AllowUnverifiedAudience: true}})
 	c := NewClient(&Login{User: "a", Password: users["a"]})
 	f.Fuzz(func(t *testing.T, first, second string) {
 		for _, mechanism := range s.Mechanisms {
@@ -213,7 +223,7 @@ func TestForbiddenTokens(t *testing.T) {
 		n := base64.RawURLEncoding.EncodeToString(key.N.Bytes())
 		keys := fmt.Appendf(nil, `{"keys":[{"key_ops":"malformed"},{"kty":"RSA","kid":"1","e":"AQAB","n":%q%s}]}`, n, c.members)
 		require.NoError(t, os.WriteFile(file, keys, 0o600))
-		s := newServer(t, Config{OAuth: &OAuthConfig{JWKSURL: "file:" + file}})
+		s := newServer(t, Config{OAuth: &OAuthConfig{JWKSURL: "file:" + file, AllowUnverifiedIssuer: true, AllowUnverifiedAudience: true}})
 		for _, id := range []string{"1", ""} {
 			token := jwt.NewWithClaims(jwt.SigningMethodRS256, jwt.MapClaims{"sub": c.subject, "exp": time.Now().Unix() + 600})
 			token.Header["kid"] = id

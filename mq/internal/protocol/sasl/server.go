@@ -54,12 +54,22 @@ func (c *Config) available() []string {
 	return slices.Compact(all)
 }
 
+// ErrUnsignedExposed refuses a listener that takes unsigned tokens from other machines.
+var ErrUnsignedExposed = errors.New("with unsigned tokens, a client on another machine could be any user: " +
+	"listen on loopback, or set OAuth.JWKSURL (sasl.oauthbearer.jwks.endpoint.url)")
+
 // Enabled returns the mechanisms that clients may use.
 func (c *Config) Enabled() []string {
 	if len(c.Mechanisms) > 0 {
 		return c.Mechanisms
 	}
 	return c.available()
+}
+
+// TakesUnsignedTokens reports whether clients may log in with unsigned tokens, with which any client can be any user.
+// c may be nil.
+func (c *Config) TakesUnsignedTokens() bool {
+	return c != nil && c.OAuth != nil && c.OAuth.Unsigned && slices.Contains(c.Enabled(), OAuthBearer)
 }
 
 // Validate returns all errors in the configuration, joined.
@@ -113,11 +123,6 @@ func NewServer(ctx context.Context, c Config, stored func(user string) map[strin
 // HasSCRAM reports whether clients may log in by SCRAM.
 func (s *Server) HasSCRAM() bool {
 	return slices.Contains(s.Mechanisms, SCRAMSHA256) || slices.Contains(s.Mechanisms, SCRAMSHA512)
-}
-
-// TakesUnsignedTokens reports whether the server accepts unsigned tokens, with which any client can be any user.
-func (s *Server) TakesUnsignedTokens() bool {
-	return s.OAuth != nil && s.OAuth.Unsigned && slices.Contains(s.Mechanisms, OAuthBearer)
 }
 
 // SetSaltSecret sets the secret from which the salts of unknown and of configured users are made. A stored user has one
