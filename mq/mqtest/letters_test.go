@@ -3,6 +3,7 @@ package mqtest_test
 import (
 	"context"
 	"errors"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -90,4 +91,28 @@ func TestHandleWarnsOfLettersOutsideTheirSourcesACLs(t *testing.T) {
 			require.Equal(t, tt.warnings, log.Count("queue.dead.letter.sources"))
 		})
 	}
+}
+
+func TestHandleNamesTheSourcesOfItsDeadLetters(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		client := c.Connect()
+		for _, step := range []struct {
+			topics []string
+			want   string
+		}{{[]string{"orders", "refunds"}, "orders,refunds"}, {[]string{"payouts"}, "orders,payouts,refunds"}} {
+			c.Produce(step.topics[0], "a")
+			consumer, err := client.NewConsumer(mq.ConsumerConfig{Topics: step.topics})
+			require.NoError(t, err)
+			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+			defer cancel()
+			reject := func(context.Context, *mq.Record) error { return mq.Reject(errors.New("no")) }
+			require.NoError(t, consumer.Handle(ctx, mq.HandleConfig{DeadLetters: "dead"}, reject))
+
+			entries, err := client.DescribeTopicConfigs(t.Context(), "dead")
+			require.NoError(t, err)
+			i := slices.IndexFunc(entries, func(e mq.ConfigEntry) bool { return e.Name == "queue.dead.letter.sources" })
+			require.Equal(t, step.want, entries[i].Value)
+		}
+	})
 }
