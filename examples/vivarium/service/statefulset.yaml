@@ -1,4 +1,7 @@
 # Three nodes on Kubernetes 1.31 or later. mq/docs/operations/containers.md says what has been tested.
+# First make the cluster's secret:
+#
+#   vivarium secret | kubectl create secret generic mq --from-file=secret=/dev/stdin
 apiVersion: v1
 kind: Service
 metadata:
@@ -64,13 +67,9 @@ spec:
             - "-data=/var/lib/vivarium"
             - "-listen=0.0.0.0"
             - "-metrics=0.0.0.0:9404"
-            - "-allow-insecure"
-            - "--override=listeners=PLAINTEXT://:9092,EXTERNAL://:9094"
-            - "--override=advertised.listeners=PLAINTEXT://:9092,EXTERNAL://mq-$(ID).example.com:9094"
-            - "--override=listener.security.protocol.map=PLAINTEXT:PLAINTEXT,EXTERNAL:PLAINTEXT"
+            - "-secret-file=/run/secrets/mq/secret"
           ports:
             - {name: kafka, containerPort: 9092}
-            - {name: external, containerPort: 9094}
             - {name: zookeeper, containerPort: 2181}
             - {name: quorum, containerPort: 2888}
             - {name: metrics, containerPort: 9404}
@@ -83,6 +82,10 @@ spec:
             timeoutSeconds: 2
           volumeMounts:
             - {name: data, mountPath: /var/lib/vivarium}
+            - {name: secret, mountPath: /run/secrets/mq, readOnly: true}
+      volumes:
+        - name: secret
+          secret: {secretName: mq, defaultMode: 0440}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -3,6 +3,7 @@ package sicknode
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -13,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
+	"github.com/vivarium-go/vivarium/internal/security/secret"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -39,26 +41,27 @@ func TestStatefulSet(t *testing.T) {
 	}
 	enterSandbox(t, dir)
 	s := newStatefulSet(t, "examples/vivarium/service/statefulset.yaml", program, dir)
+	require.NoError(t, secret.Keep(s.secretFile()))
 	s.start("shop")
-	s.await("livenessProbe", "ok")
-	s.await("readinessProbe", "starting")
+	s.await("livenessProbe", http.StatusOK)
+	s.await("readinessProbe", http.StatusServiceUnavailable)
 	s.resolve("shop")
-	s.await("readinessProbe", "ok")
+	s.await("readinessProbe", http.StatusOK)
 	s.exchange("mq-1.mq.shop.svc:9092", "mq-2.mq.shop.svc", 0)
-	s.exchange("mq-1.example.com:9094", "mq-2.example.com", 1)
+	s.exchange("mq-2.mq.shop.svc:9092", "mq-2.mq.shop.svc", 1)
 
 	pod := s.pods[1] // is killed, and comes back with another address
 	pod.kill()
 	moveSecondPod(t, pod)
 	pod.start(t)
-	s.await("livenessProbe", "ok")
+	s.await("livenessProbe", http.StatusOK)
 	s.resolve("shop")
-	s.await("readinessProbe", "ok")
+	s.await("readinessProbe", http.StatusOK)
 
 	killAll(s.pods)
 	s.resolve("renamed")
 	s.start("renamed")
-	s.await("readinessProbe", "ok")
+	s.await("readinessProbe", http.StatusOK)
 	s.exchange("mq-3.mq.renamed.svc:9092", "mq-2.mq.renamed.svc", 2)
 }
 
@@ -98,9 +101,13 @@ func (s *statefulSet) find(pattern string) []string {
 	return match[1:]
 }
 
+// secretFile is the key of the Kubernetes secret, in the directory that all pods mount.
+func (s *statefulSet) secretFile() string { return filepath.Join(filepath.Dir(s.hostsFile), "secret") }
+
 func (s *statefulSet) start(namespace string) {
 	for _, pod := range s.pods {
-		expand := strings.NewReplacer("$(ID)", fmt.Sprint(pod.id), "$(NAMESPACE)", namespace, s.find(`mountPath: ([^}]+)`)[0], pod.volume)
+		expand := strings.NewReplacer("$(ID)", fmt.Sprint(pod.id), "$(NAMESPACE)", namespace, s.find(`mountPath: ([^}]+)`)[0], pod.volume,
+			s.find(`name: secret, mountPath: ([^,]+)`)[0], filepath.Dir(s.secretFile()))
 		pod.argv = []string{"nsenter", "--net=" + pod.netns, s.program}
 		for line := range strings.Lines(s.find(`args:\n((?: +- ".*"\n)+)`)[0]) {
 			pod.argv = append(pod.argv, expand.Replace(strings.Split(line, `"`)[1]))
@@ -109,22 +116,30 @@ func (s *statefulSet) start(namespace string) {
 	}
 }
 
-// resolve publishes the pods' names in a namespace, and their external ones.
+// resolve publishes the pods' names in a namespace.
 func (s *statefulSet) resolve(namespace string) {
 	var text []byte
 	for _, pod := range s.pods {
-		text = fmt.Appendf(text, "%s mq-%d.mq.%s.svc mq-%[2]d.example.com\n", pod.host, pod.id, namespace)
+		text = fmt.Appendf(text, "%s mq-%d.mq.%s.svc\n", pod.host, pod.id, namespace)
 	}
 	require.NoError(s, os.WriteFile(s.hostsFile, text, 0o644))
 }
 
-// await waits until a probe of the manifest has that response on every pod.
-func (s *statefulSet) await(probe, want string) {
+// await waits until a probe of the manifest has that status on every pod.
+func (s *statefulSet) await(probe string, want int) {
 	get := s.find(probe + `:\s+httpGet: \{path: (\S+), port: (\d+)`)
 	for _, pod := range s.pods {
 		_, err := fmt.Sscan(get[1], &pod.ports.metrics)
 		require.NoError(s, err)
-		require.Eventually(s, func() bool { return pod.get(get[0]) == want || pod.died() }, patience, 100*time.Millisecond, "%s of pod %d", probe, pod.id)
+		responds := func() bool {
+			response, err := probeClient.Get("http://" + pod.address(pod.ports.metrics) + get[0])
+			if err != nil {
+				return false
+			}
+			defer response.Body.Close()
+			return response.StatusCode == want
+		}
+		require.Eventually(s, func() bool { return responds() || pod.died() }, patience, 100*time.Millisecond, "%s of pod %d", probe, pod.id)
 		require.False(s, pod.died(), "pod %d has ended", pod.id)
 	}
 }
@@ -133,7 +148,7 @@ func (s *statefulSet) await(probe, want string) {
 func (s *statefulSet) exchange(seed, advertised string, offset int64) {
 	ctx, cancel := context.WithTimeout(s.Context(), patience)
 	defer cancel()
-	c, err := mq.Connect(ctx, mq.ClientConfig{Seeds: []string{seed}})
+	c, err := mq.Open(ctx, "kafka://"+seed+"?secret-file="+s.secretFile())
 	require.NoError(s, err)
 	defer c.Close()
 	if offset == 0 {
