@@ -2,15 +2,18 @@ package mq
 
 import (
 	"cmp"
+	"crypto/tls"
 	"fmt"
 	"io"
 	"log/slog"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/base/escape"
+	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
@@ -41,6 +44,8 @@ type FileConfig struct {
 	// JAASFile is the path of a JAAS file with the sections KafkaServer and Client. Set it before calling BrokerConfig.
 	// Empty: the file that the key java.security.auth.login.config names, if any.
 	JAASFile string
+	// AllowInsecure lets every listener without a host listen on all interfaces. See BrokerConfig.
+	AllowInsecure bool
 	// Logger becomes Config.Logger, and also logs the reloading of key stores. Nil: see Config.Logger.
 	Logger *slog.Logger
 	// Warnings lists unknown keys and values that may not do what the operator meant, each with file and line.
@@ -117,8 +122,11 @@ func (f *FileConfig) KRaft() bool { return f.parsed.KRaft() }
 
 // BrokerConfig returns the Config of the broker that the file describes, for StartBroker. Keys that the file does not
 // set get Apache Kafka's defaults instead of those of Config, except for three that would risk acknowledged records:
-// log.flush.interval.messages, min.insync.replicas and default.replication.factor. The Config permits listeners that
-// other machines can reach without TLS. BrokerConfig reads the key stores and the JAAS file.
+// log.flush.interval.messages, min.insync.replicas and default.replication.factor. BrokerConfig reads the key stores
+// and the JAAS file.
+//
+// The Config permits listeners that other machines can reach without TLS. But a listener without a host, logins and
+// client certificates that is advertised at loopback listens only there, unless AllowInsecure is set.
 //
 // node.id is another name of broker.id. If the data directory has another id than node.id, that id wins, with a
 // warning.
@@ -139,6 +147,9 @@ func (f *FileConfig) BrokerConfig() (Config, error) {
 	c.BrokerID = parsed.ID(broker.StoredID(c.internal()))
 	c.setAccess(&parsed)
 	c.setListeners(&parsed, configkeys.Hostname)
+	if !f.AllowInsecure {
+		c.keepOnLoopback(&parsed)
+	}
 	parsed.CheckPorts()
 	c.setRemoteZookeeper(&parsed)
 	if err := c.validateFile(&parsed); err != nil {
@@ -146,6 +157,22 @@ func (f *FileConfig) BrokerConfig() (Config, error) {
 	}
 	c.file = brokercfg.NewFile(parsed.Written(), c.internal(), withKafkaDefaults)
 	return c, nil
+}
+
+// keepOnLoopback closes to other machines each listener that is advertised only to this one, and admits any client.
+func (c *Config) keepOnLoopback(f *configkeys.File) {
+	for i := range c.Listeners {
+		l := &c.Listeners[i]
+		host, port, _ := net.SplitHostPort(l.Address)
+		advertised, _, _ := net.SplitHostPort(l.Advertised)
+		needsLogin := l.SASL != nil && (l.SASL.OAuth == nil || !l.SASL.OAuth.Unsigned)
+		needsCertificate := l.TLS != nil && l.TLS.ClientAuth == tls.RequireAndVerifyClientCert
+		if host != "" || !loopback.IsHost(advertised) || needsLogin || needsCertificate {
+			continue
+		}
+		l.Address = net.JoinHostPort(advertised, port)
+		f.WarnOfLoopback(l.Name, port)
+	}
 }
 
 // SharedConfig returns the settings that apply to every broker, for ClusterConfig.Broker. It leaves out the id, the
@@ -164,8 +191,8 @@ func (f *FileConfig) SharedConfig() (Config, error) {
 
 // NodeConfig returns a node's configuration with Broker and Server filled in; the caller adds the other fields. Broker
 // is like the result of SharedConfig, except that listeners after the first keep their addresses. The first listener is
-// named after its protocol, which NodeConfig.TLS may change. With zookeeper.set.acl, the users of the JAAS section
-// Server may log in to the node's ZooKeeper server.
+// named after its protocol, which NodeConfig.TLS may change. An authorizer and a JAAS section Client imply
+// zookeeper.set.acl. With that key, the users of the JAAS section Server may log in to the node's ZooKeeper server.
 //
 // A KRaft file with process.roles=broker,controller describes the whole node, and the caller adds only TLS or
 // AllowInsecure where other machines reach it. ID, Voters, the directories and all addresses are then the file's, and
@@ -186,6 +213,7 @@ func (f *FileConfig) NodeConfig() (NodeConfig, error) {
 	c.clearFirstListenerName()
 	node.Broker = c
 	parsed := f.parsedCopy()
+	node.Broker.adoptZookeeperLogin(&parsed)
 	node.setUsers(&parsed)
 	if err := configErrors(&parsed); err != nil {
 		return NodeConfig{}, err
@@ -207,6 +235,16 @@ func (c *Config) clearFirstListenerName() {
 		c.InterBrokerListenerName = ""
 	}
 	first.Name = ""
+}
+
+// adoptZookeeperLogin turns zookeeper.set.acl on for a node with an authorizer and the JAAS section Client, unless the
+// file sets that key.
+func (c *Config) adoptZookeeperLogin(f *configkeys.File) {
+	if _, isSet := f.Written()["zookeeper.set.acl"]; isSet || c.Authorizer == nil {
+		return
+	}
+	c.setLocalZookeeperLogin(f)
+	c.ZookeeperSetACL = c.Zookeeper.SASL != nil
 }
 
 // setUsers lets the users of the JAAS file log in to the node's ZooKeeper server, if zookeeper.set.acl is set.

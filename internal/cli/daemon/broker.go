@@ -53,6 +53,7 @@ func Broker(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 		return fmt.Errorf("%w: -listen, -tls-*, -mqtt*, -amqp*, -stomp*, -new and -survivor are for a file with process.roles=broker,controller", cmdline.ErrUsage)
 	}
 
+	file.AllowInsecure = f.allowInsecure
 	cfg, err := buildConfig(file, log, (*mq.FileConfig).BrokerConfig)
 	if err != nil {
 		return err

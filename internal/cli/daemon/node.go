@@ -46,7 +46,7 @@ type nodeOnlyFlags struct {
 func newNodeFlags(set *flag.FlagSet) *nodeFlags {
 	f := &nodeFlags{monitor: newMonitor(set), log: addLogFlags(set, slog.LevelInfo), check: addCheckFlag(set)}
 	f.sources.addFlags(set)
-	set.BoolVar(&f.allowInsecure, "allow-insecure", false, "let a node serve other machines without TLS")
+	set.BoolVar(&f.allowInsecure, "allow-insecure", false, "serve other machines without TLS or logins")
 	nodeOnly := &f.nodeOnly
 	set.StringVar(&nodeOnly.listen, "listen", "", "address for a node to listen at, such as 0.0.0.0; empty: its own in -hosts. With process.roles it applies to listeners without a host")
 	cmdline.SecretFlag(set, &nodeOnly.secretFile)

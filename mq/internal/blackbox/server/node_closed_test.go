@@ -7,6 +7,7 @@ import (
 	"context"
 	"crypto/tls"
 	"log/slog"
+	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/security/secret"
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
@@ -35,6 +37,19 @@ func withGuardedMachines(t *testing.T, fn func(m *harness.Machines, application 
 		m.Config.TLS = harness.LoadTLS(m.T, stores("node"))
 		m.Config.Broker.Authorizer = &mq.AuthorizerConfig{SuperUsers: []string{"User:CN=node,O=Example"}}
 		fn(m, harness.LoadTLS(m.T, stores("shop")))
+	})
+}
+
+// withSecretMachines has nodes with a shared secret and an authorizer, which may start without a ZooKeeper login.
+func withSecretMachines(t *testing.T, fn func(m *harness.Machines, application *tls.Config)) {
+	file := filepath.Join(t.TempDir(), "secret")
+	require.NoError(t, secret.Keep(file))
+	harness.WithMachines(t, func(m *harness.Machines) {
+		secure, err := mq.SecretTLS(file, "a", "b", "c", "x")
+		require.NoError(m, err)
+		m.Config.TLS = secure
+		m.Config.Broker.Authorizer = &mq.AuthorizerConfig{SuperUsers: []string{"User:CN=vivarium"}}
+		fn(m, secure)
 	})
 }
 
@@ -148,7 +163,10 @@ func TestClosedNodes(t *testing.T) {
 
 		m.Config.Hosts = append(m.Config.Hosts, "x")
 		m.Config.Broker.ZookeeperSetACL, m.Config.Broker.Zookeeper = false, zk.ClientConfig{}
+		authorizer := m.Config.Broker.Authorizer
+		m.Config.Broker.Authorizer = nil // it needs the login
 		require.ErrorContains(m, m.TryAll(time.Minute, 4), "this broker has no access")
+		m.Config.Broker.Authorizer = authorizer
 		m.Config.Broker.ZookeeperSetACL, m.Config.Broker.Zookeeper.SASL = true, &zk.SASLLogin{User: "kafka", Password: "the next"}
 		require.ErrorContains(m, m.TryAll(time.Minute, 4), "refuse this broker's login")
 		m.Config.Hosts = m.Config.Hosts[:3]
@@ -175,7 +193,7 @@ func TestReplacedNodeKnowsAbsentMembers(t *testing.T) {
 }
 
 func TestClosingRunningNodes(t *testing.T) {
-	withGuardedMachines(t, func(m *harness.Machines, application *tls.Config) {
+	withSecretMachines(t, func(m *harness.Machines, application *tls.Config) {
 		m.Start(1, 2, 3)
 		l, app := startLoad(m), session(m, "a,b,c", application, nil)
 		own := []string{"/shop/orders", "/config/shop", "/cluster/shop", "/brokers-shop"}
@@ -229,7 +247,7 @@ func TestClosingRunningNodes(t *testing.T) {
 
 // A closing that a kill has interrupted goes on, and a znode that the brokers cannot close is named.
 func TestNodeFinishesClosing(t *testing.T) {
-	withGuardedMachines(t, func(m *harness.Machines, application *tls.Config) {
+	withSecretMachines(t, func(m *harness.Machines, application *tls.Config) {
 		startAlone(m)
 		app := session(m, "a", application, nil)
 		_, err := app.Create(m.Ctx, "/kafka-acl/Topic/planted", nil, zk.Persistent, zk.AuthACL(zk.PermAll))
@@ -318,5 +336,16 @@ func TestClosingRunningBrokers(t *testing.T) {
 		require.ErrorIs(t, err, zk.ErrNoAuth)
 		require.ErrorIs(t, other.EnsurePath(ctx, "/kafka/kafka-acl/Topic/any"), zk.ErrNoAuth)
 		require.ErrorIs(t, other.Delete(ctx, "/kafka/controller_epoch", zk.AnyVersion), zk.ErrNoAuth)
+	})
+}
+
+func TestNodeWithAnAuthorizerProtectsItsZnodesOrDoesNotStart(t *testing.T) {
+	withGuardedMachines(t, func(m *harness.Machines, application *tls.Config) {
+		require.ErrorContains(m, m.TryAll(time.Minute, 1), "Broker.Zookeeper.SASL")
+
+		m.Config.Broker.Zookeeper = brokersLogin
+		m.Start(1, 2, 3)
+		startLoad(m).finish()
+		requireClosed(m, session(m, "a,b,c", application, nil))
 	})
 }

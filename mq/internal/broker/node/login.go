@@ -11,9 +11,33 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/security/digestid"
 	"github.com/vivarium-go/vivarium/internal/security/jaas"
+	"github.com/vivarium-go/vivarium/internal/security/secret"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/znodeacl"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/zk"
 )
+
+// guardAuthorizer keeps clients of the ensemble from getting around the broker's authorizer, whose ACLs and users are
+// znodes. It turns ZookeeperSetACL on if the broker has a login. Otherwise it refuses a port for ZooKeeper clients,
+// unless that port needs the shared secret, whose holders may do everything.
+func (c *Config) guardAuthorizer() error {
+	b := &c.Broker
+	if b.Authorizer == nil || b.ZookeeperSetACL {
+		return nil
+	}
+	if b.Zookeeper.SASL != nil || len(b.Zookeeper.Auth) > 0 {
+		b.ZookeeperSetACL = true
+		return nil
+	}
+
+	for _, e := range c.Server.Clients {
+		if e.Address != brokercfg.OwnServer && !secret.IsUsedBy(e.TLS) {
+			return fmt.Errorf("with an authorizer, ZooKeeper clients at %s could read password hashes and write ACLs: "+
+				"give all nodes the same login, in Broker.Zookeeper.SASL, or in the section Client of a JAAS file with zookeeper.set.acl=true", e.Address)
+		}
+	}
+	return nil
+}
 
 // requireBrokerLogin carries out ZookeeperSetACL, so that other clients of the ensemble cannot change the cluster's
 // metadata. It configures the node's ZooKeeper server in three ways:
@@ -26,8 +50,8 @@ func (c *Config) requireBrokerLogin() error {
 		return nil
 	}
 
-	var owners []zk.ID // the identities of the broker's sessions
-	var secret []byte  // the broker's first credential
+	var owners []zk.ID    // the identities of the broker's sessions
+	var joinSecret []byte // the broker's first credential
 	if login := client.SASL; login != nil {
 		if password, listed := s.SASLUsers[login.User]; listed && password != login.Password {
 			return fmt.Errorf("the broker logs in as %.60q (Broker.Zookeeper.SASL, or the JAAS section Client), "+
@@ -39,15 +63,15 @@ func (c *Config) requireBrokerLogin() error {
 		s.SASLPassword = jaas.Except(s.SASLPassword, login.User)
 		s.SASLUsers = users
 		owners = []zk.ID{zk.SASLACL(0, login.User).ID}
-		secret = []byte(login.User + ":" + login.Password)
+		joinSecret = []byte(login.User + ":" + login.Password)
 	}
 	for _, auth := range client.Auth {
 		ids, err := identitiesOf(auth, s)
 		if err != nil {
 			return fmt.Errorf("Broker.Zookeeper.Auth: scheme %.40q: %w", auth.Scheme, err)
 		}
-		if secret == nil && len(ids) > 0 {
-			secret = auth.Data
+		if joinSecret == nil && len(ids) > 0 {
+			joinSecret = auth.Data
 		}
 		owners = append(owners, slices.DeleteFunc(ids, func(id zk.ID) bool { return slices.Contains(owners, id) })...)
 	}
@@ -62,7 +86,7 @@ func (c *Config) requireBrokerLogin() error {
 		return policy.MayWrite(who, perm, path) && (programAllows == nil || programAllows(who, perm, path))
 	}
 	if len(s.PeerJoinSecret) == 0 {
-		s.PeerJoinSecret = secret
+		s.PeerJoinSecret = joinSecret
 	}
 	return nil
 }

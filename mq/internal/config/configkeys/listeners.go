@@ -143,6 +143,12 @@ func (f *File) interBrokerListener(advertisedKey string, advertised []endpoint) 
 	return interBroker
 }
 
+// WarnOfLoopback says that a listener without a host listens on loopback only, and how to open it.
+func (f *File) WarnOfLoopback(name, port string) {
+	f.warn(f.firstSet("listeners", "advertised.listeners"), "%s has no login and is advertised at loopback, so it listens only there: "+
+		"to open it, as a container's published port needs, write %[1]s://0.0.0.0:%s in listeners, or pass -allow-insecure", name, port)
+}
+
 // CheckPorts records an error if two listeners would listen at the same address.
 func (f *File) CheckPorts() {
 	key, bound := f.boundEndpoints()

@@ -101,9 +101,9 @@ func FromEnvironment(environ []string, secretsDir string) (all []Setting) {
 	var derived []Setting
 	const advertisedName = "KAFKA_ADVERTISED_LISTENERS"
 	advertised := variables[advertisedName]
-	// As in the image, the listeners default to the advertised ones, on all interfaces.
+	// As in the image, the listeners default to the advertised ones without their hosts.
 	if advertised != "" && variables["KAFKA_LISTENERS"] == "" {
-		derived = append(derived, newSetting(advertisedName, "listeners", endpointHost.Get().ReplaceAllString(advertised, "://0.0.0.0:")))
+		derived = append(derived, newSetting(advertisedName, "listeners", endpointHost.Get().ReplaceAllString(advertised, "://:")))
 	}
 
 	for _, v := range secretVariables {

@@ -26,7 +26,7 @@ func TestVariableNames(t *testing.T) {
 	require.Empty(t, f.Warnings)
 	require.Equal(t, map[string]string{
 		"num.partitions": "3", "listener.name.in_side.scram-sha-256.sasl.jaas.config": `a b="c";`, "kafka.metrics.reporters": "",
-		"advertised.listeners": "A://a:1,B://[::1]:2", "listeners": "A://0.0.0.0:1,B://0.0.0.0:2", "broker.rack": "a\tb",
+		"advertised.listeners": "A://a:1,B://[::1]:2", "listeners": "A://:1,B://:2", "broker.rack": "a\tb",
 	}, f.values)
 }
 
