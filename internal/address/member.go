@@ -21,8 +21,8 @@ import (
 // A node is a broker and a ZooKeeper server in one process. An address with the scheme "node:" lists the hosts of all
 // nodes, and a node's id is its position in that list. The nodes derive their TLS keys from a shared secret.
 
-// ownSecretFile is the file in a node's directory that holds a generated secret, if the address names no secret-file.
-const ownSecretFile = "secret"
+// OwnSecretFile is the file in a node's directory that holds a generated secret, if the address names no secret-file.
+const OwnSecretFile = "secret"
 
 // Member is what a node: address means on this machine.
 type Member struct {
@@ -48,7 +48,7 @@ func (a Address) Member() (Member, error) {
 
 	file := a.SecretFile
 	if file == "" {
-		file = filepath.Join(a.Dir, ownSecretFile)
+		file = filepath.Join(a.Dir, OwnSecretFile)
 		if err := secret.Keep(file); err != nil {
 			return Member{}, fmt.Errorf("keeping a secret in the directory: %w", err)
 		}
@@ -63,7 +63,7 @@ func (a Address) Member() (Member, error) {
 
 // isOwnName reports whether the node would trust a file of this name in its directory.
 func (a Address) isOwnName(name string) bool {
-	return clusterdir.IsOwnName(name) || (name == ownSecretFile && a.SecretFile == "")
+	return clusterdir.IsOwnName(name) || (name == OwnSecretFile && a.SecretFile == "")
 }
 
 // ownID returns n.ID if it is set, or else the position, from 1, of the only entry with the machine's host name.

@@ -99,7 +99,7 @@ func TestDirectoryOfAnotherNode(t *testing.T) {
 		_, err = a.Member()
 		require.ErrorContains(t, err, want)
 	}
-	require.NoFileExists(t, filepath.Join(dir, ownSecretFile))
+	require.NoFileExists(t, filepath.Join(dir, OwnSecretFile))
 }
 
 func TestPlantedFilesInAWorldWritableDirectory(t *testing.T) {
@@ -110,7 +110,7 @@ func TestPlantedFilesInAWorldWritableDirectory(t *testing.T) {
 	require.NoError(t, secret.Keep(known))
 
 	for name, plant := range map[string]func(string) error{
-		ownSecretFile: func(path string) error { return os.Link(known, path) },
+		OwnSecretFile: func(path string) error { return os.Link(known, path) },
 		"zk-1":        func(path string) error { return os.Symlink(t.TempDir(), path) },
 	} {
 		dir := t.TempDir()

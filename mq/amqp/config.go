@@ -54,7 +54,8 @@ type Config struct {
 	Network mq.Network
 	// TLS encrypts the connections to Address. Nil: no TLS.
 	TLS *tls.Config
-	// AllowInsecure admits clients from other machines without TLS, or although the brokers have no logins.
+	// AllowInsecure admits clients from other machines without TLS, or although the brokers have no logins. On a
+	// cluster with a shared secret and without logins, local clients need it too.
 	AllowInsecure bool
 
 	// Heartbeat is the interval that the gateway proposes, in whole seconds up to 65,535. The client decides, and may

@@ -170,11 +170,13 @@ func TestRestoreOnThreeMachines(t *testing.T) {
 			require.NoError(t, os.WriteFile(*writeShop, stream, 0o644))
 		}
 		network, nodes, errs := zk.NewMemoryNetwork(), make([]*mq.Node, 3), make([]error, 3)
+		login := &zk.SASLLogin{User: "kafka", Password: "k"} // a node's authorizer needs one
 		var wg sync.WaitGroup
 		for i := range int32(3) {
 			disk := vfs.NewMem()
 			must(backup.Restore(t.Context(), bytes.NewReader(stream), backup.RestoreConfig{DataDir: "data", FS: disk, Nodes: 3, Node: i + 1, Name: "drill"}))(t)
 			cfg := mq.NodeConfig{ID: i + 1, Hosts: []string{"a", "b", "c"}, Network: network, DataDir: "data", Broker: withACLs}
+			cfg.Broker.Zookeeper.SASL = login
 			cfg.FS = disk.CrashClone(rand.New(rand.NewPCG(1, 1)))
 			wg.Go(func() { nodes[i], errs[i] = mq.StartNode(t.Context(), cfg) })
 		}
@@ -186,7 +188,9 @@ func TestRestoreOnThreeMachines(t *testing.T) {
 		}
 		require.NotEqual(t, originalID, nodes[0].Broker().ClusterID())
 		require.NoError(t, nodes[0].Shutdown(t.Context())) // the others have everything
-		client, znodes := must(nodes[1].Connect(t.Context()))(t), must(zk.Connect(t.Context(), nodes[1].ZookeeperConfig()))(t)
+		asBroker := nodes[1].ZookeeperConfig()
+		asBroker.SASL = login
+		client, znodes := must(nodes[1].Connect(t.Context()))(t), must(zk.Connect(t.Context(), asBroker))(t)
 		defer znodes.Close()
 		checkShop(t, client, znodes)
 		require.Equal(t, nodes[1].Broker().ClusterID(), must(backup.Write(t.Context(), client, io.Discard, backup.Config{}))(t).Cluster)

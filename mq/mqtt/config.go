@@ -39,7 +39,8 @@ type Config struct {
 	Network mq.Network
 	// TLS encrypts the connections to Address. Nil: no TLS.
 	TLS *tls.Config
-	// AllowInsecure admits clients from other machines without TLS or without Authenticate.
+	// AllowInsecure admits clients from other machines without TLS or without Authenticate. On a cluster with a shared
+	// secret, a gateway without Authenticate needs it for local clients too.
 	AllowInsecure bool
 	// Authenticate admits a client by returning nil. It may change the Login's User, for example to the name in a
 	// certificate. It is called concurrently, and ctx ends 10 s after the client has connected. A client id that is

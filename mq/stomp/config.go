@@ -41,7 +41,8 @@ type Config struct {
 	Network mq.Network
 	// TLS encrypts the connections to Address. Nil: no TLS.
 	TLS *tls.Config
-	// AllowInsecure admits clients from other machines without TLS, or although the brokers have no logins.
+	// AllowInsecure admits clients from other machines without TLS, or although the brokers have no logins. On a
+	// cluster with a shared secret and without logins, local clients need it too.
 	AllowInsecure bool
 
 	// ConnectionsMax bounds the clients of this gateway. 0: 10,000, or half of the process's file descriptors if that

@@ -1,11 +1,15 @@
 package daemon
 
 import (
+	"cmp"
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/address"
 	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
 	"github.com/vivarium-go/vivarium/mq"
 )
@@ -15,12 +19,26 @@ import (
 // do not have the secret, so each further port needs logins of its own, or an explicit flag such as
 // -mqtt-allow-insecure.
 
+var errMetricsWithoutSecret = fmt.Errorf("%w: -metrics-allow-insecure needs -secret-file", cmdline.ErrUsage)
+
+// secretOf returns the file with the secret that mq.Open keeps in a node's directory, or "" if there is none.
+func secretOf(dir string) string {
+	file := filepath.Join(dir, address.OwnSecretFile)
+	if info, err := os.Stat(file); dir == "" || err != nil || info.IsDir() {
+		return ""
+	}
+	return file
+}
+
 // applySecret gives the node its secret, and refuses settings that would leave a port without authentication.
 func (f *nodeFlags) applySecret(cfg *mq.NodeConfig, all gateways) (err error) {
 	n := &f.nodeOnly
+	if len(cfg.Hosts) > 0 && cfg.TLS == nil && !cfg.AllowInsecure {
+		n.secretFile = cmp.Or(n.secretFile, secretOf(cfg.DataDir))
+	}
 	switch {
 	case n.secretFile == "" && n.insecureMetrics:
-		return fmt.Errorf("%w: -metrics-allow-insecure needs -secret-file", cmdline.ErrUsage)
+		return errMetricsWithoutSecret
 	case n.secretFile == "":
 		return nil
 	case cfg.ID < 1 || int(cfg.ID) > len(cfg.Hosts):
@@ -29,19 +47,46 @@ func (f *nodeFlags) applySecret(cfg *mq.NodeConfig, all gateways) (err error) {
 		return fmt.Errorf("%w: -secret-file cannot be used with -tls-* or -allow-insecure", cmdline.ErrUsage)
 	}
 
-	if err := checkListenersAuthenticate(cfg.Broker.Listeners); err != nil {
-		return fmt.Errorf("-secret-file: %w", err)
-	}
-	for _, g := range all {
-		if !g.gatewayEnv.allowInsecure && !g.authenticatesClients(cfg.Broker.Listeners) {
-			return fmt.Errorf("-%s: the secret does not secure this port, so it needs %s, or -%[1]s-allow-insecure", g.name, g.securityNeeded)
-		}
+	if err := checkPortsAuthenticate(cfg.Broker.Listeners, all); err != nil {
+		return err
 	}
 	// Metrics name topics, groups and hosts, so by default the monitoring port serves only the health probes.
 	f.monitor.probesOnly = !n.insecureMetrics
 
 	cfg.TLS, err = mq.SecretTLS(n.secretFile, cfg.Hosts[cfg.ID-1])
 	return err
+}
+
+// applySecret gives the servers and brokers of "vivarium up" their secret, by the rules of a node.
+func (f *upFlags) applySecret(s *upSettings, all gateways) (err error) {
+	f.secretFile = cmp.Or(f.secretFile, secretOf(f.data))
+	if f.secretFile == "" && f.insecureMetrics {
+		return errMetricsWithoutSecret
+	}
+	if f.secretFile == "" {
+		return nil
+	}
+	if err := checkPortsAuthenticate(s.broker.Listeners, all); err != nil {
+		return err
+	}
+	f.monitor.probesOnly = !f.insecureMetrics
+
+	s.secure, err = mq.SecretTLS(f.secretFile, "127.0.0.1")
+	s.broker.Listeners[0].TLS = s.secure
+	return err
+}
+
+// checkPortsAuthenticate refuses further listeners and gateways that would admit any client.
+func checkPortsAuthenticate(listeners []mq.Listener, all gateways) error {
+	if err := checkListenersAuthenticate(listeners); err != nil {
+		return fmt.Errorf("-secret-file: %w", err)
+	}
+	for _, g := range all {
+		if !g.gatewayEnv.allowInsecure && !g.authenticatesClients(listeners) {
+			return fmt.Errorf("-%s: the secret does not secure this port, so it needs %s, or -%[1]s-allow-insecure", g.name, g.securityNeeded)
+		}
+	}
+	return nil
 }
 
 func checkListenersAuthenticate(listeners []mq.Listener) error {

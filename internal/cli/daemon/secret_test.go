@@ -3,10 +3,12 @@
 package daemon_test
 
 import (
+	"crypto/tls"
 	"fmt"
 	"net/http"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -68,5 +70,39 @@ func TestSecretClosesANodeAndAdmitsCommands(t *testing.T) {
 	}
 	for _, line := range []string{"topics -server KAFKA --list", "status -server ZK"} {
 		require.Contains(t, run(1, strings.Replace(expand.Replace(line), file, other, 1)), "the secrets differ")
+	}
+}
+
+func TestCommandsUseTheSecretOfADirectory(t *testing.T) {
+	t.Parallel()
+	dir, ports := t.TempDir(), testport.Free(t, 3)
+	client, err := mq.Open(t.Context(), fmt.Sprintf("node:%s?port=%d:%d:%d", dir, ports[0], ports[1], ports[2]))
+	require.NoError(t, err)
+	require.NoError(t, client.CreateTopic(t.Context(), mq.TopicSpec{Name: "payouts"}))
+	require.NoError(t, client.Close())
+
+	for _, server := range []string{
+		fmt.Sprintf("up -data %s -kafka-port %d -zk-port %d -metrics 0", dir, ports[0], ports[1]),
+		fmt.Sprintf("node -data %s -id 1 -hosts localhost:%d:%d:%d -metrics 0", dir, ports[0], ports[1], ports[2]),
+	} {
+		code, out := runCommand(t, strings.Fields(server+" -check -stomp 0")...)
+		require.Equal(t, 1, code)
+		require.Contains(t, out, "does not secure this port")
+
+		p := startProcess(t, strings.Fields(server)...)
+		p.answers(t, "/ready", http.StatusOK)
+		p.answers(t, "/metrics", http.StatusForbidden)
+		for _, port := range ports[:2] {
+			_, err := tls.Dial("tcp", fmt.Sprint("localhost:", port), nil)
+			require.ErrorAs(t, err, new(*tls.CertificateVerificationError), "the port has TLS")
+		}
+		for line, want := range map[string]string{
+			fmt.Sprintf("topics -server localhost:%d -secret-file %s/secret --list", ports[0], dir):          "payouts",
+			fmt.Sprintf("cli -server localhost:%d -secret-file %s/secret ls /brokers/topics", ports[1], dir): "payouts",
+		} {
+			_, out := runCommand(t, strings.Fields(line)...)
+			require.Contains(t, out, want)
+		}
+		require.Zero(t, p.end(t, syscall.SIGTERM))
 	}
 }

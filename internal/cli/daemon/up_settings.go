@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"cmp"
+	"crypto/tls"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -19,6 +20,7 @@ type upSettings struct {
 	server zk.Config
 	broker mq.Config
 	login  *zk.SASLLogin // of the brokers at the ensemble
+	secure *tls.Config   // of the TCP ports; nil without a secret
 }
 
 // settings reads the files and variables that the flags name.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/internal/base/loopback"
+	"github.com/vivarium-go/vivarium/internal/security/secret"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -25,6 +26,7 @@ type Endpoint struct {
 	Network       mq.Network // nil: TCP
 	TLS           *tls.Config
 	AllowInsecure bool
+	HasSecret     bool   // a shared secret secures the cluster, so local clients need a login too
 	HasLogins     bool   // the gateway checks who a client is
 	Logins        string // names the setting that enables logins, for error messages
 }
@@ -39,6 +41,9 @@ func (e Endpoint) Check() error {
 	lacksCertificate := t != nil && len(t.Certificates) == 0 && t.GetCertificate == nil && t.GetConfigForClient == nil
 	if lacksCertificate {
 		errs = append(errs, fmt.Errorf("%s: Config.TLS has no certificate", e.Package))
+	}
+	if e.HasSecret && !e.HasLogins && !e.AllowInsecure {
+		errs = append(errs, fmt.Errorf("%s: the cluster's secret does not secure a gateway, so it needs %s, or AllowInsecure", e.Package, e.Logins))
 	}
 	if e.Address == "" || e.Network != nil { // with a custom Network, only Listen can tell whether the address is local
 		return errors.Join(errs...)
@@ -144,6 +149,11 @@ func (c Cluster) Check(pkg string) error {
 		errs = append(errs, fmt.Errorf("%s: Config.Zookeeper cannot have Session or ReadOnly", pkg))
 	}
 	return errors.Join(errs...)
+}
+
+// HasSecret reports whether a shared secret secures the cluster.
+func (c Cluster) HasSecret() bool {
+	return secret.IsUsedBy(c.Kafka.TLS) || (c.Cluster != nil && c.Cluster.HasSecret()) || (c.Node != nil && c.Node.HasSecret())
 }
 
 // ACL returns the ACL of the gateway's znodes: the configured one, or else one for its own login if it has a login.

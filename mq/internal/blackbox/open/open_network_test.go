@@ -92,10 +92,10 @@ func TestEndedListenersAreReported(t *testing.T) {
 		bus, err := mq.OpenWith(ctx, "node:"+t.TempDir()+"?network=custom", mq.ClientConfig{Network: network, Logger: log.Logger()})
 		require.NoError(t, err)
 		defer bus.Close()
-		mqttGateway, err := mqtt.Start(ctx, mqtt.Config{Cluster: bus.Embedded(), Network: network, Address: "127.0.0.1:1883", Logger: log.Logger()})
+		mqttGateway, err := mqtt.Start(ctx, mqtt.Config{Cluster: bus.Embedded(), Network: network, Address: "127.0.0.1:1883", AllowInsecure: true, Logger: log.Logger()})
 		require.NoError(t, err)
 		defer mqttGateway.Close()
-		stompGateway, err := stomp.Start(ctx, stomp.Config{Cluster: bus.Embedded(), Network: network, Address: "127.0.0.1:61613", Logger: log.Logger()})
+		stompGateway, err := stomp.Start(ctx, stomp.Config{Cluster: bus.Embedded(), Network: network, Address: "127.0.0.1:61613", AllowInsecure: true, Logger: log.Logger()})
 		require.NoError(t, err)
 		defer stompGateway.Close()
 

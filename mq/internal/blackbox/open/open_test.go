@@ -108,7 +108,7 @@ func TestEmbeddedAddressesAreUsedAlike(t *testing.T) {
 		page := httptest.NewRecorder()
 		cluster.MetricsHandler().ServeHTTP(page, httptest.NewRequest("GET", "/", nil))
 		require.Contains(t, page.Body.String(), `broker="1"`)
-		gateway, err := mqtt.Start(s.ctx, mqtt.Config{Cluster: cluster})
+		gateway, err := mqtt.Start(s.ctx, mqtt.Config{Cluster: cluster, AllowInsecure: true})
 		require.NoError(t, err)
 		require.NoError(t, gateway.Shutdown(s.ctx))
 

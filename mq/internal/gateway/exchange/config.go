@@ -48,6 +48,7 @@ type Settings struct {
 	Config
 	protocol    string // "AMQP" or "STOMP"
 	gatewayName string // in the znodes of the gateway's connections
+	hasSecret   bool   // a shared secret secures the cluster
 	defined     *definitions.File
 	growth      budgetGrowth // how far the default memory budget may grow; zero if MemoryBytesMax was set
 }
@@ -55,7 +56,7 @@ type Settings struct {
 // Check returns the settings of a gateway for a protocol. It reports every violation that shows without listening or
 // connecting, except a missing cluster, which CheckCluster reports.
 func (c Config) Check(protocol string) (Settings, error) {
-	cfg := Settings{Config: c, protocol: protocol}
+	cfg := Settings{Config: c, protocol: protocol, hasSecret: c.cluster().HasSecret()}
 	cfg.Name = cmp.Or(c.Name, "amqp")
 	cfg.ACL = c.cluster().ACL(c.ACL)
 	cfg.Logger = loglimit.OrDefault(c.Logger)
@@ -103,6 +104,6 @@ func (cfg *Settings) packageName() string { return strings.ToLower(cfg.protocol)
 func (cfg *Settings) endpoint() gateway.Endpoint {
 	return gateway.Endpoint{
 		Package: cfg.packageName(), Address: cfg.Address, Network: cfg.Network, TLS: cfg.TLS, AllowInsecure: cfg.AllowInsecure,
-		HasLogins: true, Logins: "brokers with logins",
+		HasSecret: cfg.hasSecret, HasLogins: true, Logins: "brokers with logins",
 	}
 }

@@ -67,8 +67,8 @@ func (a *authenticator) login(ctx context.Context, who Credentials) (u *user, pr
 }
 
 func (a *authenticator) loginWithoutPassword(who Credentials) (u *user, principal string, _ error) {
-	if who.Remote {
-		return nil, "", Refuse(AccessRefused, "the brokers take no passwords, so only clients on the gateway's machine may connect")
+	if who.NeedsLogin {
+		return nil, "", Refuse(AccessRefused, "the brokers take no passwords, so only clients on the gateway's machine may connect, and none if the cluster has a secret")
 	}
 	if a.own.kafka.Config().TLS != nil { // the gateway's certificate must not lend its rights
 		return a.own, "User:ANONYMOUS", nil

@@ -91,7 +91,7 @@ func (s *Shell) Login(ctx context.Context, from gateway.Origin, who Credentials)
 		s.Broker.refusedLogins.Add(1)
 		return nil, Refuse(AccessRefused, "a client on another machine needs TLS and a login, unless the gateway has AllowInsecure")
 	}
-	who.Remote = !from.Local && !s.Settings.AllowInsecure // such a client is refused if the brokers check no passwords
+	who.NeedsLogin = (!from.Local || s.Settings.hasSecret) && !s.Settings.AllowInsecure
 	who.TransportBytes = from.TransportBytes()
 	return s.Broker.Login(ctx, who)
 }

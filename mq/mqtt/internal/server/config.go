@@ -88,6 +88,7 @@ func (c Config) Validate() error {
 // withDefaults returns the Config with defaults in place of zero fields, and the errors that Validate reports.
 // MemoryBytesMax stays zero, since memoryParts derives its default.
 func (c Config) withDefaults() (Config, error) {
+	c.Endpoint.HasSecret = c.Cluster.HasSecret()
 	errs := []error{c.Endpoint.Check(), gateway.FillLimits("mqtt", []gateway.Limit{
 		{Name: "PacketBytesMax", Value: &c.PacketBytesMax, Default: packetBytesDefault, Least: 1024, Most: 8_000_000},
 		{Name: "ConnectionsMax", Value: &c.ConnectionsMax, Default: min(100_000, descriptors.Limit()/2), Least: 1, Most: math.MaxInt32},
