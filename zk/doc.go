@@ -99,7 +99,7 @@
 //   - Acknowledged writes also survive if a minority comes back from an outage with an older copy of its data
 //     directory, or with a truncated log. For that, a server that has just started delays an election for up to 3
 //     seconds, until it has heard from all voters. If a server arrives later with writes that the others lack, it saves
-//     those writes for 7 days in the folder set-aside of its data directory, logs an error, counts the event in
+//     those writes in the folder set-aside of its data directory, logs an error, counts the event in
 //     [Stats].HistoriesSetAside, and joins the others.
 //   - Writes are linearizable. The requests of one session take effect in order, and the zxids that the session sees
 //     never decrease, on any server.

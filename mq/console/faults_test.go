@@ -91,3 +91,15 @@ func TestCopiesAndOfflinePartitions(t *testing.T) {
 		require.Equal(b, page{Cursor: "0:0", Problem: "partition 0 has no leader that responds"}, b.search(""))
 	})
 }
+
+func TestFillingDiskIsNamed(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		b.create("orders", 1)
+		value := make([]byte, 500<<10)
+		_, _ = rand.NewChaCha8([32]byte{}).Read(value) // the producer compresses
+		b.send(&mq.Record{Topic: "orders", Value: value})
+		disk := b.cluster.Disk(1)
+		disk.SetCapacity(disk.Used() + 100<<10)
+		b.watch("topics").until("broker/1", `'warnings':.*will be full in less than a day.*topic orders`)
+	})
+}

@@ -19,6 +19,8 @@ type machineStatus struct {
 	Down    bool   `json:"down,omitempty"`
 	Link    string `json:"link,omitempty"` // the state of its network link, if the console can inject faults there
 	Problem string `json:"problem,omitempty"`
+	// Of brokers:
+	Warnings []string `json:"warnings,omitempty"`
 	// Of servers:
 	Role        string `json:"role,omitempty"`
 	Zxid        string `json:"zxid,omitempty"`
@@ -57,6 +59,7 @@ func (be *backend) localStatus(m machine) machineStatus {
 		if b := be.cfg.Cluster.Broker(int32(m.ID)); b != nil {
 			status.Down = false
 			status.Problem = errorText(b.Health())
+			status.Warnings = b.HealthDetails()
 		}
 		return status
 	}

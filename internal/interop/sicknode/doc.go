@@ -27,6 +27,8 @@
 // message that was confirmed or delivered is gone before a consumer has acknowledged it, also on its way through dead
 // letters and a time to live; if a queue or a binding is lost; or if a publisher's order is broken.
 //
+// TestFullVolume lets an embedded cluster fill a small file system, and repairs that.
+//
 // TestStatefulSet uses the same namespaces to run the arguments and probes of the manual's StatefulSet. The tests
 // named TestReplicas run the examples that embed a node: by the tutorial's commands, and under three host names.
 package sicknode

@@ -36,6 +36,7 @@ export function brokerList() {
       process,
       state: processState(process) || brokerState(broker, status),
       summary: `leads ${plural(broker.leads ?? 0, 'partition')}`,
+      warnings: process.warnings,
       details: [
         `${count(broker.inSync ?? 0)} of ${plural(broker.replicas ?? 0, 'replica')} in sync`,
         broker.address, broker.rack && `rack ${broker.rack}`, broker.clock, process.problem ?? broker.problem,
@@ -78,6 +79,7 @@ export function machineCards(list, { detailed = false } = {}) {
     return h('section.machine', { key: machine.title, class: slow ? 'warn' : tone, 'aria-label': machine.title },
       h('header', h('b.name', machine.title), badge(state, tone)),
       h('p', slow && 'slow · ', machine.summary),
+      machine.warnings?.map(line => h('p.warning', line)),
       detailed && machine.details.map(line => line && h('p', line)),
       offers('faults') && machine.process.kind && !machine.process.address && faultButtons(machine));
   }));

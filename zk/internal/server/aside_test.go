@@ -217,15 +217,15 @@ func TestWholeServerComesLate(t *testing.T) {
 	}
 }
 
-// What was set aside goes after a week, although the server has been down for most of it.
-func TestSetAsideExpires(t *testing.T) {
+// What was set aside may be the last copy of acknowledged writes, so no age deletes it.
+func TestSetAsideStays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := outages[0].strike(t)
 		h.restart(3, 2)
 		h.ready(2, 3)
 		h.restart(1)
 		h.ready(1)
-		for _, days := range []time.Duration{6, 1} {
+		for _, days := range []time.Duration{6, 400} {
 			require.NotEmpty(t, h.setAside(1, ""))
 			h.stop(1, 2, 3)
 			time.Sleep(days * 24 * time.Hour)
@@ -233,7 +233,7 @@ func TestSetAsideExpires(t *testing.T) {
 			time.Sleep(time.Second)
 			h.restart(2, 3)
 		}
-		require.Empty(t, h.setAside(1, ""))
+		require.NotEmpty(t, h.setAside(1, ".entries"))
 	})
 }
 

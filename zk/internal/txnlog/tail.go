@@ -30,7 +30,8 @@ const (
 )
 
 // These constants bound tailDir. The newest files with possibly acknowledged entries are exempt from the bounds on
-// count and size, since they are no larger than the log and snapshot that they replace.
+// count and size, since they are no larger than the log and snapshot that they replace. No age deletes such entries,
+// of which the files may be the last copy (R38).
 const (
 	asideAgeMax  = 7 * 24 * time.Hour
 	tailFilesMax = 32
@@ -198,7 +199,8 @@ func (s *Store) pruneTails(now time.Time) error {
 		exempt := len(acknowledged) > 0 && file.stem == acknowledged[0].stem
 		fits := exempt || (keptFiles < tailFilesMax && keptBytes+size <= tailBytesMax)
 		unfinished := file.suffix == tempSuffix
-		if !fits || unfinished || now.Sub(file.written) >= asideAgeMax {
+		expired := file.suffix == suffixUncommitted && now.Sub(file.written) >= asideAgeMax
+		if !fits || unfinished || expired {
 			err = errors.Join(err, s.remove(path))
 			continue
 		}

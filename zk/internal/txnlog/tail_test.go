@@ -99,8 +99,10 @@ func TestPruneAside(t *testing.T) {
 	second := add(zab.MakeZxid(2, 1))
 	require.Equal(t, []string{second}, left())
 	require.NoError(t, vfs.WriteFile(fs, "d/set-aside/notes.txt", nil))
+	add(zab.MakeZxid(2, 4))
+	require.Len(t, left(), 3)
 	now = now.Add(7 * 24 * time.Hour)
-	require.Equal(t, []string{"d/set-aside/notes.txt"}, left())
+	require.Equal(t, []string{second, "d/set-aside/notes.txt"}, left(), "only uncommitted proposals expire")
 }
 
 // A crash anywhere in Clear leaves the old history with the old epochs, or none with the new ones.

@@ -9,6 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
@@ -146,7 +147,7 @@ func (p *Replica) failureResult(err error) backend.AppendResult {
 	}
 	lacksSpace := errors.Is(err, logdir.ErrFull) || reserve.NoSpace(err)
 	if lacksSpace && p.log.Err() == nil { // a log that has failed may hold the batch
-		res.Message = kerr.LeaderFull
+		res.Message = wire.LeaderFull
 	}
 	unavailable := res.Code == kerr.KafkaStorageError || res.Code == kerr.NotLeaderOrFollower
 	malformed := res.Code == kerr.CorruptMessage || res.Code == kerr.MessageTooLarge

@@ -3,6 +3,8 @@ package upkeep
 import (
 	"slices"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 )
 
 // catchUpDelay is how long after its start a broker makes up for the checks that earlier processes have missed.
@@ -22,7 +24,8 @@ func (s *Scheduler) expire() {
 		select {
 		case <-catchUp.C:
 			s.saveLastAppends()
-			s.expireSetAside() // deletes old files in which followers have saved truncated records
+			s.expireSetAside()
+			wake.Up(s.space.wake)
 			s.retain(s.olderThan(s.cfg.Broker.LogRetentionCheckInterval))
 			s.expireProducers(s.olderThan(s.cfg.Broker.ProducerIDExpirationCheckInterval))
 		case <-check.C:

@@ -26,7 +26,7 @@ type Config struct {
 	// SharedSyncs says when logs share their syncs. A redo log from an earlier run is replayed in any case.
 	SharedSyncs SharedSyncs
 	// A follower that must truncate records which may have been acknowledged saves them in separate files (package
-	// setaside). SetAsideBytes bounds the size of those files, and SetAsideRetention their age.
+	// setaside). SetAsideBytes bounds the size of those files, and SetAsideRetention their age if it is positive.
 	SetAsideBytes     int64
 	SetAsideRetention time.Duration
 }

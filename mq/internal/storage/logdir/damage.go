@@ -118,7 +118,7 @@ func (d *Dir) KeepDamaged(key Key, old *damagedlog.Reader, tail setaside.Tail) (
 	from := d.DamagedDir(key)
 	to := d.PartitionDir(key) + KeptInfix + strconv.FormatInt(time.Now().UnixMilli(), 10)
 	if d.damagedInJournal(key) {
-		const bytesMax, ageMax = math.MaxInt64, 0 // Save ignores the age
+		const bytesMax, ageMax = math.MaxInt64, 0
 		store := setaside.New(d.unpackedFS, from, bytesMax, ageMax)
 		if _, err := store.Save(old, tail, time.Now()); err != nil {
 			return "", err

@@ -5,7 +5,7 @@
 //	FIRSTOFFSET.TOPICID.PARTITION.UNIXMILLIS.log
 //
 // It holds record batches one after the other, as a segment of Apache Kafka does, so that dump-log reads it. The name
-// is all that the package knows about a file, so a file's age survives a restart. Other files are left alone.
+// has the date, so a file's age survives a restart. Other files are left alone.
 package setaside
 
 import (
@@ -18,10 +18,12 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/storage/writeback"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -60,6 +62,14 @@ type Store struct {
 	ageMax   time.Duration
 	lock     chan struct{} // held across I/O; guards files
 	files    []file        // oldest first; nil until the directory is listed
+
+	published atomic.Pointer[[]File] // files, for those who must not wait for the lock
+}
+
+// File is a file of a Store.
+type File struct {
+	Path  string
+	Topic zklayout.ID
 }
 
 type file struct {
@@ -67,9 +77,11 @@ type file struct {
 	topic  zklayout.ID
 	millis int64
 	bytes  int64
+	// newest is the highest timestamp of the records, but at most millis. It is 0 until the file has been read.
+	newest int64
 }
 
-// New returns the store of a data directory. Its files take bytesMax together, and stay for ageMax.
+// New returns the store of a data directory. Its files take bytesMax together, and stay for ageMax if that is positive.
 func New(fsys vfs.FS, dataDir string, bytesMax int64, ageMax time.Duration) *Store {
 	return &Store{fs: fsys, dir: path.Join(dataDir, DirName), bytesMax: bytesMax, ageMax: ageMax, lock: make(chan struct{}, 1)}
 }
@@ -83,7 +95,24 @@ func (s *Store) locked(do func() error) error {
 			return err
 		}
 	}
+	defer s.publish()
 	return do()
+}
+
+func (s *Store) publish() {
+	var files []File
+	for _, f := range s.files {
+		files = append(files, File{Path: path.Join(s.dir, f.name), Topic: f.topic})
+	}
+	s.published.Store(&files)
+}
+
+// Files returns the files that the last call of another method has left, oldest first. It does not block.
+func (s *Store) Files() []File {
+	if files := s.published.Load(); files != nil {
+		return *files
+	}
+	return nil
 }
 
 // Save durably writes a tail to a new file. If the tail exceeds the limit, Save keeps the beginning of its preferred
@@ -149,17 +178,52 @@ func (s *Store) excess() func(file) bool {
 }
 
 // Expire deletes the files that are too old or beyond the limit, and returns their paths.
-// A file's name may have been dated by a clock that was slow, so correct maps that date to the one from which it ages.
-func (s *Store) Expire(now time.Time, correct func(millis int64) int64) (deleted []string, err error) {
+// A date may come from a clock that was slow, so correct maps it to the one from which it ages. retention returns a
+// topic's limit of age in milliseconds, or 0 or less for none. That limit goes by the records' timestamps.
+func (s *Store) Expire(now time.Time, correct func(millis int64) int64, retention func(zklayout.ID) int64) (deleted []string, err error) {
 	err = s.locked(func() (err error) {
+		if len(s.files) > 0 { // an operator may have removed some
+			if err := s.list(); err != nil {
+				return err
+			}
+		}
+		for i, f := range s.files {
+			if f.newest == 0 && retention(f.topic) > 0 {
+				s.files[i].newest = s.newestTimestamp(f)
+			}
+		}
+
+		isOlder := func(millis, ageMax int64) bool { return ageMax > 0 && now.UnixMilli()-correct(millis) > ageMax }
 		excess := s.excess()
 		deleted, err = s.remove(func(f file) bool {
-			saved := time.UnixMilli(correct(f.millis))
-			return excess(f) || now.Sub(saved) > s.ageMax
+			return excess(f) || isOlder(f.millis, s.ageMax.Milliseconds()) || isOlder(cmp.Or(f.newest, f.millis), retention(f.topic))
 		})
 		return err
 	})
 	return deleted, err
+}
+
+// newestTimestamp reads the headers of a file's batches. Where it learns nothing, it returns the date of the file.
+func (s *Store) newestTimestamp(f file) (newest int64) {
+	in, err := s.fs.OpenFile(path.Join(s.dir, f.name), os.O_RDONLY, 0)
+	if err != nil {
+		return f.millis
+	}
+	defer in.Close()
+
+	header := make([]byte, batch.HeaderLen)
+	for at := int64(0); at < f.bytes; {
+		if _, err := in.ReadAt(header, at); err != nil {
+			return f.millis
+		}
+		h, err := batch.ParseHeader(header)
+		if err != nil || h.MaxTimestamp <= 0 {
+			return f.millis
+		}
+		newest = max(newest, h.MaxTimestamp)
+		at += int64(h.Size())
+	}
+	return min(newest, f.millis)
 }
 
 // DeleteTopic deletes the files of a topic.
@@ -212,6 +276,10 @@ func (s *Store) list() error {
 			if err := s.fs.Remove(path.Join(s.dir, name)); err != nil {
 				return err
 			}
+			continue
+		}
+		if i := slices.IndexFunc(s.files, func(known file) bool { return known.name == name }); i >= 0 {
+			files = append(files, s.files[i])
 			continue
 		}
 		if f.bytes, err = s.size(name); err != nil {

@@ -87,6 +87,8 @@ func TestLimitOfBytes(t *testing.T) {
 	require.EqualValues(t, 1, saved.Records, "a batch beyond the limit is kept")
 }
 
+func unchanged(millis int64) int64 { return millis }
+
 func TestExpiryAndDeletionLeaveOtherFiles(t *testing.T) {
 	disk, log := vfs.NewMem(), newLog(t, 2)
 	var paths []string
@@ -98,7 +100,7 @@ func TestExpiryAndDeletionLeaveOtherFiles(t *testing.T) {
 	}
 	require.NoError(t, vfs.WriteFile(disk, "data/set-aside/notes.log", nil))
 	s := New(disk, "data", 1<<20, time.Hour)
-	deleted, err := s.Expire(day.Add(2*time.Hour), func(millis int64) int64 { return millis })
+	deleted, err := s.Expire(day.Add(2*time.Hour), unchanged, func(zklayout.ID) int64 { return 0 })
 	require.NoError(t, err)
 	require.Equal(t, paths[:1], deleted)
 	require.NoError(t, s.DeleteTopic(zklayout.ID{3}))
@@ -170,4 +172,34 @@ func TestEarlierRecordsDisplaceNoFile(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, Saved{End: 9, Omitted: 9}, saved)
 	require.Equal(t, []string{path.Base(first.Path)}, names(t, disk))
+}
+
+func TestOnlyAGivenLimitOfAgeDeletes(t *testing.T) {
+	disk, written := vfs.NewMem(), day.Add(-29*24*time.Hour)
+	var b batch.Builder
+	require.NoError(t, b.Append(written.UnixMilli(), nil, []byte("value"), nil))
+	log := batches{b.Build(batch.NewSpec())}
+	s := New(disk, "data", 1<<20, -1)
+	limited, unlimited := zklayout.ID{1}, zklayout.ID{2}
+	for _, topic := range []zklayout.ID{limited, unlimited} {
+		_, err := s.Save(log, Tail{Topic: topic, End: 1}, day)
+		require.NoError(t, err)
+	}
+
+	const month = 30 * 24 * time.Hour
+	retention := map[zklayout.ID]int64{limited: month.Milliseconds(), unlimited: -1}
+	leftAt := func(now time.Time) (topics []zklayout.ID) {
+		_, err := s.Expire(now, unchanged, func(topic zklayout.ID) int64 { return retention[topic] })
+		require.NoError(t, err)
+		for _, f := range s.Files() {
+			topics = append(topics, f.Topic)
+		}
+		return topics
+	}
+	require.Equal(t, []zklayout.ID{limited, unlimited}, leftAt(written.Add(month)))
+	require.Equal(t, []zklayout.ID{unlimited}, leftAt(written.Add(month+time.Second)), "retention goes by the timestamps")
+	require.Equal(t, []zklayout.ID{unlimited}, leftAt(written.Add(100*month)))
+
+	require.NoError(t, disk.Remove(s.Files()[0].Path))
+	require.Empty(t, leftAt(day), "an operator has removed the file")
 }

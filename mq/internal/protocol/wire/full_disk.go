@@ -1,7 +1,7 @@
-package kerr
+package wire
 
-// The protocol has one code, KafkaStorageError, for every fault of a disk, and it leaves open whether the batch was
-// appended. With one of these messages a produce response says that this attempt has appended nothing.
+// The protocol has one code, KAFKA_STORAGE_ERROR, for every fault of a disk, and it leaves open whether the batch
+// was appended. With one of these messages a produce response says that this attempt has appended nothing.
 const (
 	// LeaderFull says that another replica may take over.
 	LeaderFull = "the leader's disk is full"
