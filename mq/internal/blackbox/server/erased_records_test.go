@@ -24,18 +24,24 @@ func TestErasedRecordsDoNotReturnWithACutOffLeader(t *testing.T) {
 			c.WaitInSync("t", 0, 3)
 		}
 		leader := c.WaitLeader("t", 0)
+		producer, err := c.Connect().NewProducer(mq.ProducerConfig{DisableIdempotence: true})
+		require.NoError(t, err)
 		others := []int32{leader%3 + 1, (leader+1)%3 + 1}
 		for _, id := range others {
 			c.Network.Partition(mqtest.Host(leader), mqtest.Host(id))
 		}
 		brief, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 		defer cancel()
-		require.ErrorIs(t, c.producer.SendSync(brief, largeRecord("unreplicated")), mq.ErrUnknownOutcome)
-		require.NoError(t, c.producer.Close())
+		require.ErrorIs(t, producer.SendSync(brief, largeRecord("unreplicated")), mq.ErrUnknownOutcome)
+		require.NoError(t, producer.Close())
+		replicas, err := c.Broker(leader).Replicas("t")
+		require.NoError(t, err)
+		require.EqualValues(t, 2, replicas[0].LogEnd)
 		c.Isolate(leader)
 		c.WaitLeader("t", 0, leader)
+		testwait.Sleep(20 * time.Second)
 
-		_, err := c.Connect().DeleteRecords(t.Context(), "t", map[int32]int64{0: 1})
+		_, err = c.Connect().DeleteRecords(t.Context(), "t", map[int32]int64{0: 1})
 		require.NoError(t, err)
 		for _, id := range others {
 			c.Stop(id)

@@ -1,6 +1,7 @@
 package mqsim
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -130,7 +131,7 @@ func (k *checker) keepsDeletions(b *broker, p *partition) {
 	t.confirmedStart = p.log.start
 }
 
-// The leader of a quiet topic dies with the first record of its epoch. The others delete all records, and then all
+// The leader of a quiet topic dies with the first record of its epoch. The others expire all records, and then all
 // brokers restart. The former leader has the best log, and must delete them too. Random faults leave no topic so quiet.
 func TestDeletionBehindAStrandedRecord(t *testing.T) {
 	sim.Batch{
@@ -163,13 +164,24 @@ func (c *cluster) drillStrandedRecord() error {
 		b.produce(b.parts[0], c.clientNode(), msg{kind: produceRequest, id: id, value: int64(id), all: true})
 		b.stop()
 	}
-	deleteAll := func() { c.deleteRecords(0) }
+	var deletedBelow int64
+	expireAll := func() { // unlike DeleteRecords, retention leaves no trace in the partition's state
+		b := c.runningLeader(0)
+		deletedBelow, _ = b.parts[0].replica.HighWatermark()
+		b.trim(b.parts[0], deletedBelow)
+	}
 
-	for _, step := range []func(){restartLeader, strandRecord, deleteAll, func() { c.restartAll(c.rng) }} {
+	for _, step := range []func(){restartLeader, strandRecord, expireAll, func() { c.restartAll(c.rng) }} {
 		if err := c.runFor(5 * time.Second); err != nil {
 			return err
 		}
 		step()
 	}
-	return c.runFor(10 * time.Second)
+	if err := c.runFor(10 * time.Second); err != nil {
+		return err
+	}
+	if start := c.runningLeader(0).parts[0].log.start; start < deletedBelow {
+		return fmt.Errorf("R39: the leader begins at %d, but the records below %d were deleted", start, deletedBelow)
+	}
+	return nil
 }
