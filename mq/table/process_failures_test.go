@@ -58,11 +58,12 @@ func TestProcessKeepsFieldsOfANewerRelease(t *testing.T) {
 		require.NoError(s, reader.Sync(s.ctx))
 		require.Equal(s, newer{"placed", "Elm Street"}, must(reader.Get("new")))
 		require.Len(s, s.cluster.Records("t"), 3, "only one input has changed a value")
-		require.Empty(s, log.String(), "the changed value had no unknown field")
 
 		s.input("new=paid", "new=shipped")
 		s.cluster.WaitCaughtUp("t.process", "in")
-		require.Regexp(s, `^.*drops the fields.*Address.*\n$`, log.String())
+		require.NoError(s, reader.Sync(s.ctx))
+		require.Equal(s, newer{"shipped", "Elm Street"}, must(reader.Get("new")))
+		require.Empty(s, log.String())
 	})
 }
 

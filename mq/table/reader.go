@@ -58,6 +58,7 @@ type reader struct {
 	// misplacedTombstoneAt is the timestamp of the latest tombstone that was read outside its key's partition. New
 	// writes must be newer than that, even after rows has dropped the tombstone.
 	misplacedTombstoneAt time.Time
+	wasProcessed         bool  // a record of Process was read
 	err                  error // the consumer's last error
 	errTime              time.Time
 }
@@ -164,6 +165,9 @@ func (r *reader) apply(record *mq.Record) {
 
 	if record.Key != nil { // a record without a key may be from before the topic was compacted
 		r.storeLocked(record)
+		if _, ok := record.Header(headerProcessed); ok {
+			r.wasProcessed = true
+		}
 		isNewerTombstone := record.Value == nil && record.Timestamp.After(r.misplacedTombstoneAt)
 		if isNewerTombstone && record.Partition != partitionOf(string(record.Key), len(r.nextOffsets)) {
 			r.misplacedTombstoneAt = record.Timestamp
