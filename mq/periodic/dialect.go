@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // Cron dialects disagree about the order of the fields and the numbers of the weekdays. An expression copied from
@@ -61,21 +62,25 @@ func checkDialect(text string) error {
 	return nil
 }
 
-// hasQuartzWeekday reports whether an expression numbers the days of the week, and has the ? that Quartz and AWS
+// checkWeekdays returns an error if an expression numbers the days of the week, and has the ? that Quartz and AWS
 // require. Those two count from 1 for Sunday. Spring has the same form, and counts from 0 as a crontab does.
-func hasQuartzWeekday(text string) bool {
+func checkWeekdays(text string) error {
 	fields := strings.Fields(text)
 	n := len(fields)
 	// The seconds are optional, so the fields are counted from the end.
 	if n < fieldCount-1 || fields[n-fieldCount+fieldDayOfMonth] != "?" {
-		return false
+		return nil
 	}
 	for item := range strings.SplitSeq(fields[n-1], ",") {
 		// A number after / or # is a step or an ordinal, and no day.
 		days, _, _ := strings.Cut(strings.ReplaceAll(item, "#", "/"), "/")
-		if strings.ContainsAny(days, "1234567") {
-			return true
+		if i := strings.IndexAny(days, "1234567"); i >= 0 {
+			day := int(days[i] - '0')
+			return fmt.Errorf("the day of the week %d is %s in Quartz and AWS, but %s in Spring and a crontab; write days by name",
+				day, weekdayName(day-1), weekdayName(day))
 		}
 	}
-	return false
+	return nil
 }
+
+func weekdayName(day int) string { return strings.ToUpper(time.Weekday(day % 7).String()[:3]) }

@@ -46,11 +46,13 @@ func TestOtherDialectsAreRefusedInWords(t *testing.T) {
 	}
 }
 
-func TestQuartzWeekdaysAreRecognized(t *testing.T) {
+func TestAmbiguousWeekdaysAreRefused(t *testing.T) {
 	for text, want := range map[string]bool{
 		"0 0 9 ? * 2": true, "0 9 ? * 2-6": true, "0 0 9 ? * 6#3": true,
 		"0 0 9 ? * FRI#3": false, "0 0 9 ? * */2": false, "0 9 * * 1": false, "0 0 9 1 * ?": false, "@daily": false, "": false,
 	} {
-		require.Equal(t, want, hasQuartzWeekday(text), text)
+		require.Equal(t, want, checkWeekdays(text) != nil, text)
 	}
+	_, err := newSchedule(&Config{Cron: "0 0 9 ? * 7"})
+	require.ErrorContains(t, err, "7 is SAT in Quartz and AWS, but SUN in Spring")
 }

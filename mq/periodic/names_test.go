@@ -27,17 +27,48 @@ func runFor(t *testing.T, client *mq.Client, topic string, cfg Config, span time
 	assert.NoError(t, Run(ctx, client, q, cfg))
 }
 
-func TestDoubtfulConfigIsLoggedOnce(t *testing.T) {
+func TestSecondScheduleOfAClientIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1}).Connect()
 		var log testlog.Buffer
-		runFor(t, client, "jobs", Config{Cron: "* * * ? * 1-7", Message: mq.Message{ID: "sweep"}}, 3*time.Second, &log)
-		require.Equal(t, 1, log.Count("Config.Message.ID"))
-		require.Equal(t, 1, log.Count("Quartz"))
+		var running sync.WaitGroup
+		for range 2 {
+			running.Go(func() { runFor(t, client, "jobs", Config{Every: time.Second}, 5*time.Second, &log) })
+		}
+		synctest.Wait()
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		other := Config{Name: "report", Every: time.Second, Message: mq.Message{Subject: "other"}}
+		require.ErrorContains(t, Run(ctx, client, jobs(t, client), other), "a different schedule already runs")
+		running.Wait()
+		runFor(t, client, "jobs", other, time.Second, &log)
 	})
 }
 
-func TestTwoSchedulesWithOneName(t *testing.T) {
+func TestIDIsRefusedOnceTheQueueHasADuplicateWindow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1}).Connect()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		sender := jobs(t, client)
+		result := make(chan error, 1)
+		go func() {
+			result <- Run(ctx, client, sender, Config{Name: "report", Every: time.Second, Message: mq.Message{ID: "report"}})
+		}()
+		testwait.Sleep(3 * time.Second)
+		require.Empty(t, result)
+
+		cfg := sender.Config()
+		cfg.DuplicateWindow = time.Hour
+		receiver, err := client.NewQueue(cfg)
+		require.NoError(t, err)
+		require.NoError(t, receiver.Declare(ctx))
+		require.ErrorIs(t, <-result, errSameID)
+	})
+}
+
+func TestSchedulesOfTwoClientsWithOneNameAreLogged(t *testing.T) {
 	first := Config{Every: 5 * time.Second}
 	for name, c := range map[string]struct {
 		topic  string
@@ -51,12 +82,13 @@ func TestTwoSchedulesWithOneName(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				client := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1}).Connect()
+				cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+				client := cluster.Connect()
 				var logs [2]testlog.Buffer
 				var running sync.WaitGroup
 				running.Go(func() { runFor(t, client, "jobs", first, 30*time.Second, &logs[0]) })
 				testwait.Sleep(time.Second)
-				runFor(t, client, c.topic, c.second, 29*time.Second, &logs[1])
+				runFor(t, cluster.Connect(), c.topic, c.second, 29*time.Second, &logs[1])
 				running.Wait()
 
 				a, b := logs[0].Count("same Config.Name"), logs[1].Count("same Config.Name")

@@ -150,7 +150,7 @@ func TestRestartAfterAnOutage(t *testing.T) {
 		"the latest":       {Config{Every: time.Hour}, []time.Duration{0}},
 		"all":              {Config{Every: time.Hour, Missed: SendAll}, []time.Duration{2 * time.Hour, time.Hour, 0}},
 		"none":             {Config{Every: time.Hour, Missed: Skip}, nil},
-		"another schedule": {Config{Every: 30 * time.Minute, Missed: SendAll}, nil},
+		"another schedule": {Config{Every: 40 * time.Minute, Missed: SendAll}, []time.Duration{2 * time.Hour, 80 * time.Minute, 40 * time.Minute, 0}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -213,6 +213,33 @@ func TestChangedScheduleCanMissItsFirstTick(t *testing.T) {
 		ticks, _ := sent(t, c, mq.ReadCommitted)
 		require.Equal(t, []time.Time{tick.UTC()}, ticks)
 	})
+}
+
+// The service is down from 00:09 to 00:11.
+func TestChangedScheduleCatchesUpFromTheFormerOnesNextTick(t *testing.T) {
+	for name, c := range map[string]struct {
+		former, changed Config
+		ticks           int
+	}{
+		"both have the tick":          {Config{Cron: "10 0 * * *"}, Config{Cron: "10 0 * * SAT"}, 1},
+		"the former is an interval":   {Config{Every: 10 * time.Minute}, Config{Cron: "10 0 * * *"}, 1},
+		"the former has another zone": {Config{Cron: "10 1 * * *", Location: time.FixedZone("CET", 3600)}, Config{Cron: "10 0 * * *"}, 1},
+		"the time is new":             {Config{Cron: "30 0 * * *"}, Config{Cron: "10 0 * * *"}, 0},
+		"the new time is earlier":     {Config{Cron: "10 0 * * *"}, Config{Cron: "30 9 0 * * *"}, 0},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			midnight := time.Now()
+			cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+			for i, cfg := range []Config{c.former, c.changed} {
+				testwait.Sleep(time.Until(midnight.Add(time.Duration(9+2*i) * time.Minute)))
+				kill := start(t, cluster, cfg)
+				testwait.Sleep(3 * time.Second)
+				kill()
+			}
+			ticks, _ := sent(t, cluster, mq.ReadCommitted)
+			require.Len(t, ticks, c.ticks, name)
+		})
+	}
 }
 
 func TestStateIsCheckedBeforeTheCommit(t *testing.T) {

@@ -120,7 +120,7 @@ func jitter(d time.Duration) time.Duration {
 
 func isPermanent(err error) bool {
 	return slices.ContainsFunc([]error{
-		errInvalidState, errors.ErrUnsupported, mq.ErrClosed, mq.ErrVersion, mq.ErrInvalidRecord, mq.ErrMessageTooLarge, mq.ErrInvalidTopicException,
+		errInvalidState, errSameID, errors.ErrUnsupported, mq.ErrClosed, mq.ErrVersion, mq.ErrInvalidRecord, mq.ErrMessageTooLarge, mq.ErrInvalidTopicException,
 		mq.ErrTopicAuthorizationFailed, mq.ErrGroupAuthorizationFailed, mq.ErrTransactionalIDAuthorizationFailed, mq.ErrClusterAuthorizationFailed,
 		mq.ErrInvalidTransactionTimeout,
 	}, func(target error) bool { return errors.Is(err, target) })
@@ -152,6 +152,9 @@ func (r *runner) attempt(ctx context.Context) (through time.Time, err error) {
 		}
 	}
 
+	if err := r.refuseDuplicateWindow(ctx); err != nil {
+		return through, err
+	}
 	if r.isStandby() { // take over
 		if r.producer, err = r.store.client.NewProducer(r.store.producerConfig()); err != nil {
 			return through, err
@@ -210,6 +213,25 @@ func (r *runner) validateMessage(ctx context.Context) error {
 	return err
 }
 
+var errSameID = errors.New("Config.Message has an ID, so the queue's DuplicateWindow would skip ticks; leave the ID empty")
+
+// refuseDuplicateWindow returns errSameID if the queue would take ticks for duplicates. A receiver may set a window at
+// any time. If the queue's settings cannot be read, as without the permission, only its configuration here counts.
+func (r *runner) refuseDuplicateWindow(ctx context.Context) error {
+	if r.cfg.Message.ID == "" {
+		return nil
+	}
+	queue := r.queue.Config()
+	settings, _ := r.store.client.DescribeGroupConfigs(ctx, queue.Name)
+	isWindow := func(e mq.ConfigEntry) bool {
+		return e.Name == "queue.duplicate.window.ms" && e.Value != "" && e.Value != "0"
+	}
+	if queue.DuplicateWindow > 0 || slices.ContainsFunc(settings, isWindow) {
+		return errSameID
+	}
+	return nil
+}
+
 // resumeAfter returns the time after which ticks are still to be sent. That is stored.Through, except in two cases in
 // which the ticks since then must not count as missed.
 func (r *runner) resumeAfter(stored *state) time.Time {
@@ -221,14 +243,21 @@ func (r *runner) resumeAfter(stored *state) time.Time {
 		return now.Add(-lookBack)
 	}
 
-	// 2. The schedule has changed, so its ticks begin with this runner.
+	// 2. The schedule has changed. Its ticks begin with this runner, or where the former schedule has missed one.
 	uptime := now.Sub(r.started) // monotonic, so it holds even if the clock was set since
 	startedByCurrentClock := now.Add(-uptime)
 	begin := startedByCurrentClock.Add(-lookBack)
-	if stored.Schedule != r.schedule.text && stored.Through.Before(begin) {
+	if stored.Schedule == r.schedule.text || !stored.Through.Before(begin) {
+		return stored.Through
+	}
+	former, err := parseStored(stored.Schedule, r.cfg.Location)
+	if err != nil { // its time zone is unknown here
 		return begin
 	}
-	return stored.Through
+	if missed := former.next(stored.Through); isDueBy(missed, begin) {
+		return missed.Add(-time.Millisecond)
+	}
+	return begin
 }
 
 // sendDue adds the ticks that are due, and the new state, to a transaction. The state cannot change after it is read:

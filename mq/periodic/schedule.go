@@ -1,6 +1,7 @@
 package periodic
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math/bits"
@@ -49,7 +50,7 @@ func newSchedule(cfg *Config) (*schedule, error) {
 		return nil, errors.New("periodic: Config needs Every or Cron, and not both")
 	case cfg.Cron != "":
 		s, err := parseCron(cfg.Cron, cfg.Location)
-		if err != nil {
+		if err := cmp.Or(err, checkWeekdays(cfg.Cron)); err != nil {
 			return nil, fmt.Errorf("periodic: Config.Cron %.100q: %w", cfg.Cron, err)
 		}
 		return s, nil
@@ -59,6 +60,24 @@ func newSchedule(cfg *Config) (*schedule, error) {
 		return nil, errors.New("periodic: Config.Location is for Cron; the ticks of Every are the same in all zones")
 	}
 	return &schedule{text: "every " + cfg.Every.String(), every: cfg.Every}, nil
+}
+
+// parseStored is the reverse of schedule.text. own is the zone of the current configuration, which may have no entry in
+// the database of time zones.
+func parseStored(text string, own *time.Location) (*schedule, error) {
+	if interval, ok := strings.CutPrefix(text, "every "); ok {
+		every, _ := time.ParseDuration(interval) // newSchedule refuses 0
+		return newSchedule(&Config{Every: every})
+	}
+	expression, zoneName, _ := strings.Cut(text, " in ")
+	if zoneName == own.String() {
+		return parseCron(expression, own)
+	}
+	zone, err := time.LoadLocation(zoneName)
+	if err != nil {
+		return nil, err
+	}
+	return parseCron(expression, zone)
 }
 
 func parseCron(text string, zone *time.Location) (*schedule, error) {
