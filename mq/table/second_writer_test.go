@@ -1,6 +1,7 @@
 package table_test
 
 import (
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -34,5 +35,19 @@ func TestWriteBesideProcessFailsOrCounts(t *testing.T) {
 		require.NoError(s, worker.Close())
 		require.ErrorIs(s, wait(), mq.ErrClosed)
 		require.NoError(s, admin.Put(s.ctx, "k", 100))
+	})
+}
+
+func TestPutDuringTheFirstTransactionCounts(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		require.NoError(s, s.client.CreateTopic(s.ctx, mq.TopicSpec{Name: "in", Partitions: 1}))
+		admin := s.open()
+		put := sync.OnceValue(func() error { return admin.Put(s.ctx, "k", 100) })
+		process(s, s.open(), withLetters, func(_ *mq.Transaction, _ *mq.Record, n *int) error {
+			*n++
+			return put()
+		})
+		s.input("k")
+		require.Equal(s, map[string]int{"k": 101}, s.processed(admin))
 	})
 }
