@@ -46,7 +46,7 @@ func TestReplayFromATruncatedKeyFails(t *testing.T) {
 		}
 		return nil
 	}
-	// requireLowest checks the lowest key above 0 at which a replay may start, before and after a restart.
+	// requireLowest checks the lowest key above 0 at which a replay may start, before and after a repair.
 	requireLowest := func(key uint64) {
 		t.Helper()
 		for range 2 {
@@ -56,6 +56,7 @@ func TestReplayFromATruncatedKeyFails(t *testing.T) {
 				require.ErrorIs(t, firstError(key-1), wal.ErrGone)
 			}
 			require.NoError(t, l.Close())
+			require.NoError(t, wal.Repair("log", wal.RepairConfig{FS: cfg.FS}))
 			l, err = wal.Open("log", cfg)
 			require.NoError(t, err)
 		}

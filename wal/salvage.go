@@ -80,6 +80,7 @@ type salvage struct {
 	segments        []salvageSegment
 	manifestGuessed bool
 	manifestNextKey uint64 // of the manifest
+	truncatedBelow  uint64 // likewise
 	minNextKey      uint64 // the least key that the next record may have
 	report          Report
 	buf             []byte

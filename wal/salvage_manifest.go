@@ -40,6 +40,7 @@ func (s *salvage) findSegments() error {
 	}
 
 	s.manifestNextKey = m.nextKey
+	s.truncatedBelow = m.truncatedBelow
 	for _, e := range m.entries {
 		s.segments = append(s.segments, salvageSegment{manifestEntry: e})
 	}

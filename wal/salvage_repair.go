@@ -238,7 +238,7 @@ func (w *segmentWriter) add(rec Record) {
 
 // commit sets the replaced files aside, switches to the new manifest, and removes what that does not name.
 func (r *repairer) commit() error {
-	m := &manifest{clean: true, nextKey: max(r.manifestNextKey, r.minNextKey), entries: r.entries}
+	m := &manifest{clean: true, nextKey: max(r.manifestNextKey, r.minNextKey), truncatedBelow: r.truncatedBelow, entries: r.entries}
 	if err := m.check(); err != nil {
 		return err
 	}

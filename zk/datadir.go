@@ -44,7 +44,7 @@ func Import(cfg Config, dataDir, dataLogDir string) (Imported, error) {
 // Restore also reads a backup, from Server.WriteBackup or of a whole cluster. A backup has no sessions.
 //
 // The new zxids skip a number of epochs that grows with the age of the snapshot or backup, and 10,000 more for a
-// backup. So fencing tokens exceed those that the original, or an earlier restore, has issued since.
+// backup. So fencing tokens exceed those that the original, or an earlier restore of the same bytes, has issued.
 func Restore(cfg Config, r io.Reader) (Imported, error) {
 	got, err := datadir.Restore(cfg.internal(), r)
 	return Imported(got), escape.PathIn(err, cfg.DataDir, cfg.DataLogDir)
