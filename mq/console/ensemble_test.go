@@ -44,10 +44,10 @@ func TestZnodesWithoutSecrets(t *testing.T) {
 }
 
 func TestCredentialsAreKnownByTheirPaths(t *testing.T) {
-	for _, path := range []string{"/config/users/ann", "/kafka/config/users/ann", "/config/brokers/1", "/delegation_token/tokens/1"} {
+	for _, path := range []string{"/config/users", "/kafka/config/users", "/config/users/ann", "/kafka/config/users/ann", "/config/brokers/1", "/delegation_token/tokens/1"} {
 		require.True(t, holdsCredentials(path), path)
 	}
-	for _, path := range []string{"/app/secrets/db", "/brokers/ids/1", "/config/topics/tokens"} {
+	for _, path := range []string{"/app/secrets/db", "/brokers/ids/1", "/config/topics/tokens", "/config/users-of-the-shop"} {
 		require.False(t, holdsCredentials(path), path)
 	}
 }

@@ -97,13 +97,13 @@ func statFields(s zk.Stat) [][2]string {
 	}
 }
 
-// credentialPaths are where brokers keep SCRAM hashes, the passwords among their dynamic settings, and delegation
-// tokens.
+// credentialPaths are where brokers keep SCRAM hashes and the secret for their salts, the passwords among their
+// dynamic settings, and delegation tokens.
 var credentialPaths = []string{"/config/users/", "/config/brokers/", "/delegation_token/"}
 
-// holdsCredentials reports whether a znode is below one of credentialPaths, under any chroot.
+// holdsCredentials reports whether a znode is one of credentialPaths or below it, under any chroot.
 func holdsCredentials(path string) bool {
-	return slices.ContainsFunc(credentialPaths, func(below string) bool { return strings.Contains(path, below) })
+	return slices.ContainsFunc(credentialPaths, func(root string) bool { return strings.Contains(path+"/", root) })
 }
 
 // publicID returns an ACL's id in a form that is safe to show. It hides the hash of a digest, and the whole id of a
