@@ -78,7 +78,7 @@
 //     serves reads while writes wait.
 //   - A server that finds its files damaged when it starts renames them to aside-TIME.NAME, and copies the znodes from
 //     a leader that the other servers elect. The server does not vote until it has verified that copy on disk, even
-//     with Config.Bootstrap. The damaged files are kept for 7 days, and at least until the repair is complete.
+//     with Config.Bootstrap. It keeps the three newest sets of damaged files, whatever their age.
 //   - A running server checks its files in the background (Config.ScrubBytesPerSecond), and rewrites damaged files from
 //     memory.
 //

@@ -441,8 +441,8 @@ func TestDamageFoundByAWrite(t *testing.T) {
 	})
 }
 
-// The damaged files go after a week, but not before the repair has ended.
-func TestDamagedFilesExpire(t *testing.T) {
+// The damaged files may be the last copy of acknowledged entries, so no age deletes them.
+func TestDamagedFilesOutlastTheRepair(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := story(t, 3, nil)
 		w.close()
@@ -460,7 +460,7 @@ func TestDamagedFilesExpire(t *testing.T) {
 		require.True(t, keptAfterAWeek(1))
 		w.up(2, 3)
 		w.healthy(1)
-		require.False(t, keptAfterAWeek(1, 2, 3))
+		require.True(t, keptAfterAWeek(1, 2, 3))
 	})
 }
 

@@ -204,17 +204,17 @@ func (s *Store) finishRepair() error {
 	return nil
 }
 
-// pruneDamaged removes the sets of damaged files that are too old or too many. During a repair it keeps the set with
-// which the repair began, and all older ones. Newer sets are only copies that have failed.
-func (s *Store) pruneDamaged(now time.Time) error {
+// pruneDamaged removes all but the newest sets of damaged files. No age deletes a set, which may be the last copy of
+// acknowledged entries (R38). During a repair it keeps the set with which the repair began, and all older ones. Newer
+// sets are only copies that have failed.
+func (s *Store) pruneDamaged() error {
 	stamps, err := s.listStamps(asidePrefix)
 	markers, merr := s.listStamps(damagedPrefix, repairingPrefix)
 	if err = errors.Join(err, merr); err != nil {
 		return err
 	}
 	for i, stamp := range stamps {
-		at, _ := time.Parse(stampLayout, stamp) // listStamps has parsed it
-		recent := len(stamps)-i <= asideSetsMax && now.Sub(at) < asideAgeMax
+		recent := len(stamps)-i <= asideSetsMax
 		neededByRepair := len(markers) > 0 && stamp <= markers[0]
 		if recent || neededByRepair {
 			continue

@@ -36,7 +36,10 @@ func TestForeignFilesOutliveARepair(t *testing.T) {
 	require.NoError(t, err)
 	defer o.Close()
 	require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: 3, Current: 3, VoterMark: true}))
-	require.NoError(t, o.PruneSaved(now.AddDate(1, 0, 0)))
+	for _, year := range []string{"2031", "2032", "2033"} { // three newer sets displace the repair's
+		require.NoError(t, vfs.WriteFile(fs, "d/aside-"+year+"0101T000000Z.epochs", nil))
+	}
+	require.NoError(t, o.PruneSaved(now.AddDate(9, 0, 0)))
 
 	for _, name := range foreign {
 		_, err := vfs.ReadFile(fs, "d/"+name, 0)
@@ -44,8 +47,9 @@ func TestForeignFilesOutliveARepair(t *testing.T) {
 	}
 	names, err := fs.ReadDir("d")
 	require.NoError(t, err)
+	require.Contains(t, names, "aside-20310101T000000Z.epochs", "no age deletes a set")
 	for _, name := range names {
-		if strings.HasPrefix(name, "aside-") {
+		if strings.HasPrefix(name, "aside-2030") {
 			require.Contains(t, foreign, name, "the server's own files are pruned")
 		}
 	}

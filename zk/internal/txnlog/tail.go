@@ -33,9 +33,9 @@ const (
 // count and size, since they are no larger than the log and snapshot that they replace. No age deletes such entries,
 // of which the files may be the last copy (R38).
 const (
-	asideAgeMax  = 7 * 24 * time.Hour
-	tailFilesMax = 32
-	tailBytesMax = 256 << 20
+	uncommittedAgeMax = 7 * 24 * time.Hour
+	tailFilesMax      = 32
+	tailBytesMax      = 256 << 20
 )
 
 // Gap is a range of zxids in which a history has no entry, because an election skipped epochs. It covers the zxids
@@ -151,10 +151,10 @@ func (s *Store) printEntries(w io.Writer, z zab.Zxid, appendEntry func([]byte, z
 }
 
 // PruneSaved removes the files of SaveTail that are too old, too many or too large together: the oldest first, and
-// uncommitted proposals before all others. It also removes old sets of damaged files. It leaves other files alone, and
-// must not run concurrently with SaveTail or Rewrite.
+// uncommitted proposals before all others. It also removes surplus sets of damaged files. It leaves other files alone,
+// and must not run concurrently with SaveTail or Rewrite.
 func (s *Store) PruneSaved(now time.Time) error {
-	return errors.Join(s.pruneTails(now), s.pruneDamaged(now))
+	return errors.Join(s.pruneTails(now), s.pruneDamaged())
 }
 
 // tailFile is a file that SaveTail has written.
@@ -199,7 +199,7 @@ func (s *Store) pruneTails(now time.Time) error {
 		exempt := len(acknowledged) > 0 && file.stem == acknowledged[0].stem
 		fits := exempt || (keptFiles < tailFilesMax && keptBytes+size <= tailBytesMax)
 		unfinished := file.suffix == tempSuffix
-		expired := file.suffix == suffixUncommitted && now.Sub(file.written) >= asideAgeMax
+		expired := file.suffix == suffixUncommitted && now.Sub(file.written) >= uncommittedAgeMax
 		if !fits || unfinished || expired {
 			err = errors.Join(err, s.remove(path))
 			continue
