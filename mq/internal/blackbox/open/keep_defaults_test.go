@@ -140,6 +140,25 @@ func TestStoppedGroupReadsAddedPartitionsFromTheirStart(t *testing.T) {
 	}
 }
 
+// librdkafka and Sarama commit only the partitions from which they have read.
+func TestSparseOffsetsDoNotMakePartitionsLookAdded(t *testing.T) {
+	for partitions := 1; partitions <= 3; partitions += 2 {
+		withService(t, "mem:", "", func(t *keepTest) {
+			live := mq.ConsumerConfig{Group: "live", Topics: []string{"clicks"}, AutoOffsetReset: mq.ResetLatest}
+			require.NoError(t, t.client.CreateTopic(t.ctx, mq.TopicSpec{Name: "clicks", Partitions: partitions}))
+			for partition := range int32(partitions) {
+				t.write(&mq.Record{Topic: "clicks", Partition: partition})
+			}
+			require.NoError(t, t.client.CommitOffsets(t.ctx, "live", map[mq.TopicPartition]mq.CommittedOffset{{Topic: "clicks"}: {}}))
+			require.Equal(t, 1, t.read(live), "only partition 0 has an offset")
+
+			require.NoError(t, t.client.CreatePartitions(t.ctx, "clicks", 4))
+			t.write(&mq.Record{Topic: "clicks", Partition: 3})
+			require.Equal(t, 1, t.read(live), "partition 3 was added")
+		})
+	}
+}
+
 // One member has committed its partition, and another has not yet. Deleting an offset makes that state.
 func TestMembersAgreeOnWhichPartitionsWereAdded(t *testing.T) {
 	withService(t, "mem:", "", func(t *keepTest) {
