@@ -29,3 +29,21 @@ func TestProgressBelowZeroRestartsTheWaitForRetries(t *testing.T) {
 	w.noteFinished(&backlog{finished: map[progressKey]int64{key: -4}})
 	require.Zero(t, w.retryWait)
 }
+
+func TestWaitForTransactionsIsBounded(t *testing.T) {
+	hiding := func(lastStable, highWatermark int64) *backlog {
+		return &backlog{hidden: map[string]hiddenRange{"partition orders/0": {lastStable, highWatermark}}}
+	}
+	var w transactionWait
+	var now time.Time
+	over, err := w.check(now, hiding(0, 11))
+	require.NoError(t, err)
+	require.False(t, over)
+
+	over, err = w.check(now, hiding(11, 20))
+	require.NoError(t, err)
+	require.True(t, over, "a later transaction does not prolong the wait")
+
+	_, err = w.check(now.Add(transactionWaitMax+time.Second), hiding(0, 20))
+	require.ErrorContains(t, err, "still open")
+}
