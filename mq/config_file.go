@@ -178,8 +178,8 @@ func (c *Config) keepOnLoopback(f *configkeys.File) {
 // SharedConfig returns the settings that apply to every broker, for ClusterConfig.Broker. It leaves out the id, the
 // directories, the addresses and the ensemble; the Listeners have no addresses and serve as a template for
 // ClusterConfig.Listen. Keys that the file does not set keep the defaults of Config, except that topics are created on
-// demand, as in Kafka. With zookeeper.set.acl, Zookeeper.SASL is the login of the JAAS section Client. The errors are
-// those of BrokerConfig.
+// demand, as in Kafka. With zookeeper.set.acl, or with an authorizer and without that key, Zookeeper.SASL is the login
+// of the JAAS section Client. The errors are those of BrokerConfig.
 func (f *FileConfig) SharedConfig() (Config, error) {
 	c, err := f.sharedWithAddresses("any listener")
 	for i := range c.Listeners {
@@ -211,9 +211,9 @@ func (f *FileConfig) NodeConfig() (NodeConfig, error) {
 
 	node := NodeConfig{Logger: f.Logger}
 	c.clearFirstListenerName()
+	c.ZookeeperSetACL = c.ZookeeperSetACL || c.Zookeeper.SASL != nil
 	node.Broker = c
 	parsed := f.parsedCopy()
-	node.Broker.adoptZookeeperLogin(&parsed)
 	node.setUsers(&parsed)
 	if err := configErrors(&parsed); err != nil {
 		return NodeConfig{}, err
@@ -235,16 +235,6 @@ func (c *Config) clearFirstListenerName() {
 		c.InterBrokerListenerName = ""
 	}
 	first.Name = ""
-}
-
-// adoptZookeeperLogin turns zookeeper.set.acl on for a node with an authorizer and the JAAS section Client, unless the
-// file sets that key.
-func (c *Config) adoptZookeeperLogin(f *configkeys.File) {
-	if _, isSet := f.Written()["zookeeper.set.acl"]; isSet || c.Authorizer == nil {
-		return
-	}
-	c.setLocalZookeeperLogin(f)
-	c.ZookeeperSetACL = c.Zookeeper.SASL != nil
 }
 
 // setUsers lets the users of the JAAS file log in to the node's ZooKeeper server, if zookeeper.set.acl is set.
@@ -320,7 +310,8 @@ func (f *FileConfig) sharedWithAddresses(replacedListeners string) (Config, erro
 	c.setAccess(&parsed)
 	noHostname := func() string { return "" }
 	c.setListeners(&parsed, noHostname)
-	if c.ZookeeperSetACL {
+	_, fileDecides := parsed.Written()["zookeeper.set.acl"]
+	if c.ZookeeperSetACL || (c.Authorizer != nil && !fileDecides) {
 		c.setLocalZookeeperLogin(&parsed)
 	}
 	if err := c.validateIncomplete(&parsed); err != nil {

@@ -14,6 +14,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -292,19 +293,75 @@ func TestSecurityManual(t *testing.T) {
 	require.Len(t, seen, int(sent))
 }
 
-func TestOpenZnodesAreReported(t *testing.T) {
-	t.Parallel()
-	const authorizer = "authorizer.class.name=kafka.security.authorizer.AclAuthorizer\nallow.everyone.if.no.acl.found=true\n"
-	up := []string{"up", "-servers", "1", "-brokers", "1", "-zk-port", "0", "-kafka-port", "0", "-metrics", "0", "-kafka-config"}
-	p := startProcess(t, append(up, writeProperties(t, authorizer))...)
-	require.Regexp(t, "^ok\nwarning: broker 1: .* are open.*zookeeper.set.acl", p.answers(t, "/health", http.StatusOK))
-	require.Zero(t, p.end(t, syscall.SIGTERM))
-	require.Regexp(t, "WARN .* are open", p.log.String())
+const (
+	authorizer   = "authorizer.class.name=kafka.security.authorizer.AclAuthorizer\nallow.everyone.if.no.acl.found=true\n"
+	digestModule = "org.apache.zookeeper.server.auth.DigestLoginModule required"
+	brokerLogin  = "Client { " + digestModule + ` username="kafka" password="secret"; };`
+)
 
+var upWithProperties = []string{"up", "-servers", "1", "-brokers", "1", "-zk-port", "0", "-kafka-port", "0", "-metrics", "0", "-kafka-config"}
+
+func TestUpProtectsTheZnodesOfAnAuthorizer(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	var errs testlog.Buffer
+	withoutLogin := append(slices.Clone(upWithProperties), writeProperties(t, authorizer))
+	require.Equal(t, 1, command.Run(t.Context(), append(withoutLogin, "-check"), io.Discard, &errs))
+	require.Contains(t, errs.String(), "could read password hashes")
+
+	secret := filepath.Join(dir, "secret")
+	require.Zero(t, command.Run(t.Context(), []string{"secret", secret}, io.Discard, io.Discard))
+	p := startProcess(t, append(withoutLogin, "-secret-file", secret, "-metrics-allow-insecure")...)
+	require.Equal(t, "ok\n", p.answers(t, "/health", http.StatusOK))
+
+	jaas := filepath.Join(dir, "jaas.conf")
+	require.NoError(t, os.WriteFile(jaas, []byte(brokerLogin), 0o600))
+	p = startProcess(t, append(slices.Clone(upWithProperties), writeProperties(t, authorizer+"java.security.auth.login.config="+jaas+"\n"))...)
+	require.Equal(t, "ok\n", p.answers(t, "/health", http.StatusOK))
+	requireProtected(t, p.listening(t)["zookeeper"])
+}
+
+func TestBrokerProtectsTheZnodesOfAnAuthorizer(t *testing.T) {
+	t.Parallel()
+	jaas := filepath.Join(t.TempDir(), "jaas.conf")
+	require.NoError(t, os.WriteFile(jaas, []byte(brokerLogin), 0o600))
+	start := func(more string) (zookeeper, health string) {
+		e, err := zk.StartEnsemble(t.Context(), zk.EnsembleConfig{
+			Servers: 1, Server: zk.Config{SASLUsers: map[string]string{"kafka": "secret"}},
+			Clients: func(int64) []zk.Endpoint { return []zk.Endpoint{{Address: "127.0.0.1:0"}} },
+		})
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = e.Close() })
+		file := fmt.Sprintf("broker.id=1\nlisteners=PLAINTEXT://127.0.0.1:0\nlog.dirs=%s\nzookeeper.connect=%s\njava.security.auth.login.config=%s\n",
+			t.TempDir(), e.Addrs()[0], jaas)
+		p := startProcess(t, "broker", "-metrics", "0", "-config", writeProperties(t, file+authorizer+more))
+		return e.Addrs()[0], p.answers(t, "/health", http.StatusOK)
+	}
+
+	zookeeper, health := start("")
+	require.Equal(t, "ok\n", health)
+	requireProtected(t, zookeeper)
+
+	_, health = start("zookeeper.set.acl=false\n")
+	require.Regexp(t, "^ok\nwarning: .* are open.*zookeeper.set.acl", health)
+}
+
+// requireProtected checks that a ZooKeeper client without a login can neither read users nor write ACLs.
+func requireProtected(t *testing.T, zookeeper string) {
+	c, err := zk.Connect(t.Context(), zk.ClientConfig{Servers: []string{zookeeper}})
+	require.NoError(t, err)
+	defer c.Close()
+	_, _, err = c.Get(t.Context(), "/config/users")
+	require.ErrorIs(t, err, zk.ErrNoAuth)
+	_, err = c.Create(t.Context(), "/kafka-acl/Topic/x", nil, zk.Persistent)
+	require.ErrorIs(t, err, zk.ErrNoAuth)
+}
+
+func TestZnodeACLsNeedTheRightLogin(t *testing.T) {
+	t.Parallel()
+	up := slices.Clone(upWithProperties)
 	jaas := filepath.Join(t.TempDir(), "jaas.conf")
 	closed := writeProperties(t, authorizer+"zookeeper.set.acl=true\njava.security.auth.login.config="+jaas+"\n")
-	const module = "org.apache.zookeeper.server.auth.DigestLoginModule required"
-	const client = "Client { " + module + ` username="kafka" password="secret"; };`
 	ports := testport.Free(t, 3)
 	node := []string{"node", "-id", "1", "-hosts", fmt.Sprintf("127.0.0.1:%d:%d:%d", ports[0], ports[1], ports[2]), "-data", t.TempDir(), "-kafka-config"}
 	for _, c := range []struct {
@@ -313,13 +370,13 @@ func TestOpenZnodesAreReported(t *testing.T) {
 	}{
 		{node, "", "needs a login"},
 		{up, "", "needs a login"},
-		{node, client + "Server { " + module + ` user_kafka="another"; };`, "another password"},
+		{node, brokerLogin + "Server { " + digestModule + ` user_kafka="another"; };`, "another password"},
 	} {
 		require.NoError(t, os.WriteFile(jaas, []byte(c.jaas), 0o600))
 		var errs testlog.Buffer
 		require.Equal(t, 1, command.Run(t.Context(), append(c.args, closed), io.Discard, &errs))
 		require.Contains(t, errs.String(), c.want)
 	}
-	require.NoError(t, os.WriteFile(jaas, []byte(client), 0o600))
+	require.NoError(t, os.WriteFile(jaas, []byte(brokerLogin), 0o600))
 	require.Equal(t, "ok\n", startProcess(t, append(up, closed)...).answers(t, "/health", http.StatusOK))
 }

@@ -3,6 +3,7 @@ package daemon
 import (
 	"cmp"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -53,6 +54,16 @@ func (f *upFlags) settings(log *slog.Logger) (s upSettings, err error) {
 		return s, fmt.Errorf("%s: zookeeper.set.acl needs a login: the section Client of a JAAS file", cmp.Or(f.kafka.File, "the brokers' properties"))
 	}
 	return s, nil
+}
+
+// checkAuthorizer refuses an authorizer that clients of the ZooKeeper ports could get around, as a node does. With a
+// login the brokers protect their znodes, and the holders of a secret may do everything.
+func (s upSettings) checkAuthorizer() error {
+	if s.broker.Authorizer == nil || s.login != nil || s.secure != nil {
+		return nil
+	}
+	return errors.New("with an authorizer, ZooKeeper clients could read password hashes and write ACLs: " +
+		"give the brokers a login, in the section Client of a JAAS file with zookeeper.set.acl=true, or pass -secret-file")
 }
 
 // validate checks the ZooKeeper settings by applying them to an ensemble of one server. SharedConfig has already

@@ -36,6 +36,7 @@ func (c *Config) guardAuthorizer() error {
 				"give all nodes the same login, in Broker.Zookeeper.SASL, or in the section Client of a JAAS file with zookeeper.set.acl=true", e.Address)
 		}
 	}
+	b.EnsembleHasSecret = secret.IsUsedBy(c.Server.PeerTLS)
 	return nil
 }
 
