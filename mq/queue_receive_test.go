@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
@@ -103,6 +104,7 @@ func TestJobThatEndsTheProcessIsGivenUp(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			const jobs = 30
 			p := c.p
+			p.cfg = queueseam.Bare(p.cfg) // whose crashes count as deliveries
 			p.cfg.DeadLetters, p.queues, p.disk, p.handled = "dead", append(p.queues, "orders"), vfs.NewMem(), map[string]bool{}
 			dead := p.live(t, func(t *harness.QueueTest) {
 				for _, topic := range p.queues {

@@ -9,6 +9,7 @@ import (
 
 	amqp091 "github.com/rabbitmq/amqp091-go"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -119,7 +120,7 @@ func (c *brokerQueues) declare(queue string) error {
 	if err := c.client.CreateTopic(c.ctx, topic); err != nil {
 		return err
 	}
-	q, err := c.client.NewQueue(mq.QueueConfig{Name: queue, Topic: queue, DeliveriesMax: -1, LockDuration: 15 * time.Second})
+	q, err := c.client.NewQueue(queueseam.Bare(mq.QueueConfig{Name: queue, Topic: queue, DeliveriesMax: -1, LockDuration: 15 * time.Second}))
 	if err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/table"
 )
@@ -68,7 +69,7 @@ func TestRedrivingATablesInput(t *testing.T) {
 
 func TestWhatIsWrongWithJobs(t *testing.T) {
 	onCluster(t, 1, func(b *bench) {
-		q := must(b.client.NewQueue(mq.QueueConfig{Name: "q", Topic: "t", Concurrency: 2, RetryBackoff: time.Hour}))
+		q := must(b.client.NewQueue(queueseam.Bare(mq.QueueConfig{Name: "q", Topic: "t", Concurrency: 2, RetryBackoff: time.Hour})))
 		require.NoError(b, q.Declare(b.Context()))
 		list := b.watch("queues")
 		require.NotContains(b, list.until("detail", `'name':'q'`), "alerts")

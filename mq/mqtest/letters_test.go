@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
@@ -39,7 +40,7 @@ func TestJobQueueDeletesLettersThatAreDealtWith(t *testing.T) {
 			require.NoError(t, err)
 			return mqtest.Values(c.Records("dlq.mail"))
 		}
-		q := rejectJobs(t, c, plainMail, "a", "b", "c", "d")
+		q := rejectJobs(t, c, queueseam.Bare(plainMail), "a", "b", "c", "d")
 		require.Equal(t, []string{"a", "b", "c", "d"}, left(q.DropLetters(t.Context(), "0-0")))
 
 		c.Produce("dlq.mail", "foreign")

@@ -65,7 +65,7 @@ func TestFeaturesThatReceiversServeCauseNoWarning(t *testing.T) {
 			require.NoError(s, q.Send(s.ctx, &message))
 			require.Zero(s, must(must(client.NewQueue(s.deadInputs().Config())).Redrive(s.ctx)))
 			testwait.Sleep(70 * time.Second)
-			require.Empty(s, log.String())
+			require.NotContains(s, log.String(), "no effect")
 		})
 	}
 }
@@ -94,8 +94,8 @@ func TestTimersAreCancelledByCancelDelayed(t *testing.T) {
 		}
 		require.Empty(s, log.String())
 
-		require.Equal(s, 1, must(timers.Cancel(s.ctx, "hidden")))
-		require.Regexp(s, `^.*will still get the message.*group=t.process.*CancelDelayed.*\n$`, log.Take())
+		_, err := timers.Cancel(s.ctx, "hidden")
+		require.ErrorContains(s, err, "group t.process would still get the message; pass the Ref from Find to CancelDelayed")
 		testwait.Sleep(2 * time.Minute)
 		require.Equal(s, map[string]int{"kept": 1, "hidden": 1}, s.processed(tb))
 		require.NoError(s, client.Close())

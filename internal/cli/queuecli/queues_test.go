@@ -75,8 +75,8 @@ func TestAQueueFromDeclareToDelete(t *testing.T) {
 			return out
 		}
 		require.Equal(t, "[]", ok("-json"))
-		require.Equal(t, "declared mail", ok("declare mail -topic orders -priorities 2 -dead-letters dead"))
-		q, err := cluster.Connect().NewQueue(mq.QueueConfig{Name: "mail", Topic: "orders", Priorities: 2})
+		require.Equal(t, "declared mail", ok("declare mail -topic orders -priorities 2 -dead-letters dead -delete-finished"))
+		q, err := cluster.Connect().NewQueue(mq.QueueConfig{Name: "mail", Topic: "orders", Priorities: 2, DeleteFinished: true})
 		require.NoError(t, err)
 		require.NoError(t, q.Send(t.Context(), &mq.Message{Value: []byte("a\x1b[2J")}, &mq.Message{}, &mq.Message{}))
 		for m, err := range q.Messages(t.Context()) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/console"
 )
@@ -17,7 +18,7 @@ import (
 func TestConsoleShowsFailingJobs(t *testing.T) {
 	s := newConsoleStage(t, startChromium(t), 1)
 	s.run(t, "retries", s.url, func(t *testing.T) {
-		q, err := s.client.NewQueue(mq.QueueConfig{Name: "mail", Topic: "mail", Concurrency: 2, RetryBackoff: time.Hour})
+		q, err := s.client.NewQueue(queueseam.Bare(mq.QueueConfig{Name: "mail", Topic: "mail", Concurrency: 2, RetryBackoff: time.Hour}))
 		require.NoError(t, err)
 		defer q.Close()
 		require.NoError(t, q.Declare(t.Context()))

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/periodic"
@@ -62,7 +63,7 @@ func TestQueueOnKafka42(t *testing.T) {
 	apache := &harness.KafkaTarget{Name: "apache", Seeds: harness.StartKraftKafkasAs(t, "4.2.1", 1, true).Addrs, Brokers: 1, Replication: 1}
 	for field, cfg := range map[string]mq.QueueConfig{"DeadLetters": {DeadLetters: "dlq.jobs"}, "DeliveriesMax": {DeliveriesMax: 2}} {
 		cfg.Name, cfg.Topic = "lacks", "lacks"
-		q, err := apache.Connect(t).NewQueue(cfg)
+		q, err := apache.Connect(t).NewQueue(queueseam.Bare(cfg))
 		require.NoError(t, err)
 		err = q.Receive(harness.Context(t), func(context.Context, *mq.Message) error { return nil })
 		require.ErrorIs(t, err, errors.ErrUnsupported)
@@ -186,7 +187,7 @@ func flowQueue(t *testing.T, tg *harness.KafkaTarget, letters string) {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	cl := tg.Connect(t)
-	cfg := mq.QueueConfig{Name: "mail:eu", Topic: "jobs", LockDuration: 15 * time.Second, Priorities: 2, Concurrency: 3}
+	cfg := queueseam.Bare(mq.QueueConfig{Name: "mail:eu", Topic: "jobs", LockDuration: 15 * time.Second, Priorities: 2, Concurrency: 3})
 	want := strings.Fields("slow1 failing1 failing2 failing3 failing4 failing5 rejected1 question1")
 	if letters != "" {
 		cfg.DeadLetters, cfg.DeliveriesMax = letters, 2

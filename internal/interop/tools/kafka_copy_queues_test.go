@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
 	"github.com/vivarium-go/vivarium/mq"
 )
@@ -40,7 +41,7 @@ func TestKafkaCopyOfQueues(t *testing.T) {
 		}
 	}
 
-	q, err := first.NewQueue(mq.QueueConfig{Name: "mail", Topic: "jobs", OrderByKey: true, DeliveriesMax: 3})
+	q, err := first.NewQueue(queueseam.Bare(mq.QueueConfig{Name: "mail", Topic: "jobs", OrderByKey: true, DeliveriesMax: 3}))
 	require.NoError(t, err)
 	require.NoError(t, q.Send(ctx, &mq.Message{}, &mq.Message{}, &mq.Message{}, &mq.Message{Delay: time.Hour}))
 	receiving, stop := context.WithCancel(ctx)

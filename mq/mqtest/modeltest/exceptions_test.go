@@ -10,31 +10,27 @@ import (
 // of the product that needs a new exception gives its users a new rule to learn.
 type exception string
 
-// With these, records go sooner than the four rules say, or do not arrive.
+// With these, a message does not arrive where it might be expected. Each follows a call that asks to end or to move it.
 const (
-	anyCreator               exception = "a topic that any JobQueue has created is a topic of jobs for every other JobQueue"
-	renamedJobQueue          exception = "a JobQueue on another's topic acts as an EventQueue, and so frees records in memory (rule 2)"
-	cancelDeclaresIfFound    exception = "Cancel declares the queue only if it finds a message that is due"
-	lonePurgeDropsDelayed    exception = "on a topic that nobody else uses, Purge and Cancel take a delayed message from later readers too"
-	purgeOutlivesDelete      exception = "a delayed message that a name has purged or cancelled stays hidden from it after Delete"
-	jobRedrivesToOwnTopic    exception = "a JobQueue redrives to its present Topic, and to priority 0 if it lacks the letter's"
-	valueRestoresTopicOfJobs exception = "a JobQueue value that was declared creates its deleted topic as a topic of jobs (rule 2)"
+	cancelDeclaresIfFound exception = "Cancel declares the queue only if it finds a message that is due"
+	lonePurgeDropsDelayed exception = "on a topic that nobody else uses, Purge and Cancel take a delayed message from later readers too"
+	purgeOutlivesDelete   exception = "a delayed message that a name has purged or cancelled stays hidden from it after Delete"
+	jobRedrivesToOwnTopic exception = "a JobQueue redrives to its present Topic, and to priority 0 if it lacks the letter's"
 )
 
 // With these, records or topics stay longer.
 const (
-	recordsAwaitAQueue    exception = "what a queue has sent outlasts the brokers' retention until a queue is declared"
-	subscribersOwnNothing exception = "Delete keeps the topics that an EventQueue has created, also those of priorities"
+	subscribersOwnNothing exception = "Delete keeps the topics that an EventQueue has created, and an EventQueue's Delete those of other names"
 	priorityIsATopic      exception = "a topic's own retention.ms does not apply to its higher priorities"
 	offsetsGetADay        exception = "a group that has been away for too long gets a day after a broker's start"
 	skippedRecordsWait    exception = "a record that a queue will skip stays until its receiver runs"
-	redriveIsASend        exception = "Redrive creates the topic and makes it wait for a queue, even without dead letters"
+	redriveIsASend        exception = "Redrive creates the topic, even without dead letters"
 )
 
 // These weaken other promises.
 const (
 	orphanExpiresLate        exception = "after the last receiver was killed, a message may expire only at the next fetch"
-	widenedFilterExpiresLate exception = "a message that has arrived before a filter selected it may expire only at a fetch"
+	widenedFilterExpiresLate exception = "a message that has arrived before a receiver's filter selected it may expire only at a fetch"
 	addedPriorityExpiresLate exception = "the messages of a priority that a sender has added expire only after Declare or Receive"
 	outageForgetsSkips       exception = "after an outage, a wider filter may get messages that the queue had skipped"
 	embedderLosesLocks       exception = "the client that embeds the only broker loses its locks if that broker alone is killed"
@@ -47,23 +43,19 @@ var witnesses = []struct {
 	place     place
 	steps     string
 }{
-	{anyCreator, withRetention, "send job:v/a; receive job:w/a; wait; look"},
-	{renamedJobQueue, inMemory, "produce a; receive job:w/a; wait; look"},
 	{cancelDeclaresIfFound, withRetention, "cancel job:a/a; produce a; month; look"},
 	{lonePurgeDropsDelayed, inMemory, "send job:a/a soon; purge job:a/a; declare event:x/a; wait; receive event:x/a"},
 	{purgeOutlivesDelete, withRetention, "send event:x/a soon; purge event:x/a; wait; delete event:x/a; receive event:x/a"},
 	{jobRedrivesToOwnTopic, inMemory, "send job:a/b; receive job:a/b reject; redrive job:a/a; receive job:a/a"},
-	{valueRestoresTopicOfJobs, inMemory, "receive job:a/a; delete job:a/a elsewhere; send job:a/a; receive event:x/a; wait; look"},
 
-	{recordsAwaitAQueue, withRetention, "send event:x/a; month; look"},
 	{subscribersOwnNothing, inMemory, "declare event:x/a; delete event:x/a"},
-	{priorityIsATopic, inMemory, "declare event:x/a,levels; retention a forever; send event:x/a,levels urgent; receive event:x/a,levels; wait; look"},
+	{priorityIsATopic, withRetention, "declare event:x/a,levels; retention a forever; send event:x/a,levels urgent; receive event:x/a,levels; month; look"},
 	{offsetsGetADay, withLimits, "send job:a/a; consume ga/a; month; consume ga/a"},
 	{skippedRecordsWait, inMemory, "declare event:x/a; declare job:a/a; send job:a/a soon; purge event:x/a; wait; receive job:a/a; wait; look"},
 	{redriveIsASend, inMemory, "redrive event:x/a; look"},
 
 	{orphanExpiresLate, inMemory, "send job:a/a ttl; listen job:a/a hold elsewhere; wait; wait; crash; wait; look; receive job:a/a; look"},
-	{widenedFilterExpiresLate, inMemory, "declare job:a/a,even; send job:a/a ttl; receive job:a/a fail; month; look; receive job:a/a; look"},
+	{widenedFilterExpiresLate, inMemory, "declare event:x/a,even; send event:x/a ttl; receive event:x/a fail; month; look; receive event:x/a; look"},
 	{addedPriorityExpiresLate, inMemory, "declare job:a/a; send job:a/a,levels urgent ttl; month; look; declare job:a/a,levels; look"},
 	{outageForgetsSkips, inFiles, "send event:x/a; listen event:x/a,odd hold; send event:x/a; kill; receive event:x/a"},
 	{embedderLosesLocks, inMemory, "listen job:a/a hold; send job:a/a; bounce"},

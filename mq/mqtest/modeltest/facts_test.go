@@ -47,6 +47,7 @@ type call struct {
 	step
 	began   time.Time
 	refused bool   // the call has failed with an error that its comment names
+	invalid bool   // that error is ErrInvalidRequest
 	failure string // any other error
 
 	messages []message  // of send and produce

@@ -21,7 +21,7 @@ func (m *model) isUsed(topic string, level int, queue string) (used certainty) {
 		return no
 	}
 
-	if t := m.topics[topic]; !t.createdByQueue || (t.creator == "" && m.excepts(subscribersOwnNothing)) {
+	if t := m.topics[topic]; !t.createdByQueue || (!t.logs[0].forJobs && m.excepts(subscribersOwnNothing)) {
 		return surely
 	}
 	for _, g := range m.groups {
@@ -43,7 +43,8 @@ func (m *model) deleteQueue(q *queue, c *call) {
 			continue
 		}
 		kept := certain(slices.Contains(c.kept, name))
-		if used := m.isUsed(name, 0, q.name); used == not(kept) {
+		used := max(m.isUsed(name, 0, q.name), certain(m.mayHoldOthersJobs(name, 0, c.target)))
+		if used == not(kept) {
 			m.disagree("delete keeps the wrong topics", "%v; the model differs on %s", c.kept, name)
 		}
 		if kept == surely {
@@ -52,24 +53,24 @@ func (m *model) deleteQueue(q *queue, c *call) {
 			m.deleteTopic(q, name, c)
 		}
 	}
-
-	// The value that makes the call also ends the wait that it has begun by sending.
-	value := valueOf(c.step)
-	if p := m.prepared[value]; p.topic != nil && c.target.kind == eventQueue {
-		m.endWait(c.target.topic, max(certain(p.bySend), perhaps))
-	}
-	delete(m.prepared, value)
+	delete(m.prepared, valueOf(c.step))
 }
 
-// endWait lets the brokers' retention apply to a topic that has no queue.
-func (m *model) endWait(name string, happens certainty) {
+// mayHoldOthersJobs reports whether Delete keeps a topic for a JobQueue that may have only sent to it.
+func (m *model) mayHoldOthersJobs(name string, level int, by target) bool {
 	t := m.topics[name]
-	if t == nil || m.hasQueue(name) {
-		return
+	l := t.logs[level]
+	awaitsWorker := l.forJobs && !l.deletes && (l.lifted || t.retention != 0)
+	return by.name != name && (awaitsWorker || (by.kind == eventQueue && m.excepts(subscribersOwnNothing)))
+}
+
+// refusesSharedDelete says whether Delete would take the messages of an EventQueue's other topics.
+func (q *queue) refusesSharedDelete(by target) certainty {
+	readsOthers := slices.ContainsFunc(slices.Collect(maps.Keys(q.subscriptions)), func(topic string) bool { return topic != by.topic })
+	if by.kind != eventQueue || !readsOthers {
+		return no
 	}
-	for level, awaits := range t.awaitsQueue {
-		t.awaitsQueue[level] = min(awaits, not(happens))
-	}
+	return max(perhaps, certain(slices.ContainsFunc(q.letters, func(l *letter) bool { return l.exists == surely })))
 }
 
 // deleteTopic deletes a topic with its last reader.
@@ -90,7 +91,18 @@ func (m *model) leaveTopic(q *queue, name string, c *call) {
 	t := m.topics[name]
 	if m.isUsed(name, 1, q.name) == no && !slices.Contains(c.kept, priorityTopic(name)) {
 		t.records = only(t.records, func(r *record) bool { return r.level == 0 })
-		t.awaitsQueue[1] = no
+		t.logs[1] = log{}
+	}
+	for level := range t.logs {
+		l := &t.logs[level]
+		wasJobQueue := c.target.kind == jobQueue || (q.name == name && l.forJobs)
+		if l.deletes && wasJobQueue && m.hasOnlySubscribers(name) {
+			l.deletes = false
+			l.lifted = false
+			if level == 0 {
+				t.retention = max(t.retention, 0)
+			}
+		}
 	}
 	for _, r := range t.records {
 		if !m.hasArrived(r) {
@@ -100,7 +112,15 @@ func (m *model) leaveTopic(q *queue, name string, c *call) {
 			r.hiddenFrom = only(r.hiddenFrom, func(queue string) bool { return queue != q.name })
 		}
 	}
-	if q.subscriptions[name] != nil {
-		m.endWait(name, surely)
+}
+
+// hasOnlySubscribers reports whether a topic has queues, and no JobQueue is among them.
+func (m *model) hasOnlySubscribers(topic string) bool {
+	for _, q := range m.queues {
+		if s := q.subscriptions[topic]; s != nil && s.hasJobQueue {
+			m.gaveUp = m.gaveUp || s.hasSubscriber // an EventQueue may have taken the name over
+			return false
+		}
 	}
+	return m.hasQueue(topic)
 }

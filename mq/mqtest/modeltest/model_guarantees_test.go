@@ -37,7 +37,16 @@ func (m *model) isPending(q *queue, r *record, caller filter) certainty {
 	return min(r.exists, m.isUnfinished(q, r, caller))
 }
 
+// isWanted says whether a queue takes a record: a filter selects it, or it is a job, which no filter may skip.
 func (m *model) isWanted(q *queue, r *record, caller filter) certainty {
+	wanted := m.isSelected(q, r, caller)
+	if s := q.subscriptions[r.topic]; s != nil && s.hasJobQueue && !s.placeholder {
+		return max(wanted, perhaps, certain(!s.hasSubscriber))
+	}
+	return wanted
+}
+
+func (m *model) isSelected(q *queue, r *record, caller filter) certainty {
 	s := q.subscriptions[r.topic]
 	if s == nil || s.placeholder {
 		return certain(caller.selects(r.number))
@@ -46,7 +55,7 @@ func (m *model) isWanted(q *queue, r *record, caller filter) certainty {
 }
 
 // applyFilters notes that a queue may skip a record which no filter surely selects. A wider filter does not bring it
-// back. If the record has failed or was redriven, it becomes a dead letter instead.
+// back. If the record is a job, has failed or was redriven, it becomes a dead letter instead.
 func (m *model) applyFilters(q *queue, r *record) {
 	p := q.progressOf(r)
 	wanted := m.isWanted(q, r, everything)
@@ -56,12 +65,15 @@ func (m *model) applyFilters(q *queue, r *record) {
 	if wanted != surely { // a new leader reads the IDs again with the present filters
 		p.remembered = false
 	}
-	if wanted == surely || p.running || p.open == no || !r.isFor(q.name) {
+	s := q.subscriptions[r.topic]
+	p.wasUnwanted = p.wasUnwanted || s.onlySenders
+	if m.isSelected(q, r, everything) == surely || p.running || p.open == no || !r.isFor(q.name) {
 		return
 	}
+	p.unwantedJob = p.unwantedJob || (wanted == surely && p.open == surely && r.exists == surely)
 	p.open = perhaps
 	p.wasUnwanted = true
-	if p.wasTried || r.onlyFor != "" {
+	if p.wasTried || r.onlyFor != "" || s.hasJobQueue {
 		q.addLetter(r, perhaps)
 	}
 }

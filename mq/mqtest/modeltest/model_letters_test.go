@@ -39,7 +39,7 @@ func (m *model) clearLetters(q *queue, c *call) {
 
 	sends := c.verb == redrive || (c.verb == resend && len(chosen) > 0)
 	if sends && m.excepts(redriveIsASend) {
-		m.prepareTopic(c.target, surely)
+		m.setUp(c.target, asRedriver)
 	}
 	for _, l := range chosen {
 		if c.verb != drop {
@@ -62,7 +62,7 @@ func (m *model) writeCopy(q *queue, original *record, c *call) {
 		r.topic = by.topic
 		r.level = 0
 	}
-	r.skippedByGroup = by.kind == eventQueue || q.subscriptions[r.topic] != nil
+	r.skippedByGroup = q.subscriptions[r.topic] != nil
 
 	by.topic = r.topic
 	m.ensureTopic(by).add(r)

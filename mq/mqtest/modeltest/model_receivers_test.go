@@ -61,6 +61,7 @@ func (q *queue) deliver(r *record, d *delivery) {
 	p := q.progressOf(r)
 	p.open = surely
 	p.wasTried = true
+	p.unwantedJob = false
 	p.remembered = true
 	switch d.verdict {
 	case hold:
@@ -118,6 +119,9 @@ func (m *model) checkNothingIsDue(q *queue, receiver target) {
 			m.disagree("a receiver misses a record", "%s does not get %s", receiver, r.recordID)
 		case weakest(conditions[skipConditions:]).holds == surely: // it would have come, if it were still there
 			p.remembered = p.remembered || (r.exists == surely && p.open == surely)
+			if p.unwantedJob && p.open != no && p.letter != nil && !q.mayHaveLost && m.isDuplicate(q, r) == no {
+				p.letter.exists = surely
+			}
 			p.open = no
 		case isUnwanted:
 			p.skipped = true
@@ -145,7 +149,7 @@ const sessionTimeout = 55 * time.Second
 func (f *outage) replay(m *model) {
 	m.lastOutage = m.now
 	isKilled := func(elsewhere bool) bool { return f.verb == kill || (f.verb == crash && elsewhere) }
-	maps.DeleteFunc(m.prepared, func(v queueValue, _ preparation) bool { return f.verb == restart || isKilled(v.elsewhere) })
+	maps.DeleteFunc(m.prepared, func(v queueValue, _ *topic) bool { return f.verb == restart || isKilled(v.elsewhere) })
 
 	for _, q := range m.queues {
 		if q.ghostsUntil.After(m.lastIdle) && f.verb != crash { // a new coordinator gives them a new session

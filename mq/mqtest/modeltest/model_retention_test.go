@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// This file has the first three rules on what deletes records. The fourth is the step trim.
+// This file has the first three rules on what deletes records. The fourth is the step trim. No sequence has enough
+// finished events for brokers in memory to free them.
 
 // applyRetention notes which records of a topic may be gone by now, and which must go.
 func (m *model) applyRetention(name string, t *topic) {
@@ -25,7 +26,7 @@ func (m *model) applyRetention(name string, t *topic) {
 
 	kept := only(records, func(r *record) bool {
 		deletes, _ := m.deletes(t, r)
-		return !deletes || m.isHeld(r) != no || m.awaitsQueue(t, r) == perhaps
+		return !deletes || m.isHeld(r) != no
 	})
 	for _, r := range records {
 		if deletes, _ := m.deletes(t, r); deletes && m.isHeld(r) != surely {
@@ -56,34 +57,21 @@ func (m *model) hasRunningDeletedRecord(t *topic) bool {
 
 // deletes reports whether a topic deletes a record that nobody holds, and whether the record's age decides that.
 func (m *model) deletes(t *topic, r *record) (deletes, byAge bool) {
-	hasQueue := m.hasQueue(r.topic)
+	l := t.logs[r.level]
 	age := m.now.Sub(r.arrives)
 	switch {
-	case t.ofJobs && hasQueue: // rule 2
+	case l.deletes && m.hasQueue(r.topic): // rule 2
 		return true, false
 	case m.hasOwnRetention(t, r): // rule 1
 		return t.retention > 0 && age > t.retention, true
-	case m.awaitsQueue(t, r) == surely:
+	case l.lifted:
 		return false, false
-	case m.noHistory && hasQueue && (t.hadEventQueue || m.excepts(renamedJobQueue)): // rule 2
-		return true, false
 	}
 	return age > m.defaultRetention, true // rule 1
 }
 
 func (m *model) hasOwnRetention(t *topic, r *record) bool {
 	return t.retention != 0 && (r.level == 0 || !m.excepts(priorityIsATopic))
-}
-
-// awaitsQueue says whether the brokers' retention spares a record, because its queue may be yet to come.
-func (m *model) awaitsQueue(t *topic, r *record) certainty {
-	if m.hasOwnRetention(t, r) || !m.excepts(recordsAwaitAQueue) {
-		return no
-	}
-	if m.hasQueue(r.topic) {
-		return min(t.jobSent[r.level], certain(!t.jobDeclared))
-	}
-	return max(t.jobSent[r.level], certain(t.jobDeclared), t.awaitsQueue[r.level])
 }
 
 // isHeld says whether a queue or a consumer group holds a record (rule 3).

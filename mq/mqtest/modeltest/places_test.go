@@ -27,7 +27,6 @@ type place struct {
 
 	keepsOffsets bool // offsets outlast offsetsRetention
 	inMemory     bool
-	noHistory    bool // the brokers are in memory, and were given no retention
 }
 
 const quickChecks = "log.retention.check.interval.ms=10000&offsets.retention.check.interval.ms=10000"
@@ -36,7 +35,7 @@ var (
 	inMemory = place{
 		name: "memory", address: "mem:?offsets.retention.minutes=3&" + quickChecks, wholeSeeds: "1-20", sampleSeeds: "1-8",
 		defaultRetention: 7 * day, offsetsRetention: 3 * time.Minute, settle: 25 * time.Second, month: 4 * time.Minute,
-		inMemory: true, noHistory: true,
+		inMemory: true,
 	}
 	withRetention = place{
 		name: "retention", address: inMemory.address + "&retention=2m", wholeSeeds: "21-40", sampleSeeds: "21-28",

@@ -41,8 +41,20 @@ var scenes = []struct {
 		"listen job:a/a hold; send job:a/a; bounce; bounce; bounce; look; finish job:a/a; kill; receive job:a/a; look",
 	},
 	{
-		"a receiver's first send after Delete makes the topic wait for a queue", withRetention,
-		"receive event:x/a; delete event:x/a elsewhere; send event:x/a; month; look",
+		"events are held from the declaration on, and jobs from the first send", withRetention,
+		"send event:x/a; produce b; send job:b/b; month; look; receive job:b/b; month; look",
+	},
+	{
+		"a JobQueue of another name takes no jobs from one that has only sent", inMemory,
+		"send job:a/a; receive job:w/a; wait; look; receive job:a/a; wait; look; send job:v/a; receive job:w/a; receive job:a/a; wait; receive job:v/a",
+	},
+	{
+		"a sender outlives the deletion of its queue", inMemory,
+		"receive job:a/a; send job:a/a; declare event:x/a; delete job:a/a elsewhere; send job:a/a; receive event:x/a; wait; receive job:a/a; wait; look",
+	},
+	{
+		"a job that no filter wants is a dead letter", inMemory,
+		"declare job:a/a,odd; send job:a/a; receive job:a/a,odd; receive job:a/a; look; redrive job:a/a; receive job:a/a",
 	},
 	{
 		"a stopped group holds a partition that is added", inMemory,

@@ -18,6 +18,7 @@ import (
 // refusals are the errors that the model must predict.
 var refusals = []error{
 	mq.ErrNonEmptyGroup, mq.ErrUnknownTopicOrPartition, mq.ErrTopicAlreadyExists, mq.ErrGroupIDNotFound, mq.ErrInvalidRecordState,
+	mq.ErrInvalidRequest,
 }
 
 func (w *world) call(s step) {
@@ -34,6 +35,7 @@ func (w *world) call(s step) {
 	w.ended(e)
 
 	c.refused = slices.ContainsFunc(refusals, func(refusal error) bool { return errors.Is(err, refusal) })
+	c.invalid = errors.Is(err, mq.ErrInvalidRequest)
 	if err != nil && !c.refused {
 		c.failure = err.Error()
 	}

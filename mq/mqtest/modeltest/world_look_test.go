@@ -51,7 +51,11 @@ func (w *world) readTopic(ctx context.Context, topic string) (records []recordID
 		return nil
 	}
 
-	consumer, err := client.NewConsumer(mq.ConsumerConfig{Topics: []string{topic}})
+	partitions := map[mq.TopicPartition]int64{} // a consumer of Topics would skip redriven copies
+	for partition := range ends {
+		partitions[mq.TopicPartition{Topic: topic, Partition: partition}] = mq.OffsetEarliest
+	}
+	consumer, err := client.NewConsumer(mq.ConsumerConfig{Partitions: partitions})
 	w.must(err)
 	defer consumer.Close()
 	ctx, end := context.WithTimeout(ctx, 2*time.Second) // the last records may be deleted meanwhile

@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/amqp/frame"
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/internal/testtools/testamqp"
 	"github.com/vivarium-go/vivarium/internal/testtools/testmqtt"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
@@ -134,7 +135,7 @@ func closing[C io.Closer](t *testing.T) func(C, error) C {
 
 func (n *closedNode) useQueues() {
 	ctx := n.Context()
-	queue := closing[*mq.Queue](n.T)(n.admin.NewQueue(mq.QueueConfig{Name: "jobs", Topic: "jobs", Priorities: 2}))
+	queue := closing[*mq.Queue](n.T)(n.admin.NewQueue(queueseam.Bare(mq.QueueConfig{Name: "jobs", Topic: "jobs", Priorities: 2})))
 	require.NoError(n, queue.Declare(ctx))
 	require.NoError(n, queue.Send(ctx, &mq.Message{Delay: time.Second}))
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"iter"
 	"strconv"
@@ -83,12 +84,21 @@ func (t *QueueTest) Receive(q *mq.Queue, d time.Duration, handle func(context.Co
 	return got
 }
 
-// Records is what an ordinary consumer finds in a topic.
+// Records is what a topic holds, with the copies that were redriven.
 func (t *QueueTest) Records(topic string) (out []*mq.Record) {
 	client, err := mq.Connect(t.Ctx, t.Client.Config()) // the test's own client may remember the topic as missing
 	require.NoError(t, err)
 	defer client.Close()
-	c, err := client.NewConsumer(mq.ConsumerConfig{Topics: []string{topic}})
+	described, err := client.DescribeTopic(t.Ctx, topic)
+	if errors.Is(err, mq.ErrUnknownTopicOrPartition) {
+		return nil
+	}
+	require.NoError(t, err)
+	starts := map[mq.TopicPartition]int64{}
+	for partition := range described.Partitions {
+		starts[mq.TopicPartition{Topic: topic, Partition: int32(partition)}] = mq.OffsetEarliest
+	}
+	c, err := client.NewConsumer(mq.ConsumerConfig{Partitions: starts})
 	require.NoError(t, err)
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(t.Ctx, 300*time.Millisecond)

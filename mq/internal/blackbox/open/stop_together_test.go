@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
@@ -31,7 +32,7 @@ func TestNodesThatStopTogetherReportNoLoss(t *testing.T) {
 func stopTogether(m *harness.Machines, last int32, subject string) {
 	var log testlog.Buffer
 	m.Config.Logger = log.Logger()
-	cfg := mq.JobQueue("jobs")
+	cfg := queueseam.Bare(mq.JobQueue("jobs")) // it skips what its filter leaves out, and deletes it
 	cfg.Filter = harness.Only("handled").Filter
 	start := func() (*mq.Client, *mq.Queue) {
 		m.Start(1, 2, 3)

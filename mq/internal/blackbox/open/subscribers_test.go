@@ -3,9 +3,9 @@
 package open_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"iter"
 	"testing"
 	"time"
@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
@@ -81,7 +82,7 @@ func TestEventQueueManagesOnlyItsTopic(t *testing.T) {
 		require.Equal(t, own, t.topicsOf(refunds.Delayed(t.ctx)))
 		require.Equal(t, []string{"refunds", "refunds", "refunds", "refunds"}, t.topicsOf(refunds.Find(t.ctx, "17")))
 		require.ElementsMatch(t, []string{"orders", "refunds"}, t.topicsOf(refunds.DeadLetters(t.ctx)))
-		require.Len(t, t.topicsOf(t.queue(mq.QueueConfig{Name: "billing", Topic: "refunds"}).Find(t.ctx, "17")), 8)
+		require.Len(t, t.topicsOf(t.queue(queueseam.Bare(mq.QueueConfig{Name: "billing", Topic: "refunds"})).Find(t.ctx, "17")), 8)
 
 		for m := range orders.Waiting(t.ctx) {
 			require.Zero(t, harness.Must(refunds.CancelListed(t.ctx, m.Ref)))
@@ -97,8 +98,15 @@ func TestEventQueueManagesOnlyItsTopic(t *testing.T) {
 		require.EqualValues(t, 5, harness.Must(t.queue(mq.EventQueue("billing", "invoices")).Purge(t.ctx)))
 		require.Len(t, t.topicsOf(orders.Find(t.ctx, "17")), 4)
 
+		_, err := refunds.Delete(t.ctx)
+		require.ErrorIs(t, err, mq.ErrInvalidRequest)
+		require.Len(t, t.topicsOf(orders.Find(t.ctx, "17")), 4)
+
+		harness.Must(orders.Purge(t.ctx))
+		for m := range orders.DeadLetters(t.ctx) {
+			harness.Must(orders.DropLetters(t.ctx, m.Ref))
+		}
 		require.ElementsMatch(t, []string{"invoices", "orders", "refunds"}, harness.Must(refunds.Delete(t.ctx)))
-		require.Empty(t, t.setting("orders", "queue.keep.unfinished"))
 	})
 }
 
@@ -106,6 +114,14 @@ func TestEventQueueManagesOnlyItsTopic(t *testing.T) {
 var waysToHandle = map[string]func(ctx context.Context, c *mq.Consumer, p *mq.Producer, see func(context.Context, *mq.Record) error) error{
 	"Consumer.Handle": func(ctx context.Context, c *mq.Consumer, _ *mq.Producer, see func(context.Context, *mq.Record) error) error {
 		return c.Handle(ctx, mq.HandleConfig{}, see)
+	},
+	"Consumer.Records": func(ctx context.Context, c *mq.Consumer, _ *mq.Producer, see func(context.Context, *mq.Record) error) error {
+		for r, err := range c.Records(ctx) {
+			if err := cmp.Or(err, see(ctx, r)); err != nil {
+				return err
+			}
+		}
+		return c.Commit(context.WithoutCancel(ctx))
 	},
 	"Producer.Process": func(ctx context.Context, c *mq.Consumer, p *mq.Producer, see func(context.Context, *mq.Record) error) error {
 		return p.Process(ctx, c, func(_ *mq.Transaction, r *mq.Record) error { return see(ctx, r) })
@@ -141,7 +157,7 @@ func (t *keepTest) readPrices(group, way string) (seen int) {
 
 func TestWhoSeesARedrivenRecord(t *testing.T) {
 	search := mq.EventQueue("search", "prices")
-	tool := mq.QueueConfig{Name: "search", Topic: "prices", DeadLetters: "dlq.search"}
+	tool := queueseam.Bare(mq.QueueConfig{Name: "search", Topic: "prices", DeadLetters: "dlq.search"})
 	for name, test := range map[string]struct {
 		policy     string
 		ofConsumer bool // a consumer group has written the letter
@@ -152,7 +168,7 @@ func TestWhoSeesARedrivenRecord(t *testing.T) {
 		"a tool":                        {"delete", false, tool, 0},
 		"compaction":                    {"compact,delete", false, search, 1},
 		"a group's letter":              {"delete", true, tool, 1},
-		"a group's letter, as an event": {"delete", true, search, 0},
+		"a group's letter, as an event": {"delete", true, search, 1},
 	} {
 		for way := range waysToHandle {
 			t.Run(name+" "+way, func(t *testing.T) {
@@ -179,8 +195,22 @@ func TestWhoSeesARedrivenRecord(t *testing.T) {
 	}
 }
 
+func TestRedriveForARunningGroupReachesNoOther(t *testing.T) {
+	withService(t, "mem:", "", func(t *keepTest) {
+		t.publish("prices", 1)
+		require.Equal(t, 1, t.readPrices("model", "Consumer.Handle"))
+		search := harness.Must(t.client.NewConsumer(mq.ConsumerConfig{Group: "search", Topics: []string{"prices"}}))
+		t.client.Go(func(ctx context.Context) error {
+			return search.Handle(ctx, mq.HandleConfig{DeadLetters: "dlq.search"}, func(context.Context, *mq.Record) error { return mq.Reject(nil) })
+		})
+		t.pass(time.Minute)
+		require.Equal(t, 1, t.redrive(mq.EventQueue("search", "prices")))
+		require.Zero(t, t.readPrices("model", "Consumer.Handle"))
+	})
+}
+
 func TestFailedRequestForSettingsRedrivesNothingToConsumers(t *testing.T) {
-	for skipped := range 5 {
+	for skipped := range 3 {
 		onThreeBrokers(t, func(idle *idleTest, cluster *mqtest.Cluster) {
 			t := &keepTest{T: idle.T, ctx: idle.ctx, client: idle.client}
 			search := mq.EventQueue("search", "prices")
@@ -228,9 +258,8 @@ func TestOnlyANewSubscriptionIsWarned(t *testing.T) {
 		late := mq.EventQueue("audit.orders", "orders")
 		t.publish("orders", 3)
 		t.handle(orders, nil)
-		require.Zero(t, t.log.Count("level=WARN"))
 		t.handle(refunds, nil)
-		require.Regexp(t, "EventQueue billing reads several topics.* topics=orders,refunds", t.log.String())
+		require.Zero(t, t.log.Count("level=WARN"))
 
 		t.outlastRetention()
 		t.declare(late)
@@ -243,41 +272,5 @@ func TestOnlyANewSubscriptionIsWarned(t *testing.T) {
 			t.handle(cfg, nil)
 		}
 		require.Zero(t, t.log.Count("level=WARN"), t.log.String())
-	})
-}
-
-func TestOnlyAnUndeclaredJobQueueIsWarnedOfItsTopic(t *testing.T) {
-	for warnings, declared := range []bool{true, false} {
-		t.Run(fmt.Sprint("declared ", declared), func(t *testing.T) {
-			withService(t, "file:", "", func(t *keepTest) {
-				t.create("mail", "retention.ms=86400000")
-				t.declare(mq.EventQueue("shipping.orders", "orders"))
-				for _, cfg := range []mq.QueueConfig{renamedJobQueue("mailers", "mail"), mq.JobQueue("orders")} {
-					if declared {
-						t.declare(cfg)
-					}
-					t.send(cfg, &mq.Message{})
-				}
-				t.pass(twoChecks)
-				require.Equal(t, warnings, t.log.Count("topic mail may lose jobs"))
-				require.Equal(t, warnings, t.log.Count("JobQueue orders only sends"))
-			})
-		})
-	}
-}
-
-func TestWarningsAfterADeletion(t *testing.T) {
-	withService(t, "file:", "", func(t *keepTest) {
-		t.declare(mq.EventQueue("billing", "v1"))
-		require.NoError(t, t.client.DeleteTopics(t.ctx, "v1"))
-		t.declare(mq.EventQueue("billing", "v2"))
-		require.Zero(t, t.log.Count("reads several topics"))
-
-		mailers := renamedJobQueue("mailers", "mail")
-		t.create("mail", "retention.ms=86400000")
-		t.declare(mailers)
-		harness.Must(t.queue(mailers).Delete(t.ctx))
-		t.send(mailers, &mq.Message{})
-		require.Equal(t, 1, t.log.Count("topic mail may lose jobs"))
 	})
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
@@ -317,7 +318,7 @@ func TestApacheRefusalsNameTheOption(t *testing.T) {
 	withDisguisedBroker(t, func(d *disguised) {
 		polling := mq.JobQueue("mail")
 		polling.WaitMax = time.Second
-		for i, cfg := range []mq.QueueConfig{mq.JobQueue("mail"), mq.EventQueue("mail", "orders"), {Name: "mail", Topic: "mail"}, polling} {
+		for i, cfg := range []mq.QueueConfig{mq.JobQueue("mail"), mq.EventQueue("mail", "orders"), queueseam.Bare(mq.JobQueue("mail")), polling} {
 			client, q := d.open(cfg, i > 0)
 			err := q.Send(d.Context(), &mq.Message{Delay: time.Second})
 			require.ErrorIs(d, err, errors.ErrUnsupported)

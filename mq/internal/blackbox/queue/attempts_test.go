@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
@@ -61,7 +62,7 @@ func TestRetryNow(t *testing.T) {
 		require.Len(t, retrying, 2)
 		low, high := retrying["low"], retrying["high"]
 		require.Equal(t, []any{"orders:0-0", "7", 1, "no route for low"}, []any{low.Ref, low.ID, low.Deliveries, low.Reason})
-		require.WithinDuration(t, time.Now().Add(time.Hour), low.DeliverAt, 2*time.Second)
+		require.WithinRange(t, low.DeliverAt, time.Now().Add(47*time.Minute), time.Now().Add(time.Hour))
 		require.Equal(t, 1, high.Priority)
 		require.Empty(t, listed(t, q.Running(t.Ctx)))
 
@@ -119,7 +120,7 @@ func TestRetryNowRetriesOnceWhileAPartitionHasNoLeader(t *testing.T) {
 
 func TestDroppedMessagesAreCounted(t *testing.T) {
 	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
-		q, keeps := t.Queue(mq.QueueConfig{DeliveriesMax: 2}), t.Queue(mq.QueueConfig{Name: "keeps", DeadLetters: "dead"})
+		q, keeps := t.Queue(queueseam.Bare(mq.QueueConfig{DeliveriesMax: 2})), t.Queue(queueseam.Bare(mq.QueueConfig{Name: "keeps", DeadLetters: "dead"}))
 		require.NoError(t, q.Send(t.Ctx, harness.Numbered(3)...))
 		t.Receive(keeps, 2*time.Second, harness.RejectAll)
 		t.Receive(q, 5*time.Second, func(_ context.Context, m *mq.Message) error {

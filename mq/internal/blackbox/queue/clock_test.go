@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
@@ -186,7 +187,7 @@ func TestRetentionOfUnhandledMessages(t *testing.T) {
 		require.NoError(test, err)
 		defer c.Close()
 		t := &harness.QueueTest{T: test, Ctx: ctx, Cluster: cluster, Client: c}
-		lossy, kept := t.Queue(mq.QueueConfig{}), t.Queue(mq.QueueConfig{Name: "kept", Topic: "kept", DeleteFinished: true})
+		lossy, kept := t.Queue(queueseam.Bare(mq.QueueConfig{})), t.Queue(queueseam.Bare(mq.QueueConfig{Name: "kept", Topic: "kept", DeleteFinished: true}))
 		require.NoError(t, lossy.Send(ctx, harness.Numbered(2)...))
 		t.Receive(lossy, time.Second, func(_ context.Context, m *mq.Message) error {
 			return map[int64]error{1: mq.RetryAfter(time.Hour, nil)}[m.Offset]

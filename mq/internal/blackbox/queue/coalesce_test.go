@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq"
@@ -89,7 +90,7 @@ func TestDeadLetterStandsForItsCopies(t *testing.T) {
 		require.Equal(t, strings.Fields("index/1 remove/1"), t.Receive(q, 5*time.Second, nil))
 
 		for _, everyCopy := range []mq.QueueConfig{
-			{Name: "drops", Topic: "drops", DeliveriesMax: 2},
+			queueseam.Bare(mq.QueueConfig{Name: "drops", Topic: "drops", DeliveriesMax: 2}),
 			{Name: "gateway", Topic: "gateway", DeliveriesMax: 2, DeadLetters: "gateway.dead", IgnoreSuspects: true, Credit: 10},
 		} {
 			q := t.Queue(everyCopy)

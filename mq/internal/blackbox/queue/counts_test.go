@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
@@ -19,7 +20,7 @@ func TestCountsNeedsDescribe(t *testing.T) {
 		s.Allow("alice", mq.ACLAll, mq.ACLTopic, "orders")
 		s.Allow("alice", mq.ACLAll, mq.ACLGroup, "mail")
 		t, bob := &harness.QueueTest{T: tt, Ctx: ctx, Cluster: s.Cluster, Client: s.As("alice")}, s.As("bob")
-		q := t.Queue(mq.QueueConfig{Name: "mail"})
+		q := t.Queue(queueseam.Bare(mq.QueueConfig{Name: "mail"}))
 		require.NoError(t, q.Send(ctx, &mq.Message{}))
 		counts := func() kmsg.DescribeShareGroupOffsetsResponseGroup {
 			req := &kmsg.DescribeShareGroupOffsetsRequest{Groups: []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: "mail"}}}

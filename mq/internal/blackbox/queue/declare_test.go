@@ -102,7 +102,7 @@ func TestMessagesThatWaitKeepTheirGuarantees(t *testing.T) {
 		mail, sms := t.Start(cfg, nil), t.Start(harness.Only("sms"), nil)
 		mail.Stop()
 		for subject := range strings.FieldsSeq("mail mail sms sms") {
-			require.NoError(t, t.Queue(cfg).Send(t.Ctx, &mq.Message{Subject: subject, ID: subject, Value: []byte(subject)}))
+			require.NoError(t, t.Queue(mq.QueueConfig{}).Send(t.Ctx, &mq.Message{Subject: subject, ID: subject, Value: []byte(subject)}))
 		}
 		t.Pass(time.Second)
 		require.Len(t, sms.Take(), 2)
@@ -266,21 +266,20 @@ func TestOneQueueOnManyTopics(t *testing.T) {
 	})
 }
 
-func TestSendDeclaresDeleteFinishedAgain(t *testing.T) {
+func TestSendDeclaresItsQueueAgain(t *testing.T) {
 	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
 		q := t.Queue(mq.QueueConfig{DeleteFinished: true})
-		setAfterSend := func() bool {
+		requireHeld := func() {
 			require.NoError(t, q.Send(t.Ctx, harness.Numbered(1)...))
-			entries, err := t.Client.DescribeTopicConfigs(t.Ctx, "orders")
-			require.NoError(t, err)
-			return harness.ByName(entries)[share.KeyDeleteFinished].Value == "true"
+			require.Len(t, t.Receive(t.Queue(mq.QueueConfig{Name: "audit"}), 10*time.Second, nil), 1)
+			require.Len(t, t.Receive(q, 10*time.Second, nil), 1)
+			require.Empty(t, t.Records("orders"))
+			harness.Must(t.Queue(mq.QueueConfig{Name: "audit"}).Delete(t.Ctx))
 		}
-		require.False(t, setAfterSend(), "the topic would delete what only its other queues have finished")
-		require.NoError(t, q.Declare(t.Ctx))
+		requireHeld()
 		require.NoError(t, t.Client.DeleteTopics(t.Ctx, "orders"))
-		require.True(t, setAfterSend())
-		_, err := q.Delete(t.Ctx)
-		require.NoError(t, err)
-		require.False(t, setAfterSend())
+		requireHeld()
+		harness.Must(q.Delete(t.Ctx))
+		requireHeld()
 	})
 }

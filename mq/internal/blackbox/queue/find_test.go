@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
@@ -62,7 +63,7 @@ func TestFindAndCancelInEachState(t *testing.T) {
 func findAndCancelInEachState(t *harness.QueueTest, durable bool, kill string) {
 	cfg := mq.QueueConfig{Priorities: 2, OrderByKey: true, DeadLetters: "dead", RetryBackoff: time.Hour, LockDuration: time.Minute, DurableLocks: durable}
 	q := t.Queue(cfg)
-	audit := t.Queue(mq.QueueConfig{Name: "audit"})
+	audit := t.Queue(queueseam.Bare(mq.QueueConfig{Name: "audit"}))
 	require.NoError(t, audit.Declare(t.Ctx))
 	require.NoError(t, q.Send(t.Ctx, keyedJob("done", "a"), keyedJob("dead", "b"), keyedJob("retrying", "c")))
 	causes := make(chan error, 2)
@@ -81,8 +82,8 @@ func findAndCancelInEachState(t *harness.QueueTest, durable bool, kill string) {
 
 	retrying := found(t, q, "retrying")[0]
 	require.Equal(t, []any{1, "no route", "orders:0-2"}, []any{retrying.Deliveries, retrying.Reason, retrying.Ref})
-	require.WithinDuration(t, time.Now().Add(time.Hour), retrying.DeliverAt, 10*time.Second)
-	require.Equal(t, "no address", found(t, t.Queue(mq.QueueConfig{}), "dead")[0].Reason, "the topic of letters is the stored one")
+	require.WithinRange(t, retrying.DeliverAt, time.Now().Add(47*time.Minute), time.Now().Add(time.Hour))
+	require.Equal(t, "no address", found(t, t.Queue(queueseam.Bare(mq.QueueConfig{})), "dead")[0].Reason, "the topic of letters is the stored one")
 	require.Zero(t, found(t, q, "ready")[0].DeliverAt)
 
 	if kill == "before" {
@@ -370,26 +371,29 @@ func TestFirstReceiversGuaranteesHoldAfterACancel(t *testing.T) {
 	}
 }
 
-func TestHandlerCancelsItsOwnJob(t *testing.T) {
+func TestCancelSparesTheHandlerThatCallsIt(t *testing.T) {
 	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
 		q := t.Queue(mq.QueueConfig{})
 		require.NoError(t, q.Send(t.Ctx, keyedJob("ref", "a"), keyedJob("id", "a")))
 		got := t.Receive(q, 10*time.Second, func(ctx context.Context, m *mq.Message) error {
 			if m.ID == "ref" {
-				t.Changed(1)(q.CancelListed(ctx, "orders:0-0"))
+				t.Changed(0)(q.CancelListed(ctx, "orders:0-0"))
 			} else {
-				t.Changed(1)(q.Cancel(ctx, m.ID))
+				t.Changed(0)(q.Cancel(ctx, m.ID))
 			}
-			require.ErrorIs(t, context.Cause(ctx), mq.ErrCancelled)
-			return ctx.Err()
+			require.NoError(t, ctx.Err())
+			if m.Deliveries == 1 {
+				return errors.New("the next step has failed")
+			}
+			return nil
 		})
-		require.Equal(t, []string{"ref/1", "id/1"}, got)
+		require.ElementsMatch(t, []string{"ref/1", "ref/2", "id/1", "id/2"}, got)
 
 		require.NoError(t, t.Cluster.Kill(1))
 		ctx, cancel := context.WithTimeout(t.Ctx, time.Second)
 		defer cancel()
 		_, err := q.Cancel(ctx, "id")
-		require.ErrorIs(t, err, context.DeadlineExceeded, "any other end of the context ends the call")
+		require.ErrorIs(t, err, context.DeadlineExceeded)
 	})
 }
 
@@ -402,7 +406,7 @@ func TestCancelOrPurgeBeforeTheFirstReceiverLosesNoJob(t *testing.T) {
 	}{
 		"wider filter":     {mq.QueueConfig{}, deduplicating, "first/1"},
 		"other filter":     {harness.Only("mail"), harness.Only("sms"), "first/1 second/1"},
-		"duplicate window": {mq.QueueConfig{DuplicateWindow: time.Hour}, harness.Only("sms"), "first/1 second/1"},
+		"duplicate window": {mq.QueueConfig{DuplicateWindow: time.Hour}, harness.Only("sms"), "first/1"},
 	} {
 		for _, firstCall := range []string{"cancel", "purge"} {
 			t.Run(name+"/"+firstCall, func(t *testing.T) {

@@ -39,8 +39,8 @@ func TestJobsAndDeadLettersOutlastRetention(t *testing.T) {
 		q := harness.JobQueueWith(ctx, t, client, "mail", "a")
 		testwait.Sleep(time.Minute)
 		require.Zero(t, start("existing"))
-		require.EqualValues(t, 1, start("limited"))
-		require.Equal(t, 1, log.Count("topic limited may lose jobs"))
+		require.Zero(t, start("limited"))
+		require.Zero(t, log.Count("may lose jobs"))
 
 		failing, cancel := context.WithTimeout(ctx, time.Minute)
 		defer cancel()

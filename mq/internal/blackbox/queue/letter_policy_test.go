@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
@@ -49,7 +50,7 @@ func TestDeadLettersInheritNoCompactionWithoutDescribeConfigs(t *testing.T) {
 			require.Equal(t, []string{"delete", retention}, policyAndRetention(ctx, s.Admin, "dlq.billing"))
 
 			// A queue fails for lack of the right, but has created its dead-letter topic by then.
-			queue := harness.Must(alice.NewQueue(mq.QueueConfig{Name: "mail", Topic: "orders", DeadLetters: "dlq.mail"}))
+			queue := harness.Must(alice.NewQueue(queueseam.Bare(mq.QueueConfig{Name: "mail", Topic: "orders", DeadLetters: "dlq.mail"})))
 			require.ErrorIs(t, queue.Declare(ctx), mq.ErrTopicAuthorizationFailed)
 			require.Equal(t, []string{"delete", retention}, policyAndRetention(ctx, s.Admin, "dlq.mail"))
 		})
@@ -103,7 +104,7 @@ func TestFailedTrialLeavesTheRetentionOfDeadLetters(t *testing.T) {
 			client := cluster.Connect()
 			fault.Topic = "dlq.mail"
 			cluster.Inject(kmsg.CreateTopics, fault)
-			queue := harness.Must(client.NewQueue(mq.QueueConfig{Name: "mail", Topic: "mail", DeadLetters: "dlq.mail"}))
+			queue := harness.Must(client.NewQueue(queueseam.Bare(mq.QueueConfig{Name: "mail", Topic: "mail", DeadLetters: "dlq.mail"})))
 			if !fault.LoseResponse {
 				require.ErrorIs(t, queue.Declare(t.Context()), fault.Err)
 			}

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
@@ -58,7 +59,7 @@ func (t *payroll) startMail() {
 
 // reject has a client send a message to a topic and reject it as a member of mail. It returns the error of Receive.
 func (t *payroll) reject(c *mq.Client, topic string) error {
-	q, err := c.NewQueue(mq.QueueConfig{Name: "mail", Topic: topic})
+	q, err := c.NewQueue(queueseam.Bare(mq.QueueConfig{Name: "mail", Topic: topic}))
 	require.NoError(t, err)
 	defer q.Close()
 	require.NoError(t, q.Send(t.Ctx, &mq.Message{Value: []byte(topic)}))

@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/zk"
@@ -81,7 +82,7 @@ func TestManyFiltersOnOneTopic(t *testing.T) {
 	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
 		var all []*harness.Receiver
 		listen := func(f mq.Filter) {
-			all = append(all, t.ListenOn(mq.QueueConfig{Name: fmt.Sprint("q", len(all)), Filter: f, DeleteFinished: true}))
+			all = append(all, t.ListenOn(queueseam.Bare(mq.QueueConfig{Name: fmt.Sprint("q", len(all)), Filter: f, DeleteFinished: true})))
 		}
 		for i := range 12 {
 			listen(mq.Filter{Subjects: []string{fmt.Sprint("s.", i)}})
@@ -107,7 +108,7 @@ func TestManyFiltersOnOneTopic(t *testing.T) {
 			require.Equal(t, want[i], l.After(time.Millisecond), i)
 		}
 
-		wider := t.ListenOn(mq.QueueConfig{Name: "q7", Filter: mq.Filter{Subjects: []string{"other"}}})
+		wider := t.ListenOn(queueseam.Bare(mq.QueueConfig{Name: "q7", Filter: mq.Filter{Subjects: []string{"other"}}}))
 		send("other")
 		require.Equal(t, []string{"other/1"}, wider.After(time.Second), "only the message that came after the change")
 		time.Sleep(10 * time.Second)
@@ -293,12 +294,12 @@ func TestRequestQuotaCostsQueuesNoLocks(t *testing.T) {
 	harness.WithQueuesOn(t, 1, slowServers{zk.NewMemoryNetwork()}, func(t *harness.QueueTest) {
 		other, _ := t.Watched(mq.ClientConfig{ClientID: "metered"})
 		check := blockAll(other, t, 16)
-		busy := other.ListenOn(mq.QueueConfig{InFlightMax: 1})
+		busy := other.ListenOn(queueseam.Bare(mq.QueueConfig{InFlightMax: 1}))
 		require.NoError(t, t.Client.AlterQuotas(t.Ctx, mq.QuotaEntity{ClientID: "metered"}, mq.ConfigChange{Name: "request_percentage", Value: "0.001"}))
 		time.Sleep(2 * time.Second)
 		_, err := other.Client.Cluster(t.Ctx) // this uses up the quota of the whole test
 		require.NoError(t, err)
-		require.NoError(t, t.Queue(mq.QueueConfig{}).Send(t.Ctx, harness.Numbered(50)...))
+		require.NoError(t, t.Queue(queueseam.Bare(mq.QueueConfig{})).Send(t.Ctx, harness.Numbered(50)...))
 		got := busy.After(10500 * time.Millisecond)
 		check()
 		require.InDelta(t, 11, len(got), 3, "a fetch a second")
@@ -322,7 +323,7 @@ func TestNewQueueAsksForSettingsSeldom(t *testing.T) {
 		least := int64(math.MaxInt64) // a broker that is behind is asked again
 		for i := range 20 {
 			before := requests(t)
-			t.ListenOn(mq.QueueConfig{Name: fmt.Sprint("q", i)})
+			t.ListenOn(queueseam.Bare(mq.QueueConfig{Name: fmt.Sprint("q", i)}))
 			after := requests(t)
 			least = min(least, after["DescribeConfigs"]-before["DescribeConfigs"])
 			require.Equal(t, int64(1), after["IncrementalAlterConfigs"]-before["IncrementalAlterConfigs"])

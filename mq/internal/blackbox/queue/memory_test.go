@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/internal/testtools/testheap"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
@@ -18,7 +19,7 @@ import (
 func TestRunningJobDoesNotPinItsFetch(t *testing.T) {
 	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
 		const slowJobs, perFetch, jobBytes = 10, 500, 2000
-		q := t.Queue(mq.QueueConfig{Concurrency: slowJobs + 1, InFlightMax: perFetch})
+		q := t.Queue(queueseam.Bare(mq.QueueConfig{Concurrency: slowJobs + 1, InFlightMax: perFetch}))
 		require.NoError(t, q.Send(t.Ctx, harness.JobsOfSize(slowJobs*perFetch, jobBytes)...))
 
 		var running atomic.Int32

@@ -4,52 +4,28 @@ package queue_test
 
 import (
 	"context"
-	"errors"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 )
 
-func TestHandlerThatFailsAfterCancellingItselfIsLogged(t *testing.T) {
-	cancel := func(ctx context.Context, q *mq.Queue) error {
-		_, err := q.Cancel(ctx, "medicine")
-		return err
-	}
-	for name, test := range map[string]struct {
-		handle   func(context.Context, *mq.Queue) error
-		warnings int
-	}{
-		"it sends afterwards": {warnings: 1, handle: func(ctx context.Context, q *mq.Queue) error {
-			if err := cancel(ctx, q); err != nil {
-				return nil
+func TestHandlerMovesItsJobWithCancelAndSend(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		q := t.Queue(mq.JobQueue("reminders"))
+		require.NoError(t, q.Send(t.Ctx, &mq.Message{ID: "medicine"}, &mq.Message{ID: "medicine", Delay: 5 * time.Second}))
+		ran := t.Receive(q, 25*time.Second, func(ctx context.Context, m *mq.Message) error {
+			if _, err := q.Cancel(ctx, m.ID); err != nil {
+				return err
 			}
-			return q.Send(ctx, &mq.Message{ID: "medicine", Delay: time.Minute})
-		}},
-		"it cancels with a detached context": {warnings: 1, handle: func(ctx context.Context, q *mq.Queue) error {
-			return errors.Join(cancel(context.WithoutCancel(ctx), q), q.Send(ctx, &mq.Message{ID: "medicine"}))
-		}},
-		"it succeeds": {handle: cancel},
-		"another caller cancels": {handle: func(ctx context.Context, q *mq.Queue) error {
-			go func() { _ = cancel(context.Background(), q) }()
-			<-ctx.Done()
-			return ctx.Err()
-		}},
-	} {
-		t.Run(name, func(t *testing.T) {
-			withQueuesUnder(t, mq.Config{}, func(t *harness.QueueTest, log *testlog.Buffer) {
-				q := t.Queue(mq.JobQueue("reminders"))
-				require.NoError(t, q.Send(t.Ctx, &mq.Message{ID: "medicine"}))
-				ran := t.Receive(q, 10*time.Second, func(ctx context.Context, _ *mq.Message) error { return test.handle(ctx, q) })
-				require.Len(t, ran, 1)
-				require.Equal(t, test.warnings, log.Count("has cancelled its own message"), log.String())
-			})
+			return q.Send(ctx, &mq.Message{ID: m.ID, Delay: 10 * time.Second})
 		})
-	}
+		require.Equal(t, []string{"/1", "/1", "/1"}, ran)
+		require.Equal(t, "delayed=1", t.Counts(q))
+	})
 }
 
 // moveJob is the function of ExampleQueue_CancelDelayed.

@@ -36,7 +36,7 @@ func TestQueueVerdicts(t *testing.T) {
 		})
 		require.ElementsMatch(t, strings.Fields("0/1 1/1 1/2 1/3 2/1 3/1 3/2 4/1 4/2"), got)
 		waited := func(offset int64, n int) time.Duration {
-			return at[offset][n].Sub(at[offset][n-1]).Truncate(time.Second)
+			return at[offset][n].Sub(at[offset][n-1]).Round(time.Second) // a backoff is up to a fifth shorter
 		}
 		require.Equal(t, []time.Duration{time.Second, 2 * time.Second, 4 * time.Second}, []time.Duration{waited(1, 1), waited(1, 2), waited(3, 1)})
 		letters := t.Records("orders.dead")

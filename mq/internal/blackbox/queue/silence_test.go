@@ -63,9 +63,9 @@ func TestLoggerHearsOfTheFirstFailure(t *testing.T) {
 	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
 		var log testlog.Buffer
 		logged, _ := t.Watched(mq.ClientConfig{Logger: slog.New(slog.NewTextHandler(&log, nil))})
-		q := logged.Queue(mq.QueueConfig{RetryBackoff: 48 * time.Hour})
+		q := logged.Queue(mq.QueueConfig{})
 		require.NoError(t, q.Send(t.Ctx, &mq.Message{}))
-		logged.Receive(q, 2*time.Second, func(context.Context, *mq.Message) error { return errors.New("no route") })
+		logged.Receive(q, 2*time.Second, func(context.Context, *mq.Message) error { return mq.RetryAfter(48*time.Hour, errors.New("no route")) })
 		require.Contains(t, log.Take(), `deliveries=1 err="no route" "next try"=`+time.Now().Add(48*time.Hour).Format(time.DateOnly))
 	})
 }
@@ -141,22 +141,40 @@ func TestQueueWithoutAReceiverIsListedAndLogged(t *testing.T) {
 	})
 }
 
-func TestGuaranteesOfOnlyTheSenderAreLogged(t *testing.T) {
+func TestSenderDeclaresItsGuarantees(t *testing.T) {
 	withoutLogger(t, 1, func(t *harness.QueueTest, log *testlog.Buffer) {
-		strict := func(name string) mq.QueueConfig {
-			return mq.QueueConfig{Name: name, Topic: name, DuplicateWindow: time.Hour, OrderByKey: true}
+		plain := mq.JobQueue("payments")
+		strict := plain
+		strict.DuplicateWindow = time.Hour
+		sendTwice := func(cfg mq.QueueConfig, id string) {
+			require.NoError(t, t.Queue(cfg).Send(t.Ctx, &mq.Message{ID: id}, &mq.Message{ID: id}))
 		}
-		defer t.Start(mq.QueueConfig{Name: "early", Topic: "early", OrderByKey: true}, nil).Stop()
-		for _, name := range []string{"early", "late", "agreed"} {
-			require.NoError(t, t.Queue(strict(name)).Send(t.Ctx, &mq.Message{ID: "1"}))
-		}
-		t.Elapse(5 * time.Second)
-		require.Regexp(t, `^[^\n]*DuplicateWindow of queue early does nothing.*\n$`, log.Take())
 
-		defer t.Start(mq.QueueConfig{Name: "late", Topic: "late", DuplicateWindow: time.Hour}, nil).Stop()
-		defer t.Start(strict("agreed"), nil).Stop()
-		t.Elapse(time.Minute)
-		require.Regexp(t, `^[^\n]*OrderByKey of queue late does nothing.*\n$`, log.Take())
+		sendTwice(strict, "17")
+		require.NoError(t, t.Queue(plain).Declare(t.Ctx))
+		require.Len(t, t.Receive(t.Queue(plain), 5*time.Second, nil), 1)
+		require.Empty(t, log.Take())
+
+		// Workers that ask for the window take it over, and can then end it.
+		require.Empty(t, t.Receive(t.Queue(strict), 5*time.Second, nil))
+		require.Empty(t, t.Receive(t.Queue(plain), 5*time.Second, nil))
+		sendTwice(plain, "18")
+		require.Len(t, t.Receive(t.Queue(plain), 5*time.Second, nil), 2)
+	})
+}
+
+func TestSenderThatMayNotDeclareItsGuaranteesFails(t *testing.T) {
+	harness.WithSecured(t, 1, mq.SASLConfig{}, func(ctx context.Context, t *testing.T, s *harness.Secured) {
+		cfg := mq.JobQueue("payments")
+		require.NoError(t, harness.Must(s.Admin.NewQueue(cfg)).Declare(ctx))
+		s.Allow("bob", mq.ACLAll, mq.ACLTopic, "payments")
+		s.Allow("bob", mq.ACLDescribeConfigs, mq.ACLGroup, "payments")
+		cfg.OrderByKey = true
+		sender := harness.Must(s.As("bob").NewQueue(cfg))
+		require.ErrorContains(t, sender.Send(ctx, &mq.Message{}), "grant AlterConfigs")
+
+		require.NoError(t, harness.Must(s.Admin.NewQueue(cfg)).Declare(ctx))
+		require.NoError(t, sender.Send(ctx, &mq.Message{}))
 	})
 }
 
@@ -251,12 +269,9 @@ func TestStopThatWaitsForAJobIsLogged(t *testing.T) {
 func TestSenderThatExitsAtOnceIsWarned(t *testing.T) {
 	withoutLogger(t, 1, func(t *harness.QueueTest, log *testlog.Buffer) {
 		t.Start(mq.JobQueue("mail"), nil).Stop() // as during a deploy
-		deduplicated := mq.JobQueue("mail")
-		deduplicated.DuplicateWindow = time.Hour
 		for want, cfg := range map[string]mq.QueueConfig{
 			`^$`:                                    mq.JobQueue("mail"),
 			`^.*has no receiver.* queue=mial .*\n$`: mq.JobQueue("mial"),
-			`^.*DuplicateWindow of queue mail does nothing.*\n$`: deduplicated,
 		} {
 			for _, exit := range []func(*mq.Client) error{(*mq.Client).Close, func(c *mq.Client) error { return c.Shutdown(t.Ctx) }} {
 				sender, err := t.Cluster.Connect(t.Ctx)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
@@ -40,7 +41,7 @@ func (s *service) crashDuring(id string, n int) {
 }
 
 func TestNewJobsRunBesideLongSuspects(t *testing.T) {
-	bare := []mq.QueueConfig{{Name: "exports", Concurrency: 8}}
+	bare := []mq.QueueConfig{queueseam.Bare(mq.QueueConfig{Name: "exports", Concurrency: 8})}
 	for name, configs := range map[string][]mq.QueueConfig{"job queue": jobQueues(8, "exports"), "bare queue": bare} {
 		t.Run(name, func(t *testing.T) {
 			withService(t, configs, func(s *service) {
@@ -77,7 +78,7 @@ func TestRegularCrashesStopNoOtherQueueAndCostNoJob(t *testing.T) {
 }
 
 func TestCrashLoopCostsNoJob(t *testing.T) {
-	bare := []mq.QueueConfig{{Name: "exports", Concurrency: 8}}
+	bare := []mq.QueueConfig{queueseam.Bare(mq.QueueConfig{Name: "exports", Concurrency: 8})}
 	for name, c := range map[string]struct {
 		with    func(*testing.T, []mq.QueueConfig, func(*service))
 		configs []mq.QueueConfig
@@ -133,7 +134,10 @@ func TestOnlyTheJobsThatKeepEndingTheirProcessAreGivenUp(t *testing.T) {
 }
 
 func TestClientRunsOneLastTryAtATime(t *testing.T) {
-	configs := []mq.QueueConfig{{Name: "a", Topic: "a", Concurrency: 4}, {Name: "b", Topic: "b", Concurrency: 4}}
+	configs := []mq.QueueConfig{
+		queueseam.Bare(mq.QueueConfig{Name: "a", Topic: "a", Concurrency: 4}),
+		queueseam.Bare(mq.QueueConfig{Name: "b", Topic: "b", Concurrency: 4}),
+	}
 	withWorker(t, configs, func(s *service) {
 		const takes = 20 * time.Second
 		s.send("a", "a", 2, takes)
@@ -158,7 +162,7 @@ func TestClientRunsOneLastTryAtATime(t *testing.T) {
 
 // In a bare queue two crashes leave each job a final attempt, and a client runs those one at a time.
 func TestRetryNowEndsTheSingleFileOfSuspects(t *testing.T) {
-	withService(t, []mq.QueueConfig{{Name: "exports", Concurrency: 8}}, func(s *service) {
+	withService(t, []mq.QueueConfig{queueseam.Bare(mq.QueueConfig{Name: "exports", Concurrency: 8})}, func(s *service) {
 		s.send("exports", "long", 4, time.Hour)
 		s.crashDuring("long3", 2)
 		s.live(3 * afterRestart)

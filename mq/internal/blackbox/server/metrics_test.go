@@ -19,6 +19,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
@@ -115,7 +116,7 @@ func TestMetricsCountJobs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, c := t.Context(), mqtest.Start(t)
 		c.CreateTopic("mail", 3)
-		queue, err := c.Connect().NewQueue(mq.QueueConfig{Name: "mail", Topic: "mail", DeliveriesMax: 2, RetryBackoff: time.Millisecond})
+		queue, err := c.Connect().NewQueue(queueseam.Bare(mq.QueueConfig{Name: "mail", Topic: "mail", DeliveriesMax: 2, RetryBackoff: time.Millisecond}))
 		require.NoError(t, err)
 		require.NoError(t, queue.Declare(ctx))
 		totals := func() map[string]float64 {

@@ -10,8 +10,10 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
 )
 
@@ -45,8 +47,9 @@ func TestSetAsideRecordsStayAndAreNamed(t *testing.T) {
 		require.True(t, isNamed())
 		require.Len(t, s.setAside(id), 5)
 
-		limit := func(config map[string]string) { config["retention.ms"] = "1000" }
-		require.Zero(t, s.c.Broker(id).Admin().EditTopicConfig(s.ctx, "t", limit).Code)
+		topic := backend.Resource{Type: kmsg.ConfigResourceTypeTopic, Name: "t"}
+		const replace, validateOnly = false, false
+		require.Zero(t, s.c.Broker(id).Admin().AlterConfig(s.ctx, topic, map[string]*string{"retention.ms": new("1000")}, replace, validateOnly).Code)
 		pause(s.ctx, 5*time.Minute)
 		testwait.Until(t, "the topic's retention has deleted the file", func() bool { return !isNamed() })
 		require.Empty(t, s.setAside(id))

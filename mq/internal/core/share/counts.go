@@ -11,6 +11,11 @@ type Tally struct {
 	Ready, Locked, Retrying, Blocked, Dying int64
 	// Repeated counts the Ready and Locked records that a handler has had before.
 	Repeated int64
+	// Unwanted counts the Ready jobs that no filter matches, and that wait for a worker to start.
+	Unwanted int64
+	// GivenUpAge is 1 more than the milliseconds since the leader last gave a record up without a member's verdict, or
+	// 0 if it never has.
+	GivenUpAge int64
 	// RetryMillis is the time until the first Retrying record is due.
 	RetryMillis int64
 	// First is the offset of the first record that is not given up, or -1. The group has not read from Next on.
@@ -32,6 +37,10 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 	t.Handled = p.stats.handled
 	t.Failed = p.stats.failed
 	t.Dropped = p.stats.dropped
+	if p.stats.hasGivenUp {
+		t.GivenUpAge = max(now-p.stats.givenUpAt, 0) + 1
+	}
+	exclusionsHold := p.selection.settingsHash == p.settings.configsHash
 	for i := range p.entries {
 		e := &p.entries[i]
 		active := t.Ready + t.Locked
@@ -57,6 +66,9 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 			}
 		default:
 			t.Ready++
+			if e.awaitsWorker && exclusionsHold {
+				t.Unwanted++
+			}
 		}
 		if t.Ready+t.Locked > active && e.wasTried() {
 			t.Repeated++

@@ -1,5 +1,7 @@
 package share
 
+import "slices"
+
 // A record that a group gives up is "dying" until its dead letter is written. The letter must be written once even if
 // the leader fails, so its batch gets a BatchID, by which the dead-letter topic drops a second copy.
 //
@@ -43,6 +45,13 @@ func countGivenUp(counts []GivenUp, e *entry) []GivenUp {
 		}
 	}
 	return append(counts, GivenUp{reason, e.offset, 1})
+}
+
+// dropsExpired reports whether the group has its dead-letter topic only by default. Messages that are sent with a TTL
+// would pile up there, and no program reads them.
+func (s *Settings) dropsExpired() bool {
+	isDefault := slices.ContainsFunc(s.receiverConfigs, func(l Listed) bool { return l.DefaultLetters == s.DeadLetters })
+	return isDefault && !slices.ContainsFunc(s.receiverConfigs, func(l Listed) bool { return l.DeadLetters != "" })
 }
 
 // ReasonExpired is what a log says of a record with the fate Expired.

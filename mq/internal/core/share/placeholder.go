@@ -8,8 +8,8 @@ import (
 // Each receiver of a queue sends a receiver config: a filter for the messages that it wants, and guarantees such as the
 // removal of duplicates. The group's Registry stores these configs, and the partitions' leaders read the log by them.
 //
-// A purge or a cancellation must set up a queue even if that has had no receiver yet. But its caller is often a sender
-// or a tool, whose config is not that of the receivers to come. Say they will want the subjects "a" and "b". Storing
+// A purge, a cancellation or a sender of jobs must set up a queue even if that has had no receiver yet. But the
+// caller's config is often not that of the receivers to come. Say they will want the subjects "a" and "b". Storing
 // the caller's config could lose their messages:
 //
 //   - If its filter is only "a", the leaders pass over the messages for "b" for good.
@@ -58,4 +58,15 @@ func (r *Registry) Assuming(filter Filter) *Registry {
 		}
 	}
 	return &out
+}
+
+// awaitsLetterTopic reports whether only senders have declared the queue, so that an expiry would leave no dead letter.
+func (s *Settings) awaitsLetterTopic() bool {
+	return s.DeadLetters == "" && s.hasOnlyPlaceholders()
+}
+
+// hasOnlyPlaceholders is for a result of For.
+func (s *Settings) hasOnlyPlaceholders() bool {
+	isReceiver := func(l Listed) bool { return !l.Placeholder }
+	return len(s.receiverConfigs) > 0 && !slices.ContainsFunc(s.receiverConfigs, isReceiver)
 }

@@ -43,3 +43,12 @@ func BaseTopic(topic string) string {
 	base, _ := SplitLevel(topic)
 	return base
 }
+
+// IsLevel reports whether a queue takes a topic that has the name of a further priority for that priority. A producer's
+// topic may have such a name too, so a queue must have created or configured it. registry is the queue's, or nil.
+func IsLevel(topicConfig map[string]string, registry *Registry) bool {
+	if registry != nil && !registry.OnlyMarkedLevels {
+		return true
+	}
+	return Owned(topicConfig) || KeepsUnfinished(topicConfig) || DeletesFinished(topicConfig)
+}

@@ -17,8 +17,9 @@ import (
 
 const messagesTopic = "mqtt.messages"
 
-// startWorker finishes each message as a job.
+// startWorker finishes each message as a job. A JobQueue deletes from a topic that is in use only if it is told to.
 func (s *stage) startWorker() {
+	require.NoError(s, s.kafka.AlterTopicConfigs(s.ctx, messagesTopic, mq.ConfigChange{Name: "queue.delete.finished", Value: "true"}))
 	jobs, err := s.kafka.NewQueue(mq.JobQueue(messagesTopic))
 	require.NoError(s, err)
 	go jobs.Receive(s.ctx, func(context.Context, *mq.Message) error { return nil })

@@ -1,0 +1,215 @@
+package mq
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+)
+
+// A job queue deletes finished records only where that erases no other reader's history (R44). This file decides that
+// for each of its topics, and gives the topics their settings.
+
+// topicRole is what a topic is to a queue.
+type topicRole uint8
+
+const (
+	// sharedTopic keeps unfinished records for the declared queues, and leaves the others to its retention.
+	sharedTopic topicRole = iota
+	// unusedTopic exists, and has had neither a record nor a retention. The queue's declaration makes it delete.
+	unusedTopic
+	// newJobTopic is missing, or a job queue has created it. It keeps all records until it is set to delete.
+	newJobTopic
+	// limitedJobTopic is a newJobTopic that was given a retention. It keeps records only for the declared queues.
+	limitedJobTopic
+	// deletingTopic deletes the records that its declared queues have finished.
+	deletingTopic
+)
+
+// wasCreatedForJobs reports whether a job queue has created a topic. Only such a queue gives a topic these settings
+// together, apart from topics of dead letters.
+func (c configsByName) wasCreatedForJobs(topic string) bool {
+	hasSettings := c.isOn(share.KeyOwned) && c.isSetOnTopic(keyCleanupPolicy) && c.isSetOnTopic(keyRetentionBytes)
+	return hasSettings && !share.HoldsLetters(topic, c.ownValue)
+}
+
+// awaitsFirstWorker reports whether a topic keeps jobs for the queue of its name, which has only sent so far. A job
+// queue of another name declares itself when it sends.
+func (c configsByName) awaitsFirstWorker(topic string) bool {
+	return c.wasCreatedForJobs(topic) && !c.isOn(share.KeyDeleteFinished) && c.isSetOnTopic(keyRetentionMillis)
+}
+
+// roleOf returns the role of one of a job queue's topics on vivarium's brokers.
+func (d *declaration) roleOf(ctx context.Context, topic string) (topicRole, error) {
+	exists, err := d.c.topicExists(ctx, topic)
+	if err != nil {
+		return sharedTopic, err
+	}
+	readsOthersLetters := func(c configsByName) bool { return d.cfg.Name != d.cfg.Topic && share.HoldsLetters(topic, c.ownValue) }
+	if !exists && readsOthersLetters(nil) {
+		return sharedTopic, nil
+	}
+	if !exists {
+		return newJobTopic, nil
+	}
+
+	current, err := d.c.topicConfigs(ctx, topic, deletionKeys...)
+	switch {
+	case errors.Is(err, ErrTopicAuthorizationFailed), errors.Is(err, ErrUnknownTopicOrPartition): // the later steps deal with these
+		return newJobTopic, nil
+	case err != nil:
+		return sharedTopic, err
+	case current.isOn(share.KeyDeleteFinished):
+		return deletingTopic, nil
+	case !current.policyHas(policyDelete): // the declaration refuses it
+		return newJobTopic, nil
+	case readsOthersLetters(current):
+		return sharedTopic, nil
+	case topic == d.cfg.Topic && topic != d.cfg.Name && current.awaitsFirstWorker(topic):
+		return sharedTopic, nil
+	case current.wasCreatedForJobs(topic) && current.hasOwnLimit(keyRetentionMillis):
+		return limitedJobTopic, nil
+	case current.wasCreatedForJobs(topic):
+		return newJobTopic, nil
+	case current.isSetOnTopic(keyRetentionMillis):
+		return sharedTopic, nil
+	}
+
+	ends, err := d.c.ListOffsets(ctx, topic, OffsetLatest)
+	for _, end := range ends {
+		if end.Offset > 0 {
+			return sharedTopic, nil
+		}
+	}
+	return unusedTopic, err
+}
+
+// ensureJobTopics creates a job queue's missing topics, and notes the role of each.
+func (d *declaration) ensureJobTopics(ctx context.Context, vivarium bool) (err error) {
+	d.roles = slices.Repeat([]topicRole{newJobTopic}, len(d.topics))
+	for level, topic := range d.topics {
+		if d.roles[0] == sharedTopic {
+			d.roles[level] = sharedTopic
+		} else if vivarium {
+			if d.roles[level], err = d.roleOf(ctx, topic); err != nil {
+				return err
+			}
+		}
+
+		configs := map[string]string{}
+		if vivarium && d.cfg.Name != d.cfg.Topic { // or the topic would seem to await the queue of its name
+			configs[share.KeyDeleteFinished] = "true"
+		}
+		switch d.roles[level] {
+		case sharedTopic, unusedTopic, limitedJobTopic:
+			err = d.ensureEventTopic(ctx, topic, vivarium)
+		default:
+			err = d.ensureJobTopic(ctx, topic, configs)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ensureJobTopic creates a topic of jobs or dead letters if it is missing, and turns its retention off. It may add to
+// configs, the settings of a new topic.
+func (d *declaration) ensureJobTopic(ctx context.Context, topic string, configs map[string]string) error {
+	if d.cfg.bare {
+		return d.c.ensureOwnedTopic(ctx, topic, configs)
+	}
+	keepForEver(configs)
+	if err := d.c.ensureOwnedTopic(ctx, topic, configs); err != nil {
+		return err
+	}
+	return d.protectTopic(ctx, topic, func(current configsByName) error {
+		return d.c.liftLimits(ctx, topic, current, d.cfg.topicUse(), retentionKeys...)
+	})
+}
+
+// needsDeclaration reports whether a sender's jobs are safe only once its queue is declared. They are safe without that
+// in a topic of the queue's name that keeps everything.
+func (d *declaration) needsDeclaration() bool {
+	if !d.cfg.isJobQueue() {
+		return false
+	}
+	keepsAll := !slices.ContainsFunc(d.roles, func(role topicRole) bool { return role != newJobTopic })
+	return !keepsAll || d.cfg.Name != d.cfg.Topic
+}
+
+// startDeleting makes the queue's topics delete finished records, as far as their roles allow. isDeclared says that the
+// brokers hold the queue's jobs already.
+func (d *declaration) startDeleting(ctx context.Context, isDeclared bool) error {
+	for level, topic := range d.topics {
+		role := newJobTopic
+		if d.cfg.isJobQueue() {
+			role = d.roles[level]
+		}
+		if role == sharedTopic {
+			continue
+		}
+
+		// Subscribers may have finished the jobs that wait. The coordinator's agreement leads here again.
+		if role != unusedTopic && !isDeclared && !d.cfg.bare {
+			current, err := d.c.topicConfigs(ctx, topic, share.KeyKeepUnfinished)
+			if err != nil {
+				return err
+			}
+			if current.isOn(share.KeyKeepUnfinished) {
+				continue
+			}
+		}
+
+		if err := d.c.deleteFinished(ctx, topic); err != nil {
+			return err
+		}
+		if role == unusedTopic { // only now, since a topic with a retention.ms is not unused
+			if err := d.ensureJobTopic(ctx, topic, map[string]string{}); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// warnOfKeptJobs logs if a job queue's topic grows, against the purpose of QueueConfig.DeleteFinished.
+func (d *declaration) warnOfKeptJobs() {
+	if d.cfg.isJobQueue() && d.roles[0] == sharedTopic {
+		d.c.warnOnce(mistake("JobQueue "+d.cfg.Name), "leaves finished jobs to the retention of its topic, which was in use before", "topic", d.cfg.Topic,
+			"cure", "use mq.EventQueue to keep finished records, or set the topic's queue.delete.finished=true to delete them")
+	}
+}
+
+// stopDeletingJobs leaves the records of a deleted job queue's topics to their retention, where only subscribers
+// remain. Otherwise those would finish the jobs of a sender that still runs, and the topic would delete them.
+func (q *Queue) stopDeletingJobs(ctx context.Context, kept []string) error {
+	for _, topic := range kept {
+		configs, _ := q.c.topicConfigs(ctx, topic, deletionKeys...) // a topic that the client may not describe stays as it is
+		wasJobQueue := q.cfg.isJobQueue() || (share.BaseTopic(topic) == q.cfg.Name && configs.wasCreatedForJobs(topic))
+		if !wasJobQueue || !configs.isOn(share.KeyDeleteFinished) || !q.leavesOnlySubscribers(ctx, topic) {
+			continue
+		}
+
+		changes := []ConfigChange{{Name: share.KeyDeleteFinished, Delete: true}, {Name: share.KeyKeepUnfinished, Value: "true"}}
+		if !configs.hasOwnLimit(keyRetentionMillis) {
+			changes = append(changes, ConfigChange{Name: keyRetentionMillis, Delete: true})
+		}
+		if err := q.c.AlterTopicConfigs(ctx, topic, changes...); err != nil && !isDenial(err) {
+			return err
+		}
+	}
+	return nil
+}
+
+// leavesOnlySubscribers reports whether a topic has other queues, and none of them is known to be a job queue.
+func (q *Queue) leavesOnlySubscribers(ctx context.Context, topic string) bool {
+	others, _ := q.checker.otherQueuesOf(ctx, share.BaseTopic(topic))
+	others = slices.DeleteFunc(others, isTableGroup)
+	return len(others) > 0 && !slices.ContainsFunc(others, func(name string) bool {
+		group, _ := q.c.queueSettings(ctx, name)
+		registry, _ := share.ParseRegistry(group[share.KeyReceivers].Value)
+		return registry.HasJobs(topic)
+	})
+}
