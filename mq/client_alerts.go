@@ -5,18 +5,15 @@ import (
 	"fmt"
 	"hash/maphash"
 	"log/slog"
-	"reflect"
 	"runtime"
 	"runtime/debug"
-	"strings"
 	"sync"
-	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/usererr"
 )
 
 // This file logs two kinds of faults in the calling program, without repeating itself: settings that are valid but
-// seldom intended, and panics of handlers. Such settings are not errors, because existing programs must keep running.
+// seldom intended, and panics of handlers.
 
 // panicsKept bounds the different panics that a client remembers.
 const panicsKept = 1024
@@ -62,28 +59,6 @@ func (s *mistakeSet) add(m mistake) (isNew bool) {
 func (c *Client) warnOnce(m mistake, text string, args ...any) {
 	if isNew := c.alerts.loggedMistakes.add(m); isNew {
 		c.alerts.Warn(string(m)+" "+text, args...)
-	}
-}
-
-// warnOfUnits logs each time.Duration of a configuration that looks like a number without its unit.
-func (c *Client) warnOfUnits(cfg reflect.Value) {
-	for field, v := range cfg.Fields() {
-		if field.Type != reflect.TypeFor[time.Duration]() {
-			continue
-		}
-		d := time.Duration(v.Int())
-		// A linger or a backoff under a millisecond can be intended, so only a far smaller one is suspicious.
-		mayBeBrief := field.Name == "Linger" || strings.HasPrefix(field.Name, "RetryBackoff")
-		if !mayBeBrief || d < 10*time.Microsecond {
-			c.warnOfUnit(mistake(cfg.Type().Name()+"."+field.Name), d)
-		}
-	}
-}
-
-// warnOfUnit logs a duration under a millisecond, which is the resolution of the brokers.
-func (c *Client) warnOfUnit(m mistake, d time.Duration) {
-	if d > 0 && d < time.Millisecond {
-		c.warnOnce(m, fmt.Sprintf("is %v: a time.Duration counts nanoseconds, so write a unit, as in %d*time.Second", d, d))
 	}
 }
 

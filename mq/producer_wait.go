@@ -64,6 +64,16 @@ func (b *producerBuffer) wait(ctx, producerCtx context.Context, size int64) erro
 	}
 }
 
+// awaitRelease reports whether some bytes are released before ctx ends. It returns false at once if none are in use.
+func (b *producerBuffer) awaitRelease(ctx context.Context) bool {
+	b.waiting.Add(1)
+	defer b.waiting.Add(-1)
+	b.mu.Lock()
+	freed := b.mu.freed
+	b.mu.Unlock()
+	return b.used.Load() > 0 && awaitClosed(ctx, freed)
+}
+
 func (b *producerBuffer) release(size int64) {
 	b.used.Add(-size)
 	if b.waiting.Load() == 0 {

@@ -3,10 +3,12 @@ package zk
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"io"
 	"log/slog"
 	"sync"
 
+	"github.com/vivarium-go/vivarium/internal/base/abspath"
 	"github.com/vivarium-go/vivarium/internal/base/escape"
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/starthook"
@@ -99,6 +101,9 @@ func StartEnsemble(ctx context.Context, cfg EnsembleConfig) (*Ensemble, error) {
 	}
 	if nested != "" && nested != cfg.DataDir {
 		cfg.Logger.Warn("Server.DataDir has no effect, since EnsembleConfig.DataDir is set", "directory", cfg.DataDir)
+	}
+	if err := abspath.CheckExpanded(cfg.DataDir); err != nil {
+		return nil, fmt.Errorf("zk: %w", err)
 	}
 	e, err := ensemble.Start(ctx, cfg.internal())
 	if err != nil {

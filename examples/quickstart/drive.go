@@ -132,7 +132,7 @@ func (d *driver) produce(ctx context.Context) error {
 				return errors.Join(err, producer.Close())
 			}
 			r := &mq.Record{
-				Topic: topic, Key: []byte(f.name), Value: line,
+				Topic: topic, Key: []byte(f.name), Value: line, Timestamp: time.Now(),
 				Headers: []mq.Header{{Key: lineHeader, Value: strconv.AppendInt(nil, int64(i), 10)}},
 			}
 			if err := producer.Send(ctx, r, d.onAck); err != nil {

@@ -26,12 +26,12 @@ func billing(ctx context.Context, p *crashtest.Process) error {
 		return err
 	}
 	return consumer.Handle(ctx, mq.HandleConfig{}, func(ctx context.Context, order *mq.Record) error {
-		return producer.SendSync(ctx, &mq.Record{Topic: "invoices", Value: order.Value})
+		return producer.Send(ctx, &mq.Record{Topic: "invoices", Value: order.Value}, nil)
 	})
 }
 
-// Every order gets its invoice, whatever crashes. With Send in place of SendSync the test fails. example.Test stands
-// for a test function.
+// Every order gets its invoice, whatever crashes. If Send gets a callback that only logs, the test fails.
+// example.Test stands for a test function.
 func Example() {
 	example.Test(func(t *testing.T) {
 		crashtest.Run(t, crashtest.Config{Seeds: 2}, func(t *testing.T, r *crashtest.Round) {

@@ -23,7 +23,8 @@ type mistake string
 
 const (
 	none                    mistake = ""
-	commitsBufferedOutput   mistake = "commits buffered output"
+	commitsBufferedOutput   mistake = "commits output that only a callback waits for"
+	leavesOutputToDelivery  mistake = "uses Send without a callback, which is no mistake"
 	ignoresError            mistake = "ignores the error of a send"
 	retriesAtTheBack        mistake = "retries at the back of the topic"
 	trustsTheLeader         mistake = "waits only for the leader"
@@ -39,6 +40,7 @@ const (
 func TestCorrectServicesPass(t *testing.T) {
 	cfg := crashtest.Config{Seeds: len(sim.Seeds(t, "1-3", "1"))}
 	t.Run("consumer", func(t *testing.T) { crashtest.Run(t, cfg, none.consumerRound) })
+	t.Run("outputs", func(t *testing.T) { crashtest.Run(t, cfg, leavesOutputToDelivery.atLeastOnceRound) })
 	t.Run("transactions", func(t *testing.T) { crashtest.Run(t, cfg, none.transactionRound) })
 	t.Run("queue", func(t *testing.T) { crashtest.Run(t, cfg, none.queueRound) })
 	t.Run("database", func(t *testing.T) { crashtest.Run(t, cfg, none.databaseRound) })
@@ -97,6 +99,11 @@ func (m mistake) consumerRound(_ *testing.T, r *crashtest.Round) {
 	r.CheckOrderByKey(invoicing)
 }
 
+func (m mistake) atLeastOnceRound(_ *testing.T, r *crashtest.Round) {
+	disturb(r, m.consume)
+	r.CheckAtLeastOnce(invoicing)
+}
+
 func (m mistake) consume(ctx context.Context, p *crashtest.Process) error {
 	client, err := p.Connect(ctx)
 	if err != nil {
@@ -116,6 +123,8 @@ func (m mistake) consume(ctx context.Context, p *crashtest.Process) error {
 		}
 		invoice := &mq.Record{Topic: "invoices", Key: order.Key, Value: order.Value}
 		if m == commitsBufferedOutput {
+			err = producer.Send(ctx, invoice, func(*mq.Record, error) {})
+		} else if m == leavesOutputToDelivery {
 			err = producer.Send(ctx, invoice, nil)
 		} else {
 			err = producer.SendSync(ctx, invoice)

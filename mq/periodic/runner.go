@@ -304,7 +304,8 @@ func checkWritten(record *mq.Record, readEnd int64, through time.Time) error {
 	if record.Offset > readEnd+1 {
 		return errors.New("the state was read from a broker that no longer leads its partition")
 	}
-	if ahead := through.Sub(record.Timestamp); ahead > lateMax { // that state would silence all other processes
+	hasBrokersTime := !record.Timestamp.IsZero()                                   // only a topic with LogAppendTime gives one
+	if ahead := through.Sub(record.Timestamp); hasBrokersTime && ahead > lateMax { // that state would silence all other processes
 		return fmt.Errorf("the clock of this process is at least %v ahead of the brokers'", ahead.Truncate(time.Second))
 	}
 	return nil

@@ -1,5 +1,5 @@
 // Package abspath resolves a relative path once, so that it keeps its meaning when the program calls os.Chdir. It
-// also warns of paths that were written for a shell.
+// also refuses paths that were written for a shell.
 package abspath
 
 import (

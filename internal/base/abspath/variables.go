@@ -1,22 +1,31 @@
 package abspath
 
 import (
-	"log/slog"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"unicode"
 )
 
-// WarnOfVariables logs each directory whose path has something that a shell would have expanded. Such a name is valid,
-// and may hold data already, so it is neither refused nor expanded.
-func WarnOfVariables(log *slog.Logger, dirs ...string) {
-	for _, dir := range slices.Compact(slices.Clone(dirs)) {
-		if hasVariable(dir) {
-			log.Warn("the path of a data directory has a variable or ~ that nothing has expanded, and is used as it is written",
-				"directory", dir, "cure", "build the path with os.Getenv or os.UserHomeDir, and move the data there")
+// CheckExpanded returns an error if one of the paths would create a directory whose name a shell would have expanded.
+// A directory of such a name that exists already is accepted, since it may hold data.
+func CheckExpanded(dirs ...string) error {
+	for _, dir := range dirs {
+		for path := filepath.Clean(dir); path != filepath.Dir(path); path = filepath.Dir(path) {
+			name := filepath.Base(path)
+			if !hasVariable(name) {
+				continue
+			}
+			if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
+				return fmt.Errorf("nothing has expanded %q in the data directory %q; build the path with os.Getenv or os.UserHomeDir, "+
+					"or create that directory if its name is meant", name, dir)
+			}
 		}
 	}
+	return nil
 }
 
 // hasVariable looks for $NAME, ${NAME}, $(NAME), %NAME%, and an element that begins with ~.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"time"
 
@@ -34,6 +35,9 @@ func Start(ctx context.Context, cfg servercfg.Config) (*Server, error) {
 	cfg, err := cfg.WithDefaults()
 	if err != nil {
 		return nil, err
+	}
+	if err := abspath.CheckExpanded(cfg.DataDir, cfg.DataLogDir); err != nil {
+		return nil, fmt.Errorf("zk: %w", err)
 	}
 	if err := checkOpenDirs(&cfg); err != nil {
 		return nil, err
@@ -71,7 +75,6 @@ func Start(ctx context.Context, cfg servercfg.Config) (*Server, error) {
 // newServer builds a server's parts and connects them. It starts no goroutine.
 func newServer(cfg servercfg.Config) *loop {
 	log, stopLog := loglimit.Wrap(cfg.Logger.With("server", cfg.ID))
-	abspath.WarnOfVariables(log, cfg.DataDir, cfg.DataLogDir)
 	ctx, stop := context.WithCancelCause(context.Background())
 	s := &loop{Server: &Server{
 		env:  newEnv(ctx, cfg, log),

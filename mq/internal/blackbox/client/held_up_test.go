@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"sync"
 	"testing"
 	"time"
@@ -156,21 +157,30 @@ func TestHeldUpWorkIsLogged(t *testing.T) {
 	}
 }
 
-func TestUnexpandedDirectoryIsLogged(t *testing.T) {
-	log := testlog.Default(t)
+func TestUnexpandedDirectoryIsRefusedUnlessItExists(t *testing.T) {
 	t.Chdir(t.TempDir())
 	harness.InBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
-		client, err := mq.Open(ctx, "file:$HOME/data")
-		require.NoError(t, err)
-		require.NoError(t, client.Close())
-		require.Regexp(t, `nothing has expanded.*broker=1.*\$HOME`, log.Take())
+		for name, err := range map[string]error{
+			"file:":         errorOf(mq.Open(ctx, "file:$HOME/data")),
+			"node:":         errorOf(mq.Open(ctx, "node:data-${POD}")),
+			"StartCluster":  errorOf(mq.StartCluster(ctx, mq.ClusterConfig{DataDir: "~/data"})),
+			"zk.Open":       errorOf(zk.Open(ctx, "file:$HOME/data")),
+			"StartEnsemble": errorOf(zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1, DataDir: "~/data"})),
+		} {
+			require.ErrorContains(t, err, "nothing has expanded", name)
+		}
+		require.Empty(t, harness.Must(os.ReadDir(".")))
 
-		ensemble, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1, DataDir: "~/data"})
-		require.NoError(t, err)
-		require.NoError(t, ensemble.Close())
-		require.Equal(t, 1, log.Count("nothing has expanded"), log.String())
+		require.NoError(t, os.Mkdir("$HOME", 0o700))
+		for range 2 {
+			client, err := mq.Open(ctx, "file:$HOME/data")
+			require.NoError(t, err)
+			require.NoError(t, client.Close())
+		}
 	})
 }
+
+func errorOf[T any](_ T, err error) error { return err }
 
 // With syncs of 60 ms, a returning follower needs longer to empty its logs than their leaders to delete again.
 func TestRollingRestartIsSilent(t *testing.T) {

@@ -175,12 +175,11 @@ func TestClientShutdownReportsWhatADeadBrokerCosts(t *testing.T) {
 		q := harness.JobQueueWith(ctx, t, client, "mail", "a")
 		p, err := client.NewProducer(mq.ProducerConfig{Linger: time.Minute})
 		require.NoError(t, err)
-		require.NoError(t, p.Send(ctx, &mq.Record{Topic: "mail"}, nil))
 		result := make(chan error)
 		go func() {
 			result <- q.Receive(ctx, func(context.Context, *mq.Message) error {
 				<-client.Stopping()
-				return client.Embedded().Kill(1)
+				return errors.Join(p.Send(ctx, &mq.Record{Topic: "mail"}, nil), client.Embedded().Kill(1))
 			})
 		}()
 		testwait.Sleep(time.Second)

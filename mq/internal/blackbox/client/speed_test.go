@@ -47,11 +47,19 @@ func TestSendStampsEachRecord(t *testing.T) {
 		require.NoError(t, client.CreateTopic(ctx, mq.TopicSpec{Name: "t"}))
 		p, err := client.NewProducer(mq.ProducerConfig{Linger: time.Second})
 		require.NoError(t, err)
+		var sent []time.Time
 		for range 30 {
 			testwait.Sleep(300 * time.Microsecond)
-			r := &mq.Record{Topic: "t"}
-			require.NoError(t, p.Send(ctx, r, nil))
-			require.Equal(t, time.UnixMilli(time.Now().UnixMilli()), r.Timestamp)
+			require.NoError(t, p.Send(ctx, &mq.Record{Topic: "t"}, nil))
+			sent = append(sent, time.UnixMilli(time.Now().UnixMilli()))
+		}
+
+		for r, err := range harness.Must(client.NewConsumer(mq.ConsumerConfig{Topics: []string{"t"}})).Records(ctx) {
+			require.NoError(t, err)
+			require.Equal(t, sent[r.Offset], r.Timestamp)
+			if r.Offset == 29 {
+				break
+			}
 		}
 	})
 }

@@ -55,9 +55,14 @@ func TestClientsOfANodeDateRecordsByTheSharedTime(t *testing.T) {
 		p, err := client.NewProducer(mq.ProducerConfig{})
 		require.NoError(t, err)
 
-		record := &mq.Record{Topic: "orders"}
-		require.NoError(t, p.SendSync(ctx, record))
-		require.WithinDuration(t, time.Now().Add(200*time.Hour), record.Timestamp, time.Second)
+		require.NoError(t, p.SendSync(ctx, &mq.Record{Topic: "orders"}))
+		sent := time.Now()
+		for record, err := range harness.Must(client.NewConsumer(mq.ConsumerConfig{Topics: []string{"orders"}})).Records(ctx) {
+			require.NoError(t, err)
+			require.WithinDuration(t, sent.Add(200*time.Hour), record.Timestamp, time.Second)
+			return
+		}
+		t.Fatal("the record has not arrived")
 	})
 }
 

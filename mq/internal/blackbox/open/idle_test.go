@@ -255,7 +255,7 @@ func TestWaitIdleLeavesWhatIsNotReady(t *testing.T) {
 		harness.Must(t.client.NewConsumer(mq.ConsumerConfig{Topics: []string{"orders"}}))
 		t.requireIdleAfter(1 + 3)
 
-		require.NoError(t, t.client.Shutdown(t.ctx))
+		require.ErrorContains(t, t.client.Shutdown(t.ctx), "has lost 14 unfinished")
 		require.Equal(t, 1, t.log.Count("Shutdown discards"))
 		require.Contains(t, t.log.String(), `count=15 left="group billing on topic orders has 7 waiting for a retry; `+
 			"queue ordered has 2 waiting for a retry and 1 waiting for the end of a delay; queue paused has 5 waiting because the queue is paused")
@@ -299,7 +299,7 @@ func TestWaitIdleErrors(t *testing.T) {
 }
 
 func TestShutdownInMemoryCountsWhatItDiscards(t *testing.T) {
-	run := func(t *idleTest) {
+	run := func(t *idleTest) error {
 		t.topic("orders", 2)
 		t.topic("unread", 1)
 		t.produce("orders", 40)
@@ -318,17 +318,18 @@ func TestShutdownInMemoryCountsWhatItDiscards(t *testing.T) {
 			_ = consumer.Handle(t.ctx, mq.HandleConfig{}, t.event)
 		}()
 		require.NoError(t, retry.Sleep(t.ctx, 1050*time.Millisecond))
-		require.NoError(t, t.client.Shutdown(t.ctx))
+		return t.within(time.Second, t.client.Shutdown)
 	}
 
 	inMemory(t, "mem:", func(t *idleTest) {
-		run(t)
+		err := run(t)
+		require.ErrorContains(t, err, fmt.Sprintf("has lost %d unfinished", 101-t.handled.Load()))
 		require.Equal(t, 1, t.log.Count("level=WARN"), t.log.String())
 		require.Contains(t, t.log.String(), fmt.Sprintf("count=%d ", 101-t.handled.Load()))
 		require.Contains(t, t.log.String(), `cure="stop with Client.ShutdownWhenIdle`)
 	})
 	inMemory(t, "file:"+t.TempDir(), func(t *idleTest) {
-		run(t)
+		require.NoError(t, run(t))
 		require.NotContains(t, t.log.String(), "level=WARN")
 	})
 }

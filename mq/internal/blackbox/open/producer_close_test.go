@@ -169,22 +169,26 @@ func TestConsumerThatClosesFirstLosesNoOutput(t *testing.T) {
 }
 
 func TestRecordThatAClosingProducerDropsKeepsItsInputUncommitted(t *testing.T) {
-	for name, closeProducer := range map[string]func(*idleTest, *mq.Producer) error{
-		"Shutdown gives up": func(t *idleTest, p *mq.Producer) error { return t.within(time.Second, p.Shutdown) },
-		"a Send during Close": func(t *idleTest, p *mq.Producer) error {
-			time.AfterFunc(time.Second, func() { _ = p.Send(t.ctx, &mq.Record{Topic: "invoices"}, func(*mq.Record, error) {}) })
+	onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
+		t.delayFlush(t.startBilling(func(p *mq.Producer) error { return t.within(time.Second, p.Shutdown) }))
+		c.Inject(kmsg.Produce, mqtest.Fault{Topic: "invoices", Times: mqtest.Always, Delay: 5 * time.Second})
+		require.ErrorContains(t, t.client.Run(t.ctx, func(context.Context) error { return nil }), "was not written")
+		require.Zero(t, t.billed(c)[0])
+	})
+}
+
+func TestClosingProducerRefusesFurtherRecords(t *testing.T) {
+	onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
+		late := make(chan error, 1)
+		t.delayFlush(t.startBilling(func(p *mq.Producer) error {
+			time.AfterFunc(time.Second, func() { late <- p.Send(t.ctx, &mq.Record{Topic: "invoices"}, nil) })
 			return p.Close()
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
-				t.delayFlush(t.startBilling(func(p *mq.Producer) error { return closeProducer(t, p) }))
-				c.Inject(kmsg.Produce, mqtest.Fault{Topic: "invoices", Times: mqtest.Always, Delay: 5 * time.Second})
-				require.ErrorContains(t, t.client.Run(t.ctx, func(context.Context) error { return nil }), "a record was not written")
-				require.Zero(t, t.billed(c)[0])
-			})
-		})
-	}
+		}))
+		c.Inject(kmsg.Produce, mqtest.Fault{Topic: "invoices", Times: mqtest.Always, Delay: 5 * time.Second})
+		require.NoError(t, t.client.Shutdown(t.ctx))
+		require.ErrorIs(t, <-late, mq.ErrClosed)
+		require.Equal(t, []int64{1, 1}, t.billed(c))
+	})
 }
 
 func TestQueueShutdownKeepsItsDeadlineDuringTheStop(t *testing.T) {
@@ -280,7 +284,7 @@ func TestRecordThatFailsWhileALockIsHeldFailsTheStop(t *testing.T) {
 		refusesKeyless := map[string]string{"cleanup.policy": "compact"}
 		require.NoError(t, t.client.CreateTopic(t.ctx, mq.TopicSpec{Name: "invoices", Configs: refusesKeyless}))
 		producer := harness.Must(t.client.NewProducer(mq.ProducerConfig{Linger: time.Second}))
-		require.NoError(t, producer.Send(t.ctx, &mq.Record{Topic: "invoices"}, func(*mq.Record, error) {}))
+		require.NoError(t, producer.Send(t.ctx, &mq.Record{Topic: "invoices"}, nil))
 		require.ErrorIs(t, t.client.Shutdown(t.ctx), mq.ErrInvalidRecord)
 	})
 }

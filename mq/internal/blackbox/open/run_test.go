@@ -107,12 +107,12 @@ func TestRunsReportUndoneWork(t *testing.T) {
 			t.produce("orders", 3)
 			t.process(0, func(*mq.Transaction, *mq.Record, *int) error { return mq.Reject(errFailed) })
 		}, "dropped 3 ", "dead-lettered"},
-		"failed sends": {failSends, "without a callback has failed for 2 records", "without a callback"},
+		"failed sends": {failSends, "without a callback has failed for 2 records", ""},
 		"failed sends with a hook": {func(t *runTest) {
 			onSend := func(context.Context, *mq.Operation) func(error) { return nil }
 			t.client = harness.Must(mq.OpenWith(t.ctx, "mem:", mq.ClientConfig{Logger: t.log.Logger(), OnSend: onSend}))
 			failSends(t)
-		}, "without a callback has failed for 2 records", "without a callback"},
+		}, "without a callback has failed for 2 records", ""},
 		"delayed job": {func(t *runTest) { t.worker(t.job, &mq.Message{Delay: time.Hour}) }, "lost 1 delayed", "count=1 "},
 		"a table's timers": {func(t *runTest) {
 			t.topic("orders", 1)
@@ -225,8 +225,8 @@ func TestMainStopsWithItsOwnLimit(t *testing.T) {
 	})
 	eachRun(t, func(t *runTest) {
 		slow(t)
-		require.ErrorContains(t, t.run(within(t.client.Shutdown)), "lost 2 ")
-		require.EqualValues(t, 1, t.handled.Load())
+		require.NoError(t, t.run(within(t.client.Shutdown)))
+		require.EqualValues(t, 3, t.handled.Load())
 	})
 	eachRun(t, func(t *runTest) {
 		slow(t)

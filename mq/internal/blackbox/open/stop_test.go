@@ -63,9 +63,15 @@ func TestWaitIdleAwaitsTheStartOfAGroup(t *testing.T) {
 // eachKindOfLoop runs a test with a queue, a group and a consumer without one. start sends n items, which are handled
 // in order.
 func eachKindOfLoop(t *testing.T, test func(t *idleTest, start func(n int, handle func(context.Context) error))) {
+	eachKindOfLoopAt(t, func(*testing.T) string { return "mem:" }, test)
+}
+
+func onDisk(t *testing.T) string { return "file:" + t.TempDir() }
+
+func eachKindOfLoopAt(t *testing.T, address func(*testing.T) string, test func(t *idleTest, start func(n int, handle func(context.Context) error))) {
 	for _, kind := range []string{"queue", "group", ""} {
 		t.Run(kind, func(t *testing.T) {
-			inMemory(t, "mem:", func(t *idleTest) {
+			inMemory(t, address(t), func(t *idleTest) {
 				test(t, func(n int, handle func(context.Context) error) {
 					if kind != "queue" {
 						t.topic("orders", 1)
@@ -215,7 +221,7 @@ func TestShutdownWhenIdleReportsAFailedLoop(t *testing.T) {
 
 // The responder reads a model that another consumer fills.
 func TestShutdownServesRunningHandlers(t *testing.T) {
-	eachKindOfLoop(t, func(t *idleTest, start func(int, func(context.Context) error)) {
+	eachKindOfLoopAt(t, onDisk, func(t *idleTest, start func(int, func(context.Context) error)) {
 		t.topic("rates", 1)
 		model := t.subscribe(mq.ConsumerConfig{Topics: []string{"rates"}})
 		prices := t.queue(mq.JobQueue("prices"))
@@ -243,7 +249,7 @@ func TestShutdownServesRunningHandlers(t *testing.T) {
 
 func TestShutdownStopsABusyResponderBesideALongJob(t *testing.T) {
 	for job, wantStarted := range map[time.Duration]int{0: 0, 4 * time.Second: 1, 20 * time.Second: 4} {
-		inMemory(t, "mem:", func(t *idleTest) {
+		inMemory(t, onDisk(t), func(t *idleTest) {
 			startedLate := map[string]*atomic.Int32{"prices": {}, "mail": {}}
 			takes := map[string]time.Duration{"prices": 3 * time.Second, "mail": 2 * time.Second}
 			for name, started := range startedLate {

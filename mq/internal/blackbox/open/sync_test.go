@@ -213,7 +213,5 @@ func TestSyncErrors(t *testing.T) {
 
 		lost := harness.Must(t.client.NewConsumer(mq.ConsumerConfig{Group: "g", Topics: []string{"orders"}, AutoOffsetReset: mq.ResetNone}))
 		require.ErrorIs(t, lost.Sync(t.ctx), mq.ErrNoOffset)
-		require.ErrorIs(t, t.consumer("", "orders.*").Sync(t.ctx), mq.ErrInvalidTopicException)
-		require.Regexp(t, `no topic can have this name.*orders\.\*`, t.log.String())
 	})
 }
