@@ -75,7 +75,7 @@ func TestControllerListenerOfABroker(t *testing.T) {
 	require.NoError(t, err)
 	c, err := f.BrokerConfig()
 	require.NoError(t, err)
-	require.Equal(t, []mq.Listener{{Name: "PLAINTEXT", Address: ":9092", Advertised: "localhost:9092"}}, c.Listeners)
+	require.Equal(t, []mq.Listener{{Name: "PLAINTEXT", Address: "localhost:9092", Advertised: "localhost:9092"}}, c.Listeners)
 	require.Contains(t, strings.Join(f.Warnings, "\n"), "controller.listener.names: these listeners are not opened")
 }
 

@@ -203,7 +203,7 @@ func TestClosingRunningNodes(t *testing.T) {
 		require.NoError(m, app.EnsurePath(m.Ctx, "/brokers/of-a-later-release/x"))
 		require.True(m, joins(m, 200, "x", application), "the cluster is open")
 		require.NoError(m, m.Nodes[1].Health())
-		require.Contains(m, m.Nodes[1].HealthDetails()[0], "set ZookeeperSetACL")
+		require.Empty(m, m.Nodes[1].HealthDetails(), "only the secret's holders reach the znodes")
 
 		open := m.Config
 		logIn(m)
