@@ -87,12 +87,6 @@ func isDenial(err error) bool {
 	return errors.Is(err, ErrGroupAuthorizationFailed) || errors.Is(err, ErrTopicAuthorizationFailed)
 }
 
-func (s *senderChecks) isDenied() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.denied
-}
-
 // finish runs all pending checks now, because the client is closing.
 func (s *senderChecks) finish(ctx context.Context) {
 	s.mu.Lock()
