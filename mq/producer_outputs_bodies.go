@@ -75,7 +75,7 @@ func (owners bodyOutputs) finish(err error) (answers bool) {
 	return false
 }
 
-// hasUnknownSender reports whether err is the failure of a record that counts for a body only because that was running.
+// hasUnknownSender reports whether err is the failure of a record that only counts for a body because it was running.
 func hasUnknownSender(err error) bool {
 	unwritten, ok := errors.AsType[*unwrittenError](err)
 	return ok && unwritten.senderUnknown
