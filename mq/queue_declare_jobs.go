@@ -21,8 +21,9 @@ const (
 	unusedTopic
 	// newJobTopic is missing, or a job queue has created it. It keeps all records until it is set to delete.
 	newJobTopic
-	// limitedJobTopic is a newJobTopic that was given a retention. It keeps records only for the declared queues.
-	limitedJobTopic
+	// idleJobTopic was created for jobs and does not delete them, but may have a retention. It keeps records only for
+	// the declared queues.
+	idleJobTopic
 	// deletingTopic deletes the records that its declared queues have finished.
 	deletingTopic
 )
@@ -68,8 +69,8 @@ func (d *declaration) roleOf(ctx context.Context, topic string) (topicRole, erro
 		return sharedTopic, nil
 	case topic == d.cfg.Topic && topic != d.cfg.Name && current.awaitsFirstWorker(topic):
 		return sharedTopic, nil
-	case current.wasCreatedForJobs(topic) && current.hasOwnLimit(keyRetentionMillis):
-		return limitedJobTopic, nil
+	case current.wasCreatedForJobs(topic) && (d.cfg.Name != d.cfg.Topic || current.hasOwnLimit(keyRetentionMillis)):
+		return idleJobTopic, nil
 	case current.wasCreatedForJobs(topic):
 		return newJobTopic, nil
 	case current.isSetOnTopic(keyRetentionMillis):
@@ -102,7 +103,7 @@ func (d *declaration) ensureJobTopics(ctx context.Context, vivarium bool) (err e
 			configs[share.KeyDeleteFinished] = "true"
 		}
 		switch d.roles[level] {
-		case sharedTopic, unusedTopic, limitedJobTopic:
+		case sharedTopic, unusedTopic, idleJobTopic:
 			err = d.ensureEventTopic(ctx, topic, vivarium)
 		default:
 			err = d.ensureJobTopic(ctx, topic, configs)
@@ -125,6 +126,9 @@ func (d *declaration) ensureJobTopic(ctx context.Context, topic string, configs 
 		return err
 	}
 	return d.protectTopic(ctx, topic, func(current configsByName) error {
+		if current.isOn(share.KeyDeleteFinished) && current.hasOwnLimit(keyRetentionMillis) { // it spares unfinished jobs
+			return d.c.liftLimits(ctx, topic, current, d.cfg.topicUse(), keyRetentionBytes)
+		}
 		return d.c.liftLimits(ctx, topic, current, d.cfg.topicUse(), retentionKeys...)
 	})
 }
@@ -147,7 +151,7 @@ func (d *declaration) startDeleting(ctx context.Context, isDeclared bool) error 
 		if d.cfg.isJobQueue() {
 			role = d.roles[level]
 		}
-		if role == sharedTopic {
+		if role == sharedTopic || role == deletingTopic {
 			continue
 		}
 
@@ -165,7 +169,7 @@ func (d *declaration) startDeleting(ctx context.Context, isDeclared bool) error 
 		if err := d.c.deleteFinished(ctx, topic); err != nil {
 			return err
 		}
-		if role == unusedTopic { // only now, since a topic with a retention.ms is not unused
+		if role == unusedTopic || role == idleJobTopic { // only now, since a retention.ms would change the role
 			if err := d.ensureJobTopic(ctx, topic, map[string]string{}); err != nil {
 				return err
 			}
