@@ -50,5 +50,10 @@ func IsLevel(topicConfig map[string]string, registry *Registry) bool {
 	if registry != nil && !registry.OnlyMarkedLevels {
 		return true
 	}
-	return Owned(topicConfig) || KeepsUnfinished(topicConfig) || DeletesFinished(topicConfig)
+	isConfigured := Owned(topicConfig) || KeepsUnfinished(topicConfig) || DeletesFinished(topicConfig)
+	return isConfigured && !StandsAlone(topicConfig)
 }
+
+// StandsAlone reports whether a topic with the name of a further priority is marked as none. A queue that has such a
+// topic as its priority 0, and does not own it, says so with an explicit KeyOwned=false.
+func StandsAlone(topicConfig map[string]string) bool { return topicConfig[KeyOwned] == "false" }
