@@ -6,8 +6,8 @@ import "slices"
 // and makes dead letters of those that no receiver wants.
 //
 // A service's workers start one after the other. When a new filter appears, the registry therefore also lists the
-// workers that have yet to start: as an absent receiver without a filter, whose grace period runs like any other. An
-// unwanted job waits for that time, unless it would block its key.
+// workers that have yet to start: as an absent receiver without a filter, whose grace period runs by the clock. An
+// unwanted job waits for that time, unless it would block other jobs.
 
 // awaitOtherWorkers begins the wait for late workers if a job queue's receiver brings a new filter.
 func (r *Registry) awaitOtherWorkers(now int64, own *ReceiverConfig) {
@@ -21,8 +21,11 @@ func (r *Registry) awaitOtherWorkers(now int64, own *ReceiverConfig) {
 	}
 }
 
-func (s *Settings) awaitsLateWorkers() bool {
-	return slices.ContainsFunc(s.receiverConfigs, func(l Listed) bool { return l.LateWorkers })
+// mayAwaitWorker reports whether an unwanted job waits for late workers. Such jobs block no key, and leave half of the
+// partition's entries to the others.
+func (p *Partition) mayAwaitWorker(e *entry) bool {
+	awaited := slices.ContainsFunc(p.settings.receiverConfigs, func(l Listed) bool { return l.LateWorkers })
+	return awaited && e.key == 0 && p.entryIndex(e.offset) < p.settings.PendingLimit()/2
 }
 
 // admits is anyReceiverWants, but also admits the unwanted records of a job queue.
