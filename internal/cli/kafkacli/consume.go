@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 )
@@ -157,7 +158,7 @@ func (k *consumption) newConsumer() (*mq.Consumer, error) {
 			onAssigned(ctx, consumer, partitions)
 		}
 	}
-	return k.c.client.NewConsumer(cfg)
+	return k.c.client.NewConsumer(queueseam.WithCopies(cfg))
 }
 
 // runConsumer runs one consumer, and returns why it has ended.
