@@ -60,7 +60,7 @@ func (m *model) deletes(t *topic, r *record) (deletes, byAge bool) {
 	l := t.logs[r.level]
 	age := m.now.Sub(r.arrives)
 	switch {
-	case l.deletes && m.hasQueue(r.topic): // rule 2
+	case l.deletes && m.hasHolder(r.topic): // rule 2
 		return true, false
 	case m.hasOwnRetention(t, r): // rule 1
 		return t.retention > 0 && age > t.retention, true
@@ -77,16 +77,28 @@ func (m *model) hasOwnRetention(t *topic, r *record) bool {
 // isHeld says whether a queue or a consumer group holds a record (rule 3).
 func (m *model) isHeld(r *record) (held certainty) {
 	for _, q := range m.queues {
-		if q.subscriptions[r.topic] != nil {
+		if q.subscriptions[r.topic].holds() {
 			held = max(held, m.queueHolds(q, r))
 		}
 	}
 	for _, g := range m.groups {
-		if g.topic == r.topic && r.level == 0 && !g.read[r] && m.hasQueue(r.topic) {
+		if g.topic == r.topic && r.level == 0 && !g.read[r] && m.hasHolder(r.topic) {
 			held = max(held, m.groupHolds(g))
 		}
 	}
 	return held
+}
+
+// holds reports whether a subscription, which may be nil, holds records. An EventQueue's placeholder does not.
+func (s *subscription) holds() bool { return s != nil && (s.hasJobQueue || !s.placeholder) }
+
+func (m *model) hasHolder(topic string) bool {
+	for _, q := range m.queues {
+		if q.subscriptions[topic].holds() {
+			return true
+		}
+	}
+	return false
 }
 
 func (m *model) queueHolds(q *queue, r *record) certainty {

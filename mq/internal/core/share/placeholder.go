@@ -44,6 +44,20 @@ func HasPlaceholder(config map[string]string) bool {
 	return strings.Contains(config[KeyReceivers], `"placeholder":true`) // parsing 100,000 registries is slow
 }
 
+// HoldsNothing reports whether a group's configuration has only event queues' placeholders for a topic. No subscriber
+// may ever come, so the topic's retention does not wait for the group.
+func HoldsNothing(config map[string]string, topic string) bool {
+	if !strings.Contains(config[KeyReceivers], `"events":true`) { // as in HasPlaceholder
+		return false
+	}
+	r, err := ParseRegistry(config[KeyReceivers])
+	if err != nil || r.Plain || r.overflow() != nil {
+		return false
+	}
+	listed := slices.DeleteFunc(r.ReceiverConfigs, func(l Listed) bool { return !l.reads(topic) })
+	return len(listed) > 0 && !slices.ContainsFunc(listed, func(l Listed) bool { return !l.Placeholder || !l.Events })
+}
+
 // Assuming returns a copy of the registry whose placeholders have a caller's filter, so that the caller counts and
 // finds only its own messages. It returns nil for a nil registry.
 func (r *Registry) Assuming(filter Filter) *Registry {

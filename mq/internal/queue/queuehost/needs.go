@@ -132,7 +132,11 @@ func (s *Service) QueryNeeds(q *share.NeedsQuery) *share.Needs {
 
 // addStoreNeeds adds the offsets that share groups need in the named topics, from the stores that this broker leads.
 func (s *Service) addStoreNeeds(names map[zklayout.ID]string, q *share.NeedsQuery, n *share.Needs) {
-	selected := func(group string, part share.Part) bool { return names[part.Topic] != "" && group != string(q.Except) }
+	img := s.cfg.Cluster.Image()
+	selected := func(group string, part share.Part) bool {
+		topic := names[part.Topic]
+		return topic != "" && group != string(q.Except) && !share.HoldsNothing(img.GroupConfig(group), topic)
+	}
 	for _, shard := range s.Stores.Shards() {
 		code := shard.Do(func(store *share.Store, _ int64) {
 			if q.Progress != nil { // the query wants detail on one partition: all that each group has not finished
