@@ -148,3 +148,16 @@ func TestMeasurements(t *testing.T) {
 	require.Equal(t, []int{500, 990, 999}, []int{latencies.percentile(0.5), latencies.percentile(0.99), latencies.percentile(0.999)})
 	require.Equal(t, 499.5, latencies.mean())
 }
+
+func TestConsoleConsumerShowsRedrivenCopies(t *testing.T) {
+	withShell(t, oneBroker, func(t *testing.T, sh *shell) {
+		sh.ok("topics $B --create --topic orders")
+		producer, err := sh.Connect().NewProducer(mq.ProducerConfig{})
+		require.NoError(t, err)
+		onlyForAQueue := []mq.Header{{Key: "vivarium.queue.only", Value: []byte("orders")}}
+		require.NoError(t, producer.SendSync(t.Context(), &mq.Record{Topic: "orders", Value: []byte("copy"), Headers: onlyForAQueue}))
+		for _, source := range []string{"--topic orders", "--topic orders --group g", "--include orders --group h"} {
+			require.Equal(t, "copy\n", sh.ok("console-consumer $B --from-beginning --max-messages 1 --timeout-ms 10000 "+source), source)
+		}
+	})
+}
