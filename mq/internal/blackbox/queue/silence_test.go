@@ -155,9 +155,9 @@ func TestSenderDeclaresItsGuarantees(t *testing.T) {
 		require.Len(t, t.Receive(t.Queue(plain), 5*time.Second, nil), 1)
 		require.Empty(t, log.Take())
 
-		// Workers that ask for the window take it over, and can then end it.
+		// Once workers have asked for the window too, a declaration without it ends it.
 		require.Empty(t, t.Receive(t.Queue(strict), 5*time.Second, nil))
-		require.Empty(t, t.Receive(t.Queue(plain), 5*time.Second, nil))
+		require.NoError(t, t.Queue(plain).Declare(t.Ctx))
 		sendTwice(plain, "18")
 		require.Len(t, t.Receive(t.Queue(plain), 5*time.Second, nil), 2)
 	})
