@@ -223,15 +223,16 @@ func (s *consoleStage) testQueue(t *testing.T) {
 	})
 	s.use("a", "q"+markup)
 	s.until(`all('[aria-label="Dead letters"] b').some(e => parseInt(e.innerText) > 0)`)
+	s.use("a", "dlq.jobs") // before the redrive, which deletes the letter
+	s.use(".record summary", "0 / 0")
+	s.sees(".headers", "q"+markup)
+	s.sound()
+	s.eval(`history.back()`)
 	s.use("button", "Redrive")
 	s.sees("[aria-label='Dead letters']", "Sent ", "0 dead letters")
 	if s.cluster != nil {
 		s.until(`all('.tile', 'Running').some(e => /[1-9]/.test(e.innerText))`)
 	}
-	s.sound()
-	s.use("a", "dlq.jobs")
-	s.use(".record summary", "0 / 0")
-	s.sees(".headers", "q"+markup)
 	s.sound()
 }
 

@@ -274,5 +274,5 @@ func TestHooksAndTypesOnApache(t *testing.T) {
 	require.Equal(t, "/queue/request", path)
 	value, path = first("dlq.jobs")
 	require.Equal(t, "{", value, "the message that cannot be decoded")
-	require.Empty(t, path, "Kafka copies no headers to a dead letter")
+	require.Equal(t, "/queue", path, "the receiver writes the dead letter, with its headers")
 }

@@ -28,6 +28,7 @@ import (
 //
 //	2 3 4    only these major releases
 //	!        Kafka's tool ends with status 1; without it, with 0
+//	loses    Kafka's tool ends with status 0 although it has lost a record, and ours with 1
 //	sorted   Kafka's tool prints lines in the order of a hash table
 //	numbers  they are measured
 //	glued3   3.9.1 leaves out the line ends of this table, and we do not: words are compared, in any order
@@ -120,6 +121,10 @@ func compareScripts(t *testing.T, lines []scriptLine, brokers []*scriptBroker, t
 			if (want[i].status != 0) != l.is("!") {
 				t.Errorf("%s\nApache's broker: %t; Kafka's tool ends with %d: %.300s %.600s", l.place, b.apache, want[i].status, want[i].stdout, want[i].stderr)
 			}
+			if l.is("loses") {
+				require.Equal(t, 1, got[i].status, l.place)
+				got[i].status = want[i].status
+			}
 			l.compare(t, fmt.Sprint("Kafka's tool and ours; Apache's broker: ", b.apache), want[i], got[i], scriptValues)
 		}
 		t.Logf("Apache's broker: %t; %d commands, %d lines of output", b.apache, commands, printed)
@@ -160,6 +165,7 @@ var brokerValues = []scriptMask{
 	masking(`127.0.0.1:\d+`, "ADDRESS"),
 	masking(`  +`, "  "), // columns grow with the ids of members, and ours are shorter
 	masking(`"logDir":"[^"]*"`, "DIR"),
+	masking(`DEFAULT_CONFIG:log.retention.hours=-1`, "DEFAULT_CONFIG:log.retention.hours=168"), // ours keep records on a disk
 	masking(`Elr: N/A`, "Elr: "),                                  // Apache's on ZooKeeper
 	masking(`,min.insync.replicas=1|min.insync.replicas=1,?`, ""), // 4.4 sets it for the cluster
 	masking(` +\t`, "\t"),                                         // columns grow with the ids of producers, and ours are longer

@@ -181,6 +181,7 @@ func startBrokerProcess(t *testing.T, vivarium, zookeeper string) *harness.Progr
 	dir := t.TempDir()
 	file := filepath.Join(dir, "server.properties")
 	text := fmt.Sprintf("broker.id=1\nlisteners=PLAINTEXT://127.0.0.1:0\nlog.dirs=%s/data\nzookeeper.connect=%s\noffsets.topic.replication.factor=1\n", dir, zookeeper)
+	text += "log.retention.hours=168\n" // as Apache's default; a copy would otherwise give each topic that week
 	require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
 	return harness.StartProgram(t, filepath.Join(dir, "log"), vivarium, "broker", "-config", file)
 }
