@@ -11,8 +11,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/loopback"
 )
 
-// These checks and response headers keep strangers, and other web sites in the viewer's browser, from using the
-// console.
+// These checks and response headers keep clients without a login, and other web sites in the viewer's browser, from
+// using the console.
 
 // contentSecurityPolicy lets the page load nothing but its own files, and makes the browser refuse any string as
 // markup.

@@ -31,13 +31,10 @@ type RateLimiter struct {
 	interval time.Duration
 }
 
-// NewRateLimiter returns a RateLimiter at path. For 10 calls a second, interval is time.Second/10. An interval below a
-// microsecond is logged as a missing unit. If limiters on one path have different intervals, as during a deploy, each
-// call uses up the interval of its own limiter.
+// NewRateLimiter returns a RateLimiter at path. For 10 calls a second, interval is time.Second/10. Wait refuses an
+// interval below a microsecond, which lacks its unit. If limiters on one path have different intervals, as during a
+// deploy, each call uses up the interval of its own limiter.
 func NewRateLimiter(session *SharedSession, path string, interval time.Duration) *RateLimiter {
-	if session != nil && interval > 0 && interval < time.Microsecond {
-		session.warnOfUnit(path, interval)
-	}
 	return &RateLimiter{session: session, path: path, interval: interval}
 }
 
@@ -53,6 +50,9 @@ func (l *RateLimiter) Wait(ctx context.Context) error {
 func (l *RateLimiter) wait(ctx context.Context) error {
 	if l.interval <= 0 {
 		return fmt.Errorf("%w: the interval is %v, and must be positive", zk.ErrBadArguments, l.interval)
+	}
+	if l.interval < time.Microsecond {
+		return fmt.Errorf("%w: the interval is %v, which limits nothing; write a unit, as in time.Second/%d", zk.ErrBadArguments, l.interval, l.interval)
 	}
 	if err := l.session.validate(); err != nil {
 		return err

@@ -14,7 +14,6 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
-	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/recipes"
 	"github.com/vivarium-go/vivarium/zk/zktest"
@@ -246,18 +245,14 @@ func TestEmptyWaitQueuesAreFreed(t *testing.T) {
 	})
 }
 
-func TestIntervalWithoutAUnitIsLoggedOnce(t *testing.T) {
+func TestIntervalWithoutAUnitIsRefused(t *testing.T) {
 	bubble(t, func(w *world) {
-		var log testlog.Buffer
 		s := w.shared()
-		s.Logger = log.Logger()
 		require.NoError(t, recipes.NewRateLimiter(s, "/limit", time.Microsecond).Wait(w.ctx))
-		require.Empty(t, log.String())
 
-		for range 3 {
-			require.NoError(t, recipes.NewRateLimiter(s, "/limit", 10).Wait(w.ctx))
-		}
-		require.Regexp(t, "^.*WARN.*path=/limit interval=10ns.*time.Second/10 .*\n$", log.String())
+		err := recipes.NewRateLimiter(s, "/limit", 10).Wait(w.ctx)
+		require.ErrorIs(t, err, zk.ErrBadArguments)
+		require.ErrorContains(t, err, "time.Second/10")
 	})
 }
 

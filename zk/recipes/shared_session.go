@@ -21,7 +21,7 @@ import (
 // repeated. [NewLastingConfigWatch], [NewLastingCache], [NewLastingService] and [RateLimiter] continue on the new
 // client by themselves.
 type SharedSession struct {
-	// Logger receives the errors of connect that are retried, and the warnings of NewRateLimiter. Nil: slog.Default.
+	// Logger receives the errors of connect that are retried. Nil: slog.Default.
 	Logger *slog.Logger
 
 	connect    func(context.Context) (*zk.Client, error)
@@ -29,8 +29,7 @@ type SharedSession struct {
 	cancel     context.CancelFunc
 	connecting sync.WaitGroup
 
-	slotQueues  slotQueues // the callers of RateLimiter.Wait
-	unitWarning sync.Once
+	slotQueues slotQueues // the callers of RateLimiter.Wait
 
 	mu struct {
 		sync.Mutex

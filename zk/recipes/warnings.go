@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"log/slog"
 	"sync"
 	"time"
 
@@ -35,16 +34,6 @@ func warnOfHolder(c *zk.Client, path string) (stop func()) {
 		logged = true
 		c.Logger().Warn("recipes: waiting for a lock or a permit that is still held", "path", path, "for", waited,
 			"cure", "look for a holder that hangs or has not called Release; the znodes below the path name its session")
-	})
-}
-
-// warnOfUnit logs that a RateLimiter's interval looks like a number without its unit. It logs once, since a program may
-// make a limiter for each call.
-func (s *SharedSession) warnOfUnit(path string, interval time.Duration) {
-	s.unitWarning.Do(func() {
-		cmp.Or(s.Logger, slog.Default()).Warn("recipes: the interval of a RateLimiter is below a microsecond, so it limits nothing",
-			"path", path, "interval", interval,
-			"cure", fmt.Sprintf("a time.Duration counts nanoseconds, so write a unit: time.Second/%[1]d allows %[1]d calls a second", interval))
 	})
 }
 
