@@ -126,7 +126,9 @@ func (m *model) checkNothingIsDue(q *queue, receiver target) {
 		case isUnwanted:
 			p.skipped = true
 			p.open = no
-		case !r.isFor(q.name) || m.isDuplicate(q, r) == surely:
+		case !r.isFor(q.name):
+			p.open = no
+		case m.isDuplicate(q, r) == surely && m.isBlocked(q, r) == no: // behind its key it may still count as unread
 			p.open = no
 		}
 	}

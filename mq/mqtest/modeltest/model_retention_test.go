@@ -31,6 +31,7 @@ func (m *model) applyRetention(name string, t *topic) {
 	for _, r := range records {
 		if deletes, _ := m.deletes(t, r); deletes && m.isHeld(r) != surely {
 			r.exists = perhaps
+			m.dropForPlaceholders(name)
 		}
 		// A log is cut from its start, so a record that is kept spares the later ones.
 		if slices.ContainsFunc(kept, func(k *record) bool { return k == r || (k.level == r.level && mayChangePlaces(k, r)) }) {
@@ -40,6 +41,16 @@ func (m *model) applyRetention(name string, t *topic) {
 			r.doomedSince = time.Time{}
 		} else if r.doomedSince.IsZero() {
 			r.doomedSince = m.now
+		}
+	}
+}
+
+// dropForPlaceholders notes that a topic may have deleted an event before its subscriber's declaration. Info.Dropped
+// counts it for a queue that has a position already, as after a Purge or a Cancel.
+func (m *model) dropForPlaceholders(topic string) {
+	for _, q := range m.queues {
+		if s := q.subscriptions[topic]; s != nil && !s.holds() {
+			q.mayHaveLost = true
 		}
 	}
 }
