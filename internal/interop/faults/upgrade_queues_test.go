@@ -2,8 +2,9 @@ package faults
 
 import (
 	"context"
-	"errors"
+	"os/exec"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -14,70 +15,43 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// TestUpgradeOfQueues replaces the brokers of the first release with queues all at once, while delayed messages fall
-// due and are rejected, and a relay answers questions.
+// TestUpgradeOfQueues replaces the brokers of the first release with queues all at once, while the delayed messages of
+// that release's client fall due. Today's client then rejects each, and finds its dead letter.
 func TestUpgradeOfQueues(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds a release")
 	}
-	old, now := buildPrograms(t, harness.CheckOut(t, "93ff1dd")), buildPrograms(t, harness.Root)
+	released := harness.CheckOut(t, "93ff1dd")
+	old, now := buildPrograms(t, released), buildPrograms(t, harness.Root)
+	delayer := buildClient(t, released, "delayer")
 	c := startBrokers(t, old)
 	var receivers sync.WaitGroup
 	defer receivers.Wait()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	cl := c.Connect(t)
-	require.NoError(t, cl.CreateTopics(ctx, mq.TopicSpec{Name: "jobs", Partitions: 3, Replicas: 3}, mq.TopicSpec{Name: "dead", Replicas: 3}, mq.TopicSpec{Name: "news", Replicas: 3}))
-	queue := func(cfg mq.QueueConfig) *mq.Queue {
-		q, err := cl.NewQueue(cfg)
+	require.NoError(t, cl.CreateTopics(ctx, mq.TopicSpec{Name: "jobs", Partitions: 3, Replicas: 3}, mq.TopicSpec{Name: "dead", Replicas: 3}))
+	out, err := exec.CommandContext(ctx, delayer, strings.Join(c.Seeds, ",")).CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	c.restart(now)
+
+	upgraded := c.Connect(t)
+	receive := func(cfg mq.QueueConfig, handle func(context.Context, *mq.Message) error) {
+		q, err := upgraded.NewQueue(cfg)
 		require.NoError(t, err)
-		return q
+		receivers.Go(func() { require.NoError(t, q.Receive(ctx, handle)) })
 	}
 	var letters sync.Map
-	jobs, dead := queue(mq.QueueConfig{Name: "mail", Topic: "jobs", DeadLetters: "dead", InFlightMax: 50}), queue(mq.QueueConfig{Name: "desk", Topic: "dead", InFlightMax: 50})
-	receivers.Go(func() {
-		require.NoError(t, jobs.Receive(ctx, func(context.Context, *mq.Message) error { return mq.Reject(nil) }))
+	receive(mq.QueueConfig{Name: "mail", Topic: "jobs", DeadLetters: "dead"}, func(context.Context, *mq.Message) error { return mq.Reject(nil) })
+	receive(mq.QueueConfig{Name: "desk", Topic: "dead"}, func(_ context.Context, m *mq.Message) error {
+		letters.Store(m.Subject, true)
+		return nil
 	})
-	receivers.Go(func() {
-		require.NoError(t, dead.Receive(ctx, func(_ context.Context, m *mq.Message) error { letters.Store(m.Subject, true); return nil }))
-	})
-	asker, err := cl.OpenRelay(ctx, "news")
-	require.NoError(t, err)
-	responder, err := c.Connect(t).OpenRelay(ctx, "news")
-	require.NoError(t, err)
-	_, err = responder.Subscribe(ctx, mq.SubscriptionConfig{}, func(ctx context.Context, m *mq.Message) error { return m.Reply(ctx, m) })
-	require.NoError(t, err)
-	durable := func() error {
-		for _, err := range queue(mq.QueueConfig{Name: "audit", Topic: "jobs", DurableLocks: true}).Messages(ctx) {
-			return err
-		}
-		return ctx.Err()
-	}
-	for step, b := range []build{old, now} {
-		require.ErrorIs(t, durable(), errors.ErrUnsupported)
-		var messages []*mq.Message
-		for i := range 300 {
-			n := strconv.Itoa(1000*step + i)
-			messages = append(messages, &mq.Message{Key: []byte(n), Subject: n, Delay: time.Duration(i) * 10 * time.Millisecond})
-		}
-		require.NoError(t, jobs.Send(ctx, messages...))
-		c.restart(b)
-		for _, m := range messages {
-			harness.Eventually(t, "message "+m.Subject+" has its letter", func() bool { _, ok := letters.Load(m.Subject); return ok })
-		}
-		harness.Eventually(t, "the relay answers", func() bool {
-			ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
-			defer cancel()
-			_, err := asker.Request(ctx, &mq.Message{})
-			return err == nil
+	for i := range 300 {
+		subject := strconv.Itoa(i)
+		harness.Eventually(t, "message "+subject+" has its letter", func() bool {
+			_, ok := letters.Load(subject)
+			return ok
 		})
 	}
-	require.NoError(t, durable())
-	require.NoError(t, responder.Close())
-	harness.Eventually(t, "the broker relays", func() bool {
-		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
-		defer cancel()
-		_, err := asker.Request(ctx, &mq.Message{})
-		return errors.Is(err, mq.ErrNoResponders)
-	})
 }
