@@ -108,6 +108,7 @@ func (p *fakePartition) ListOffset(int32, int64, bool, bool) backend.ListedOffse
 
 func (p *fakePartition) Watch(backend.Watcher, bool) {}
 func (p *fakePartition) Unwatch(backend.Watcher)     {}
+func (p *fakePartition) Scanned(int)                 {}
 func (p *fakePartition) Fetched(int, kerr.Code)      {}
 
 // fakeMembers records its input, and returns it from Sync. Leave counts its callers, and waits for open.

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/base/queueseam"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/zk"
@@ -78,6 +79,17 @@ func TestSessionFailsAloneOnSharedConnection(t *testing.T) {
 	})
 }
 
+func TestSweepsCountAsNoBytesSent(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		q := harness.Must(t.Client.NewQueue(mq.JobQueue("idle")))
+		require.NoError(t, q.Declare(t.Ctx))
+		require.NoError(t, q.Send(t.Ctx, &mq.Message{Value: make([]byte, 1000)}))
+		traffic := func() mq.Traffic { return t.Cluster.Broker(1).Stats().Topics["idle"] }
+		testwait.Until(t, "the sweeper has looked for a time to live", func() bool { return traffic().BytesScanned > 0 })
+		require.Zero(t, traffic().BytesOut)
+	})
+}
+
 func TestManyFiltersOnOneTopic(t *testing.T) {
 	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
 		var all []*harness.Receiver
@@ -94,12 +106,12 @@ func TestManyFiltersOnOneTopic(t *testing.T) {
 		}
 		send("nobody") // from now on they all sleep
 		time.Sleep(3 * time.Second)
-		asked := t.Cluster.Broker(1).Stats().Traffic.BytesOut
+		asked := t.Cluster.Broker(1).Stats().Traffic.BytesScanned
 		for range 20 {
 			send("nobody")
 			synctest.Wait()
 		}
-		require.Less(t, t.Cluster.Broker(1).Stats().Traffic.BytesOut-asked, int64(20*2*100), "the log is read once, and not by each queue")
+		require.Less(t, t.Cluster.Broker(1).Stats().Traffic.BytesScanned-asked, int64(20*2*100), "the log is read once, and not by each queue")
 		send("s.3")
 		send("s.5", mq.Header{Key: "size", Value: []byte("large")})
 		send("other")

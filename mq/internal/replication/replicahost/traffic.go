@@ -9,6 +9,7 @@ import (
 // Traffic counts records, bytes and requests. Its fields are documented at mq.Traffic.
 type Traffic struct {
 	RecordsIn, BytesIn, BytesOut            int64
+	BytesScanned                            int64
 	ReplicationBytesIn, ReplicationBytesOut int64
 	Produces, FailedProduces                int64
 	Fetches, FailedFetches                  int64
@@ -17,6 +18,7 @@ type Traffic struct {
 // trafficCounters count one replica's traffic, once for each batch. Replicas share no counter, so they do not contend.
 type trafficCounters struct {
 	recordsIn, bytesIn, bytesOut  atomic.Int64
+	bytesScanned                  atomic.Int64
 	replicationIn, replicationOut atomic.Int64
 	produces, failedProduces      atomic.Int64
 	fetches, failedFetches        atomic.Int64
@@ -26,6 +28,7 @@ func (t *Traffic) add(c *trafficCounters) {
 	t.RecordsIn += c.recordsIn.Load()
 	t.BytesIn += c.bytesIn.Load()
 	t.BytesOut += c.bytesOut.Load()
+	t.BytesScanned += c.bytesScanned.Load()
 	t.ReplicationBytesIn += c.replicationIn.Load()
 	t.ReplicationBytesOut += c.replicationOut.Load()
 	t.Produces += c.produces.Load()
@@ -62,3 +65,6 @@ func (p *Replica) Fetched(bytes int, code kerr.Code) {
 		p.traffic.failedFetches.Add(1)
 	}
 }
+
+// Scanned implements backend.Partition.
+func (p *Replica) Scanned(bytes int) { p.traffic.bytesScanned.Add(int64(bytes)) }
