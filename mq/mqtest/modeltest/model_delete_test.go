@@ -53,7 +53,7 @@ func (m *model) deleteQueue(q *queue, c *call) {
 			m.deleteTopic(q, name, c)
 		}
 	}
-	delete(m.prepared, valueOf(c.step))
+	maps.DeleteFunc(m.prepared, func(v queueValue, _ *topic) bool { return v.target.name == q.name && v.elsewhere == c.has(elsewhere) })
 }
 
 // mayHoldOthersJobs reports whether Delete keeps a topic for a JobQueue that may have only sent to it.
@@ -98,10 +98,6 @@ func (m *model) leaveTopic(q *queue, name string, c *call) {
 		wasJobQueue := c.target.kind == jobQueue || (q.name == name && l.forJobs)
 		if l.deletes && wasJobQueue && m.hasOnlySubscribers(name) {
 			l.deletes = false
-			l.lifted = false
-			if level == 0 {
-				t.retention = max(t.retention, 0)
-			}
 		}
 	}
 	for _, r := range t.records {
