@@ -14,6 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 func kcatLogin(l *harness.KafkaLogin) []string {
@@ -42,6 +43,7 @@ func startSecuredCluster(t *testing.T) (tg *harness.KafkaTarget, env []string) {
 	tg = harness.StartOurKafka(t, 3, false, func(cfg *mq.ClusterConfig) {
 		cfg.Broker.InterBrokerListenerName, cfg.Broker.InterBrokerSASL = "BROKERS", &mq.SASLLogin{User: "broker", Password: "b"}
 		cfg.Broker.Authorizer = &mq.AuthorizerConfig{SuperUsers: []string{"User:root"}}
+		cfg.Zookeeper.Auth = []zk.Auth{zk.DigestAuth("broker", "z")}
 		cfg.Listen = func(id int32) []mq.Listener {
 			return []mq.Listener{
 				{TLS: secure, SASL: &mq.SASLConfig{PlainUsers: users, SCRAMUsers: users}},

@@ -22,6 +22,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
+	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/localcluster"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
@@ -503,4 +504,31 @@ func TestOldNotificationsExpire(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, left, 100)
 	})
+}
+
+func TestClusterOverTCPKeepsItsACLsFromClientsOfZookeeper(t *testing.T) {
+	ctx := t.Context()
+	cfg := mq.ClusterConfig{
+		Brokers: 1, Servers: 1, Broker: mq.Config{Authorizer: &mq.AuthorizerConfig{AllowEveryoneIfNoACLFound: true}},
+		Network: &struct {
+			net.Dialer
+			net.ListenConfig
+		}{},
+	}
+	_, err := mq.StartCluster(ctx, cfg)
+	require.ErrorContains(t, err, "ClusterConfig.Zookeeper.Auth")
+
+	cfg.Zookeeper.Auth = []zk.Auth{zk.DigestAuth("broker", "secret")}
+	cluster, err := mq.StartCluster(ctx, cfg)
+	require.NoError(t, err)
+	defer cluster.Close()
+	client, err := cluster.Connect(ctx)
+	require.NoError(t, err)
+	defer client.Close()
+	require.NoError(t, client.CreateACLs(ctx, mq.ACL{Principal: "User:ann", Operation: mq.ACLRead, Resource: mq.ACLTopic, Name: "orders"}))
+
+	stranger, err := zk.Connect(ctx, cluster.Ensemble().ClientConfig())
+	require.NoError(t, err)
+	defer stranger.Close()
+	require.ErrorIs(t, stranger.Put(ctx, "/kafka-acl/Topic/orders", nil), zk.ErrNoAuth)
 }
