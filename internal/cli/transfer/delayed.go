@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -43,10 +42,14 @@ type delays struct {
 	targetLacksDelays  bool
 	handoversRecovered map[string]bool // the topics that recoverHandovers has handled
 	nextDelayScan      time.Time       // when Config.Follow next reads the source's delayed messages
+	// vanished has the IDs of the handovers that the last scan did not find in the source, as they were handed over.
+	vanished map[string]bool
+	// hasQueueState has the partitions in which this run has translated the detailed state of a queue.
+	hasQueueState map[mq.TopicPartition]bool
 }
 
-// idOfMessage identifies a waiting message by its partition and offset in the internal topic.
-func idOfMessage(m *mq.DelayedMessage) string { return fmt.Sprintf("%d/%d", m.WaitsIn, m.Offset) }
+// idOfMessage identifies a waiting message by its partition and its first offset in the internal topic.
+func idOfMessage(m *mq.DelayedMessage) string { return strings.Replace(m.Ref, "-", "/", 1) }
 
 // isPrepared reports whether this run has set the topic up for copying or verifying.
 func (c *copier) isPrepared(topic string) bool { return c.topics[topic] != nil }
@@ -68,14 +71,20 @@ func (c *copier) copyDelayed(ctx context.Context) error {
 	}
 
 	messages, err := c.notHandedOver(ctx)
-	c.nextDelayScan = began.Add(scanShare * time.Since(began))
 	if err != nil {
 		return err
 	}
+	if err := c.withdrawVanished(ctx); err != nil {
+		return err
+	}
+	c.nextDelayScan = began.Add(scanShare * time.Since(began))
 
 	var toSend []*mq.DelayedMessage
 	for _, m := range messages {
 		switch {
+		case c.journal.handovers.byID[idOfMessage(m)] != nil: // its earlier form could not be withdrawn
+			delete(c.vanished, idOfMessage(m))
+			c.reportDelayedLeft(m, "a queue has cancelled them since they were copied")
 		case c.targetLacksDelays:
 			c.reportDelayedLeft(m, whyNoDelays)
 		case c.Follow && time.Until(m.Due) < followHorizon:
@@ -96,67 +105,40 @@ func (c *copier) copyDelayed(ctx context.Context) error {
 	return nil
 }
 
-// notHandedOver returns the source's waiting messages that the handover table lacks, the earliest due first.
+// notHandedOver returns the source's waiting messages that the handover table lacks, the earliest due first. It sets
+// c.vanished. A message that one queue has cancelled has new headers, so it is both vanished and not handed over.
 func (c *copier) notHandedOver(ctx context.Context) ([]*mq.DelayedMessage, error) {
 	c.beginStep("reading the source's delayed messages")
 
 	c.leftBehind.resetKind(Delayed)
+	c.vanished = map[string]bool{}
 	all, err := c.Source.DelayedMessages(ctx, c.isPrepared)
 	switch {
 	case errors.Is(err, mq.ErrTopicAuthorizationFailed):
 		c.leftBehind.add(Delayed, unknownCount, "the source's delayed messages", "reading "+delayTopic+" takes Read on every topic")
-	case err != nil && !errors.Is(err, errors.ErrUnsupported):
+		return nil, nil
+	case errors.Is(err, errors.ErrUnsupported):
+		return nil, nil
+	case err != nil:
 		return nil, inSource(err)
 	}
 
+	for id, h := range c.journal.handovers.byID {
+		if h.awaitsSource() && c.isPrepared(h.Topic) {
+			c.vanished[id] = true
+		}
+	}
 	var unknown []*mq.DelayedMessage
-	stillWaiting := map[string]bool{}
 	for i := range all {
-		if id := idOfMessage(&all[i]); c.journal.handovers.byID[id] != nil {
-			stillWaiting[id] = true
+		m := &all[i]
+		if h := c.journal.handovers.byID[idOfMessage(m)]; h != nil && h.Digest == digestOf(&m.Record) {
+			delete(c.vanished, h.ID)
 		} else {
-			unknown = append(unknown, &all[i])
+			unknown = append(unknown, m)
 		}
 	}
 	slices.SortStableFunc(unknown, func(a, b *mq.DelayedMessage) int { return a.Due.Compare(b.Due) })
-	return c.withoutMoved(unknown, stillWaiting), nil
-}
-
-// withoutMoved removes the messages that were already handed over under another ID. A broker may move a waiting message
-// to a later offset of the internal topic, which changes its ID. A moved message is taken for an earlier handover if
-// that handover has the same contents and partitions, is due no later, and has vanished from its offset without a
-// delivery. stillWaiting has the IDs of the handovers that have not vanished.
-func (c *copier) withoutMoved(messages []*mq.DelayedMessage, stillWaiting map[string]bool) []*mq.DelayedMessage {
-	type messageKey struct {
-		mq.TopicPartition
-		waitsIn, digest string
-	}
-
-	keyOf := func(h *handover) messageKey {
-		waitsIn, _, _ := strings.Cut(h.ID, "/")
-		return messageKey{h.partition(), waitsIn, h.Digest}
-	}
-
-	vanished := c.journal.handovers.matching(func(h *handover) bool { return h.Source == undelivered && !stillWaiting[h.ID] })
-	slices.SortFunc(vanished, func(a, b *handover) int { return cmp.Compare(a.Due, b.Due) })
-	unmatchedDue := map[messageKey][]int64{} // the due times of vanished handovers that no message has been taken for
-	for _, h := range vanished {
-		unmatchedDue[keyOf(h)] = append(unmatchedDue[keyOf(h)], h.Due)
-	}
-
-	// Both lists are sorted by due time, so each moved message uses up the earliest handover that is left for its key.
-	return slices.DeleteFunc(messages, func(m *mq.DelayedMessage) bool {
-		if !m.Moved {
-			return false
-		}
-		h := c.handoverOf(m, idOfMessage(m))
-		key := keyOf(&h)
-		if len(unmatchedDue[key]) == 0 || unmatchedDue[key][0] > h.Due {
-			return false
-		}
-		unmatchedDue[key] = unmatchedDue[key][1:]
-		return true
-	})
+	return unknown, nil
 }
 
 // reportDelayedLeft reports a delayed message as not copied.

@@ -18,6 +18,9 @@
 //   - The target's delivery takes an offset that the copier may have predicted for another record. The copier then
 //     reads the target, and corrects the map (reconcile.go).
 //
+// If the source cancels or replaces a message that was handed over, the copier cancels it in the target too
+// (delayed_withdraw.go).
+//
 // A queue (a share group) has a list of unfinished records besides its position, and each of their offsets is
 // translated (queues.go, queue_state.go). So are the marks of its redriven dead letters (marks.go). Whatever cannot be
 // copied is counted for the user (left.go).

@@ -40,7 +40,7 @@ const clockSlackMillis = 1000
 
 // handover is a delayed message that waits, or has waited, in both clusters. It is a part of the journal's format.
 type handover struct {
-	ID        string `json:"id"` // partition/offset in the source's delayTopic
+	ID        string `json:"id"` // partition/first offset in the source's delayTopic
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition,omitempty"`
 	Digest    string `json:"digest"` // of key, value and headers
@@ -51,7 +51,12 @@ type handover struct {
 	// Source and Target are the offsets at which the clusters have delivered it.
 	Source int64 `json:"source"`
 	Target int64 `json:"target"`
+	// Gone says that the target has delivered the message, and the source neither has nor will have its record.
+	Gone bool `json:"gone,omitempty"`
 }
+
+// awaitsSource reports whether the copier expects to read the source's delivery.
+func (h *handover) awaitsSource() bool { return h.Source == undelivered && !h.Gone }
 
 func (h *handover) partition() mq.TopicPartition {
 	return mq.TopicPartition{Topic: h.Topic, Partition: h.Partition}
@@ -155,7 +160,9 @@ func (t *handoverTable) load(h handover) {
 	}
 	if old := t.byID[h.ID]; old != nil {
 		p := t.byPartition[old.partition()]
-		p.source.remove(old, old.Source)
+		if !old.Gone {
+			p.source.remove(old, old.Source)
+		}
 		p.target.remove(old, old.Target)
 		delete(t.byID, h.ID)
 	}
@@ -165,7 +172,9 @@ func (t *handoverTable) load(h handover) {
 	p := t.inPartition(h.partition())
 	t.byID[h.ID] = &h
 	t.byPartition[h.partition()] = p
-	p.source.add(&h, h.Source)
+	if !h.Gone { // or an equal record would be taken for its delivery
+		p.source.add(&h, h.Source)
+	}
 	p.target.add(&h, h.Target)
 }
 

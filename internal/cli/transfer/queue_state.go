@@ -53,6 +53,7 @@ func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.Shar
 		return mq.ShareState{Start: start}
 	}
 
+	c.hasQueueState[p.TopicPartition] = true
 	handovers := c.journal.handovers.inPartition(p.TopicPartition)
 	unfinished := translateUnfinished(p, handovers, s.Unfinished)
 	next, unread := translateReadPosition(p, handovers, s.Next)
@@ -116,7 +117,7 @@ func translateUnfinished(p *partition, handovers *partitionHandovers, records []
 // unless the two clusters have delivered a delayed message at different positions.
 func translateReadPosition(p *partition, handovers *partitionHandovers, source int64) (next int64, unread []int64) {
 	firstUnreadCopy, _ := p.toTarget(source)
-	wasRead := func(h *handover) bool { return h.Source != undelivered && h.Source < source }
+	wasRead := func(h *handover) bool { return h.Gone || (h.Source != undelivered && h.Source < source) }
 
 	// A delayed message that was read may lie after that copy, and a message that was not read may lie before it.
 	next = firstUnreadCopy

@@ -149,7 +149,7 @@ func withCopier(ctx context.Context, cfg Config, mode runMode, fn func(context.C
 		finishedByCopy:  map[position]int64{},
 		leftBehind:      leftBehindCounts{},
 		verifyOnly:      mode == verifying,
-		delays:          delays{handoversRecovered: map[string]bool{}},
+		delays:          delays{handoversRecovered: map[string]bool{}, hasQueueState: map[mq.TopicPartition]bool{}},
 		warned:          map[string]bool{},
 	}
 
@@ -248,6 +248,9 @@ func (c *copier) copyPass(ctx context.Context) error {
 			return err
 		}
 	}
+	if !c.Follow {
+		c.reportGone()
+	}
 	return nil
 }
 
@@ -269,6 +272,7 @@ func (c *copier) copyMessages(ctx context.Context, topics []mq.TopicInfo) error 
 		if err := c.copyNewRecords(ctx, topics); err != nil {
 			return err
 		}
+		c.markGone()
 	}
 	return c.awaitDeliveries(ctx)
 }

@@ -59,6 +59,7 @@ func Verify(ctx context.Context, cfg Config) (Summary, error) {
 
 		errs = append(errs, c.verifyHandovers(waiting)...)
 		errs = append(errs, c.verifyPositions(ctx)...)
+		c.reportGone()
 		errs = append(errs, c.countHiddenGroups(ctx))
 		errs = append(errs, c.countSecurity(ctx)) // ACLs, SCRAM users and quotas are never copied
 		for _, left := range c.leftBehind.list() {

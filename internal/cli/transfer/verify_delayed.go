@@ -49,6 +49,8 @@ func (c *copier) verifyHandovers(waiting map[string]*mq.DelayedMessage) (errs []
 			c.leftBehind.add(Delayed, 1, "delayed messages for topic "+h.Topic, "they cannot be verified: reading the target's "+delayTopic+" takes Read on every topic")
 		case m == nil || c.handoverOf(m, h.ID).Digest != h.Digest:
 			wrong[fmt.Sprintf("topic %s: delayed messages that the target lacks", h.Topic)]++
+		case c.vanished[h.ID] && h.Due > time.Now().UnixMilli()+clockSlackMillis: // too early for a delivery in the source
+			wrong[fmt.Sprintf("topic %s: delayed messages that the source has cancelled or replaced", h.Topic)]++
 		case !dueTimesAgree(time.UnixMilli(h.Due), m.Due):
 			wrong[fmt.Sprintf("topic %s: delayed messages with another due time in the target", h.Topic)]++
 		default:
