@@ -199,10 +199,8 @@ func ExampleJobQueue_atMostOnce() {
 	// dead letters: 1
 }
 
-// To move a job to another time, send the new job before you cancel the old one. After a failure both jobs may wait, so
-// repeat the move. A job's own handler may call move too. With a DuplicateWindow, the new job needs another ID if the
-// old one may already be due.
-func ExampleQueue_CancelDelayed() {
+// A job with Replace takes the place of the one with its ID that is not due yet.
+func ExampleMessage_replace() {
 	ctx := context.Background()
 	client, stop := startOne(ctx)
 	defer stop()
@@ -210,24 +208,8 @@ func ExampleQueue_CancelDelayed() {
 	reminders, err := client.NewQueue(mq.JobQueue("reminders"))
 	check(err)
 
-	move := func(ctx context.Context, job *mq.Message) error {
-		var old []string
-		for m, err := range reminders.Find(ctx, job.ID) {
-			if err != nil {
-				return err
-			}
-			if m.State == mq.StateDelayed {
-				old = append(old, m.Ref)
-			}
-		}
-		if err := reminders.Send(ctx, job); err != nil {
-			return err
-		}
-		_, err := reminders.CancelDelayed(ctx, old...)
-		return err
-	}
-	check(move(ctx, &mq.Message{ID: "dentist", Value: []byte("tomorrow"), Delay: 24 * time.Hour}))
-	check(move(ctx, &mq.Message{ID: "dentist", Value: []byte("next week"), Delay: 7 * 24 * time.Hour}))
+	check(reminders.Send(ctx, &mq.Message{ID: "dentist", Replace: true, Value: []byte("tomorrow"), Delay: 24 * time.Hour}))
+	check(reminders.Send(ctx, &mq.Message{ID: "dentist", Replace: true, Value: []byte("next week"), Delay: 7 * 24 * time.Hour}))
 
 	for m, err := range reminders.Find(ctx, "dentist") {
 		check(err)

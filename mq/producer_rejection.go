@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
@@ -176,6 +177,9 @@ func (pp *producerPartition) rejectRecordsLocked(i int, r producerResult) {
 // rejectLocked fails sent[i] permanently. That leaves a gap in the sequence, so the epoch must be bumped.
 func (pp *producerPartition) rejectLocked(i int, r producerResult) {
 	err := pp.errorOf(r)
+	if pp.sent[i].needsUpgrade(r) {
+		err = &OpError{Op: "produce to", Subject: pp.name(), Detail: "upgrade all brokers", Err: unsupported("Message.Replace")}
+	}
 	if pp.sent[i].maybeWritten || !notWritten(r.code) {
 		err = unknownOutcome(err)
 	}
@@ -184,6 +188,19 @@ func (pp *producerPartition) rejectLocked(i int, r producerResult) {
 		pp.needsEpochBump = true
 	}
 	pp.failSentLocked(i, err)
+}
+
+// needsUpgrade reports whether the batch was refused because some broker does not know Message.Replace.
+func (b *producerBatch) needsUpgrade(r producerResult) bool {
+	if r.message != delay.NamesUnsupported && r.message != delay.LacksAddress {
+		return false
+	}
+	for records := b.builder.Records(); records.Next(); {
+		if record := records.Record(); share.ReplacingID(&record) != nil {
+			return true
+		}
+	}
+	return false
 }
 
 func (pp *producerPartition) errorOf(r producerResult) error {

@@ -50,7 +50,7 @@ func hasHeader(r *mq.Record, key string) bool {
 // keepAppendTime adds a header that tells the target to take the record's timestamp as its append time. Only an old
 // record with an id or a time to live needs the header.
 func (c *copier) keepAppendTime(r *mq.Record) {
-	needsAppendTime := hasHeader(r, "vivarium.id") || hasHeader(r, "vivarium.ttl.ms")
+	needsAppendTime := hasHeader(r, headerID) || hasHeader(r, "vivarium.ttl.ms")
 	if !needsAppendTime || !c.stampsAppends(r.Topic) || time.Since(r.Timestamp) <= skewMax {
 		return
 	}
@@ -68,7 +68,7 @@ func (c *copier) keepAppendTime(r *mq.Record) {
 // withSendTime returns the headers of a delayed message, with the time for which it has waited in the source. Only a
 // message with an id needs that time, for deduplication.
 func (c *copier) withSendTime(m *mq.DelayedMessage, headers []mq.Header) []mq.Header {
-	if !hasHeader(&m.Record, "vivarium.id") || !c.stampsAppends(m.Topic) {
+	if !hasHeader(&m.Record, headerID) || !c.stampsAppends(m.Topic) {
 		return headers
 	}
 

@@ -158,7 +158,9 @@ func (c *copier) handOver(messages []*mq.DelayedMessage) error {
 	if err := c.journal.writeHandovers(); err != nil {
 		return err
 	}
-	producer, err := c.Target.NewProducer(mq.ProducerConfig{BatchBytesMax: delayedBatchBytes, DeliveryTimeout: neverExpire, Linger: time.Millisecond})
+	producer, err := c.Target.NewProducer(mq.ProducerConfig{
+		Partitioner: partitionByName, BatchBytesMax: delayedBatchBytes, DeliveryTimeout: neverExpire, Linger: time.Millisecond,
+	})
 	if err != nil {
 		return err
 	}
@@ -205,7 +207,7 @@ func (c *copier) noteOutcomes(messages []*mq.DelayedMessage, outcomes []error) (
 func permanentRejection(err error) error {
 	for _, code := range []error{
 		mq.ErrTopicAuthorizationFailed, mq.ErrGroupAuthorizationFailed, mq.ErrInvalidRecord, mq.ErrMessageTooLarge, mq.ErrInvalidConfig,
-		mq.ErrNonEmptyGroup, mq.ErrGroupIDNotFound, mq.ErrUnsupportedVersion, mq.ErrVersion,
+		mq.ErrNonEmptyGroup, mq.ErrGroupIDNotFound, mq.ErrUnsupportedVersion, mq.ErrVersion, errors.ErrUnsupported,
 	} {
 		if errors.Is(err, code) {
 			return code
@@ -219,13 +221,29 @@ func (c *copier) recordOf(m *mq.DelayedMessage) *mq.Record {
 	h := c.journal.handovers.byID[idOfMessage(m)]
 	wait := max(h.Due-time.Now().UnixMilli()-1, 0) // a broker adds a millisecond
 	headers := slices.DeleteFunc(slices.Clone(m.Headers), func(h mq.Header) bool { return strings.HasPrefix(h.Key, delayPrefix) })
+	waitKey := headerWait
+	if isNamed(&m.Record) {
+		waitKey = headerNamedWait
+	}
 	// withSendTime adds how long the message has waited in the source, which deduplication needs.
 	return &mq.Record{Topic: delayTopic, Key: m.Key, Value: m.Value, Headers: append(c.withSendTime(m, headers),
 		mq.Header{Key: headerOrigin, Value: []byte(c.journal.clusters.Source + "/" + h.ID)},
 		mq.Header{Key: headerTopic, Value: []byte(h.Topic)},
 		mq.Header{Key: headerPartition, Value: strconv.AppendInt(nil, int64(h.Partition), 10)},
-		mq.Header{Key: headerWait, Value: strconv.AppendInt(nil, wait, 10)},
+		mq.Header{Key: waitKey, Value: strconv.AppendInt(nil, wait, 10)},
 	)}
+}
+
+// isNamed reports whether a delayed message replaces by its id.
+func isNamed(r *mq.Record) bool { return hasHeader(r, headerReplace) && hasHeader(r, headerID) }
+
+// partitionByName sends a named message to the partition in which the target's clients will look for it.
+func partitionByName(r *mq.Record, n, sticky int32) int32 {
+	if isNamed(r) {
+		id, _ := r.Header(headerID)
+		r = &mq.Record{Key: id}
+	}
+	return mq.DefaultPartitioner(r, n, sticky)
 }
 
 // awaitDeliveries notes what the target has delivered. Without Config.Follow it waits until the target has delivered

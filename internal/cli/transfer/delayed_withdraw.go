@@ -10,10 +10,10 @@ import (
 // A delayed message that was handed over must not run in the target after the source has cancelled or replaced it. The
 // source does not say why a message has vanished, so the copier treats every vanished handover alike:
 //
-//  1. If the message still waits in the target, withdrawVanished cancels it there, and drops the handover. If the source
-//     has in fact delivered the message, that record is then copied like any other.
-//  2. If the target has delivered it, and the source's records have no delivery, markGone marks the handover. The source
-//     has cancelled the message, or has finished and deleted it. The copied queues count it as finished.
+//  1. If the message still waits in the target, withdrawVanished cancels it there, and drops the handover. If the
+//     source has in fact delivered the message, that record is then copied like any other.
+//  2. If the target has delivered it, and the source's records have no delivery, markGone marks the handover. The
+//     source has cancelled the message, or has finished and deleted it. The copied queues count it as finished.
 //  3. Other readers of the topic may still get that record, which reportGone tells the user.
 //
 // After a crash in step 1, the next run finds the message neither waiting nor delivered, and drops the handover.

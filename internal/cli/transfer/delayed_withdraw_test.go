@@ -105,3 +105,29 @@ func TestEventThatOneQueueHasCancelledStillReachesTheOther(t *testing.T) {
 		require.Equal(t, []string{"event/1"}, p.receive(subscribe(p.Target, "audit"), nil))
 	})
 }
+
+func namedJob(id, value string, delay time.Duration) *mq.Message {
+	return &mq.Message{ID: id, Replace: true, Key: []byte(value), Value: []byte(value), Delay: delay}
+}
+
+func TestNamedJobsAreReplacedAcrossACopy(t *testing.T) {
+	seven := mq.Config{Properties: map[string]string{"share.coordinator.state.topic.num.partitions": "7"}}
+	withPair(t, mq.Config{}, seven, func(t *testing.T, p *pair) {
+		q := p.jobs(p.Source)
+		require.NoError(t, q.Send(t.Context(), namedJob("a", "first a", time.Hour), namedJob("c", "c", time.Hour)))
+		require.Equal(t, 2, p.copy().Delayed)
+		require.NoError(t, q.Send(t.Context(), namedJob("a", "second a", 0)))
+		require.Equal(t, []string{"second a/1"}, p.receive(q, nil))
+		require.NoError(t, q.Send(t.Context(), namedJob("b", "first b", time.Hour), namedJob("c", "c", 3*time.Hour)))
+		require.Empty(t, p.copy().Left)
+		_, err := Verify(t.Context(), p.Config)
+		require.NoError(t, err)
+
+		q = p.jobs(p.Target)
+		require.NoError(t, q.Send(t.Context(), namedJob("b", "last b", 2*time.Hour)))
+		testwait.Sleep(2 * time.Hour)
+		require.Equal(t, []string{"last b/1"}, p.receive(q, nil))
+		testwait.Sleep(time.Hour)
+		require.Equal(t, []string{"c/1"}, p.receive(q, nil))
+	})
+}

@@ -28,6 +28,10 @@ const (
 	headerTopic     = delayPrefix + "topic"
 	headerPartition = delayPrefix + "partition"
 	headerWait      = delayPrefix + "ms"
+	// A message with headerReplace is sent with headerNamedWait in place of headerWait, to the partition of its id.
+	headerReplace   = "vivarium.replace"
+	headerNamedWait = delayPrefix + "rp"
+	headerID        = "vivarium.id"
 	// headerOrigin has the source's cluster id, a slash and handover.ID.
 	headerOrigin = delayPrefix + "origin"
 )

@@ -28,7 +28,7 @@ func TestHandlerMovesItsJobWithCancelAndSend(t *testing.T) {
 	})
 }
 
-// moveJob is the function of ExampleQueue_CancelDelayed.
+// moveJob moves a job that has no Replace.
 func moveJob(ctx context.Context, q *mq.Queue, job *mq.Message) error {
 	var old []string
 	for m, err := range q.Find(ctx, job.ID) {

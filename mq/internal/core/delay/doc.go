@@ -22,6 +22,8 @@
 // A Cancellation, another record of the log, cancels waiting messages, or hides them from one of the queues that read
 // their topic. The leader writes it between rounds, so a message is either delivered or cancelled.
 //
+// A message with a name replaces the waiting message of that name, by such a Cancellation (Names).
+//
 // # Appending messages again
 //
 // The leader also copies waiting messages to the end of its own log:

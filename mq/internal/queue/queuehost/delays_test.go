@@ -22,7 +22,7 @@ func delayed(value string, wait time.Duration) message {
 
 func (c *fakeCluster) sendDelayed(messages ...message) {
 	records := c.batchOf(batch.NewSpec(), messages...)
-	require.Zero(c, c.s.CheckDelayed(records, fakeRights{}))
+	require.Zero(c, c.s.CheckDelayed(0, records, fakeRights{}))
 	c.logs[delay.Topic].add(records)
 	synctest.Wait()
 }
@@ -72,7 +72,7 @@ func TestUndeliverableMessageIsRefusedWhenSent(t *testing.T) {
 	withCluster(t, self, func(t *fakeCluster) {
 		good := delayed("a", time.Second)
 		check := func(m message, rights fakeRights) backend.AppendResult {
-			return t.s.CheckDelayed(t.batchOf(batch.NewSpec(), good, m), rights)
+			return t.s.CheckDelayed(0, t.batchOf(batch.NewSpec(), good, m), rights)
 		}
 		moved := delayed("a", time.Second)
 		moved.add(delay.HeaderFirst, "0")
@@ -87,7 +87,7 @@ func TestUndeliverableMessageIsRefusedWhenSent(t *testing.T) {
 			require.Contains(t, result.Message, why)
 		}
 
-		require.Equal(t, kerr.CorruptMessage, t.s.CheckDelayed([]byte("no batch"), fakeRights{}).Code)
+		require.Equal(t, kerr.CorruptMessage, t.s.CheckDelayed(0, []byte("no batch"), fakeRights{}).Code)
 		require.Equal(t, kerr.TopicAuthorizationFailed, check(good, fakeRights{write: kerr.TopicAuthorizationFailed}).Code)
 		t.configureTopic("jobs", "cleanup.policy", "compact")
 		require.Contains(t, check(good, fakeRights{}).Message, "has no key")
