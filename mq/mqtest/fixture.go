@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/testtools/inject"
 	"github.com/vivarium-go/vivarium/mq"
@@ -222,6 +223,7 @@ func Values(records []*mq.Record) []string {
 func (c *Cluster) WaitCaughtUp(group string, topics ...string) {
 	c.t.Helper()
 	c.await("group "+group+" to catch up", func(ctx context.Context, client *mq.Client) error {
+		memnet.Hurry(c.Network).Fire(beat.Commits)
 		committed, err := client.CommittedOffsets(ctx, group)
 		if err != nil {
 			return err

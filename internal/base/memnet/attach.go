@@ -65,6 +65,9 @@ func Attached[T any](network any) (value T) {
 // Pace returns the pace of the parties on a network, which is nil unless EnableIdleMode was called.
 func Pace(network any) *beat.Pace { return Attached[*beat.Pace](network) }
 
+// Hurry returns what a test kit has attached to a network to bring its clients' periodic work forward, or nil.
+func Hurry(network any) *beat.Hurry { return Attached[*beat.Hurry](network) }
+
 // EnableIdleMode gives the network a pace, unless something listens on it already: all servers of a cluster must share
 // it, or none. Every fault of the network wakes them, and keeps them awake while it lasts.
 func (n *Network) EnableIdleMode() {

@@ -42,7 +42,7 @@ type Cluster struct {
 	// Signals to the goroutine of run.
 	wake            chan struct{} // capacity 1: a refresh is wanted
 	skipExtraPause  chan struct{} // capacity 1: the refresh should wait only for Config.RefreshBackoff
-	skipWholePause  chan struct{} // capacity 1: the refresh should not wait at all, because it is a topic's first
+	skipWholePause  chan struct{} // capacity 1: the refresh should not wait at all, as for a topic's first
 	connectionBroke atomic.Bool   // a connection has broken since the last pause began
 	rotateNext      atomic.Bool   // the next refresh goes to the broker whose turn it is
 
