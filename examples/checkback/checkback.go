@@ -46,7 +46,7 @@ func (s *Sender) Send(ctx context.Context, id string, value []byte, commit func(
 	}
 
 	if s.publish(ctx, id, value) == nil { // otherwise the check publishes the message
-		s.cancelCheck(ctx, id)
+		_, _ = s.checks.Cancel(ctx, id) // this only saves the database a query, so it may fail
 	}
 	return nil
 }
@@ -68,15 +68,4 @@ func (s *Sender) RunChecks(ctx context.Context, decide func(ctx context.Context,
 
 func (s *Sender) publish(ctx context.Context, id string, value []byte) error {
 	return s.Messages.Send(ctx, &mq.Message{ID: id, Value: value})
-}
-
-// cancelCheck only saves the database a query, so it may fail. It searches all waiting checks: a busy sender does
-// better without it.
-func (s *Sender) cancelCheck(ctx context.Context, id string) {
-	for check, err := range s.checks.Delayed(ctx) {
-		if err == nil && check.ID == id {
-			_, _ = s.checks.CancelDelayed(ctx, check.Ref)
-			return
-		}
-	}
 }

@@ -46,6 +46,8 @@ func (a *Access) NeedQueue(img *metadata.Image, op queueadmin.Op, q *queueadmin.
 		checks = append(checks, needTopics(countRight(img, q)))
 	case queueadmin.CountDead:
 		checks = append(checks, a.needEach(acl.Describe, acl.Topic, q.DeadLetters))
+	case queueadmin.FindDead:
+		checks = append(checks, a.needEach(acl.Read, acl.Topic, q.DeadLetters))
 	case queueadmin.ListDelayed:
 		checks = append(checks, needTopics(acl.Read))
 	case queueadmin.CancelDelayed:
