@@ -40,10 +40,12 @@ type groupKey struct {
 	internal bool
 }
 
-// The sizes of two settings in milliseconds.
+// The sizes of some settings.
 const (
-	graceBits  = 43 // the value fits a time.Duration
-	windowBits = 60 // its sum with the present time fits an int64
+	concurrencyBits = 31 // the value fits an int everywhere
+	intervalBits    = 43 // the milliseconds fit a time.Duration
+	graceBits       = 43 // the value fits a time.Duration
+	windowBits      = 60 // its sum with the present time fits an int64
 )
 
 // groupKeys lists the group configs of Kafka 4.4 and those of queues, sorted by name.
@@ -98,6 +100,11 @@ var groupKeys = lazy.Value[[]groupKey]{New: func() []groupKey {
 		plainKey(share.KeyKeyPattern, kmsg.ConfigTypeString, "", "an MQTT topic filter; the group skips the records whose key it does not match",
 			"a filter such as rooms/+/lamp/#, in 1,024 bytes at most", share.ValidKeyPattern),
 		boolKey(share.KeyOrdered, "false", "whether a record waits until the one before it with the same key is finished"),
+		boolKey(share.KeyTurnsByKey, "false", "whether the next record is of the key that has the fewest records locked"),
+		plainKey(share.KeyKeyConcurrency, kmsg.ConfigTypeInt, "0", "how many records of one key may be locked at a time; 0: no limit",
+			"a whole number, 0 or more", func(v string) bool { _, err := strconv.ParseUint(v, 10, concurrencyBits); return err == nil }),
+		plainKey(share.KeyKeyInterval, kmsg.ConfigTypeLong, "0", "the least time between two deliveries of records with one key",
+			"a whole number, 0 or more", func(v string) bool { _, err := strconv.ParseUint(v, 10, intervalBits); return err == nil }),
 		plainKey(share.KeyLetterTopic, kmsg.ConfigTypeString, "", "the topic that gets a dead letter for each record that is rejected, expires or runs out of deliveries", deadLetterTopicWanted, isDeadLetterTopic),
 		plainKey(share.KeyDeadLetters, kmsg.ConfigTypeString, "", "a topic for dead letters that are whole copies; it needs a prefix only if the brokers set one",
 			deadLetterTopicWanted, isDeadLetterTopic),

@@ -57,7 +57,7 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 			t.Locked++
 		case e.offset < logStart:
 			continue
-		case e.phase == blocked:
+		case e.phase == blocked, e.phase == queued && blocksKey(p.keyWaitReason(now, e.key)):
 			t.Blocked++
 		case e.phase == waiting && p.dueOf(e) > now, p.waitsForCrashes(e):
 			t.Retrying++
@@ -83,7 +83,7 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 // wasTried reports whether a handler has had the record. A postponed delivery is not counted, so it shows only in how
 // the record comes back.
 func (e *entry) wasTried() bool {
-	hasWaited := e.phase == waiting || e.phase == retryable || e.retry
+	hasWaited := e.phase == waiting || e.phase == retryable || e.retry || (e.phase == queued && e.due != noDue && !e.suspect())
 	return e.deliveries > 0 || hasWaited || e.requeued
 }
 
@@ -121,7 +121,7 @@ func (p *Partition) Counts(now int64) (c Counts, oldest Holder) {
 			if left := max(p.waitEnd(e)-now, 0); c.Retrying == 1 || left < c.RetryMillis {
 				c.RetryMillis = left
 			}
-		case e.phase == blocked && !e.cancelled:
+		case e.phase == blocked && !e.cancelled, e.phase == queued && blocksKey(p.keyWaitReason(now, e.key)):
 			c.Blocked++
 		case e.phase == dying:
 			c.Dying++

@@ -137,24 +137,3 @@ func (p *Partition) beginRound(f *Fetch) {
 	}
 	r.nextRound = left
 }
-
-// retriesPerPage bounds the result of RetriesToRead.
-const retriesPerPage = 1024
-
-// RetriesToRead tells the caller which records to decode when it reads a page of the log for a pass, starting at from.
-// For a pass that takes retries it returns their offsets: they are scattered, and decoding all records between them
-// would be costly. Otherwise it returns nil, which means all records.
-func (p *Partition) RetriesToRead(f *Fetch, from int64) []int64 {
-	if !p.readsRetries(f) {
-		return nil
-	}
-	first, _ := slices.BinarySearch(p.retries.round, from)
-	rest := p.retries.round[first:]
-	return slices.Clone(rest[:min(len(rest), retriesPerPage)])
-}
-
-// readsRetries reports whether the next page is read only for its retries. Two other uses come first, and need all its
-// records: rereading message ids to detect duplicates, and refilling the backlog of a busy key.
-func (p *Partition) readsRetries(f *Fetch) bool {
-	return f.takesRetries && !p.rereadsIDs() && p.backlogs.starvingCount == 0
-}

@@ -25,7 +25,7 @@ func (r *Registry) awaitOtherWorkers(now int64, own *ReceiverConfig) {
 // partition's entries to the others.
 func (p *Partition) mayAwaitWorker(e *entry) bool {
 	awaited := slices.ContainsFunc(p.settings.receiverConfigs, func(l Listed) bool { return l.LateWorkers })
-	return awaited && e.key == 0 && p.entryIndex(e.offset) < p.settings.PendingLimit()/2
+	return awaited && !e.isChained() && p.entryIndex(e.offset) < p.settings.PendingLimit()/2
 }
 
 // admits is anyReceiverWants, but also admits the unwanted records of a job queue.

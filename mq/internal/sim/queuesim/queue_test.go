@@ -276,7 +276,7 @@ func (q *queue) fetch(l *leader, h share.Holder) {
 	var offsets []int64
 	for from, ok := l.partition.NextReadOffset(&f); ok && from < int64(len(q.log)) && l.epoch == q.epoch; from, ok = l.partition.NextReadOffset(&f) {
 		page := q.log.page(q.rng, from)
-		if retries := l.partition.RetriesToRead(&f, from); retries != nil {
+		if retries := l.partition.OffsetsToRead(&f, from); retries != nil {
 			page.Only = retries[:1+q.rng.IntN(len(retries))] // as if the others had become due during the read
 			page.Records = slices.DeleteFunc(page.Records, func(r share.Record) bool { return !page.Covers(r.Offset) })
 		}
