@@ -12,7 +12,7 @@ type generator struct {
 	queues []target
 	verbs  []verb // a frequent verb is listed several times
 
-	filters, order, duplicates, expiry, kills bool
+	filters, order, duplicates, expiry, kills, limits bool
 }
 
 func generate(seed uint64, p place) (steps sequence) {
@@ -22,6 +22,7 @@ func generate(seed uint64, p place) (steps sequence) {
 	g.duplicates = g.oneIn(3)
 	g.expiry = g.oneIn(3)
 	g.kills = g.oneIn(3)
+	g.limits = seed%4 == 0
 	lifeCycles := g.oneIn(5) // queues come and go on one topic
 	g.chooseQueues(lifeCycles)
 	g.chooseVerbs(p, lifeCycles)
@@ -51,6 +52,7 @@ func (g *generator) chooseQueues(onOneTopic bool) {
 		}
 		q.levels = allHaveLevels || (someHaveLevels && g.oneIn(2))
 		q.ordered = g.order && !g.oneIn(4)
+		q.limited = g.limits
 		q.once = g.duplicates && !g.oneIn(4)
 		if g.filters {
 			q.filter = pick(g, everything, onlyOdd, onlyOdd, onlyEven)

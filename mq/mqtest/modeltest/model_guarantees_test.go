@@ -126,7 +126,7 @@ func (m *model) applyTTL(q *queue, r *record) {
 	}
 	s := q.subscriptions[r.topic]
 	p.orphaned = p.orphaned || (s.abandoned && m.hasExpired(r) != no)
-	if p.running || m.expiryAwaitsFetch(q, r) || m.isBlocked(q, r) != no {
+	if p.running || m.expiryAwaitsFetch(q, r) || m.isBehindKey(q, r) != no {
 		p.stuckUntil = m.now
 	}
 	if p.running || m.hasExpired(r) == no {

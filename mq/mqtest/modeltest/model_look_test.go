@@ -103,7 +103,7 @@ func (m *model) checkInfo(q *queue, f *queueSeen, topics []string) {
 				locked.add(pending)
 			default:
 				isRetrying := m.isRetrying(q, r, f.queue.filter)
-				isBlocked := atMostPerhaps(m.isBlocked(q, r)) // it counts as ready until a fetch reaches it
+				isBlocked := atMostPerhaps(m.isBehindKey(q, r)) // it counts as ready until a fetch reaches it
 				isReserved := atMostPerhaps(certain(isAbandoned))
 				locked.add(min(pending, isReserved))
 				retrying.add(isRetrying)

@@ -28,6 +28,7 @@ func (m *model) conditions(q *queue, r *record, receiver target) []condition {
 		{"is running", certain(!p.running)},
 		{"waits for its retry", certain(!p.retryAt.After(m.now))},
 		{"waits for its key", not(m.isBlocked(q, r))},
+		{"exceeds the limit of its key", not(m.lacksSlot(q, r, receiver))},
 		{"waits after crashes", not(m.waitsAfterCrashes(q, r))},
 		{"waits in a paused queue", certain(!q.paused)},
 	}
@@ -128,7 +129,7 @@ func (m *model) checkNothingIsDue(q *queue, receiver target) {
 			p.open = no
 		case !r.isFor(q.name):
 			p.open = no
-		case m.isDuplicate(q, r) == surely && m.isBlocked(q, r) == no: // behind its key it may still count as unread
+		case m.isDuplicate(q, r) == surely && m.isBehindKey(q, r) == no: // behind its key it may still count as unread
 			p.open = no
 		}
 	}

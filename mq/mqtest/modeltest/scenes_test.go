@@ -21,6 +21,10 @@ var scenes = []struct {
 		"send job:a/a,ordered key1; receive job:a/a,ordered fail; restart; receive job:a/a,ordered; retry job:a/a,ordered; receive job:a/a,ordered",
 	},
 	{
+		"a key keeps its limit while each broker is killed", onThreeBrokers,
+		"listen job:a/a,limited hold; send job:a/a,limited key1; send job:a/a,limited key1; bounce; bounce; bounce; look; finish job:a/a,limited; look",
+	},
+	{
 		"messages expire without a receiver, and again after a redrive", inMemory,
 		"declare job:a/a; send job:a/a soon ttl; wait; look; month; look; redrive job:a/a; look; month; look",
 	},

@@ -77,7 +77,7 @@ func shrink(t *testing.T, p place, steps sequence, d *disagreement) (sequence, *
 	}
 	for _, part := range []string{
 		" elsewhere", " soon", " late", " urgent", " ttl", " again", " key1", " key2", " key3", " reject", " fail", " hold",
-		",levels", ",ordered", ",once", ",odd", ",even",
+		",levels", ",ordered", ",limited", ",once", ",odd", ",even",
 	} {
 		if text := steps.String(); strings.Contains(text, part) {
 			try(parseSequence(strings.ReplaceAll(text, part, "")))

@@ -90,6 +90,7 @@ type target struct {
 	name, topic string
 	levels      bool   // two priorities
 	ordered     bool   // OrderByKey
+	limited     bool   // a KeyConcurrency of 1
 	once        bool   // a DuplicateWindow
 	filter      filter // the option odd or even
 }
@@ -130,6 +131,9 @@ func (t target) config(p place) mq.QueueConfig {
 		cfg.Topic = t.topic
 	}
 	cfg.OrderByKey = t.ordered
+	if t.limited {
+		cfg.KeyConcurrency = 1
+	}
 	if t.levels {
 		cfg.Priorities = 2
 	}
@@ -154,6 +158,7 @@ func parseTarget(text string) target {
 	t := target{
 		levels:  slices.Contains(options, "levels"),
 		ordered: slices.Contains(options, "ordered"),
+		limited: slices.Contains(options, "limited"),
 		once:    slices.Contains(options, "once"),
 	}
 	for _, f := range []filter{onlyOdd, onlyEven} {
@@ -185,6 +190,9 @@ func (t target) String() string {
 	}
 	if t.ordered {
 		text += ",ordered"
+	}
+	if t.limited {
+		text += ",limited"
 	}
 	if t.once {
 		text += ",once"

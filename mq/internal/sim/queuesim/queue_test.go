@@ -38,7 +38,8 @@ type queue struct {
 	leaders             []*leader // the newest, and the one before it, which has not heard of that
 	epoch               int32
 	deadLetterProducers producers
-	isolatesSuspects    bool // the members know suspects
+	isolatesSuspects    bool       // the members know suspects
+	limits              *keyLimits // nil unless the keys take turns
 }
 
 type fact struct {
@@ -230,6 +231,7 @@ func (q *queue) claim(l *leader) {
 		if a.Code == kerr.None && l.owner == owner && l.partition == nil {
 			l.partition, l.locks, l.onSaved = share.NewPartition(q.now(), group, q.leaderSettings, a.State), map[int64]*recordLock{}, map[int64][]func(){}
 			l.partition.Topic = topicName
+			l.partition.Host = q
 			l.partition.Recover(q.now(), a.State, int64(len(q.log)))
 		}
 	})
@@ -295,6 +297,7 @@ func (q *queue) delivered(l *leader, by *share.Fetch, d share.Delivery) *recordL
 	f, now, h := q.facts[d.Offset], q.now(), by.Holder
 	q.engine.Count("deliveries", 1)
 	f.delivered++
+	q.checkLimits(l, d)
 	q.assert(f.wanted && now <= f.expires, "%d is not for the queue, or has expired", d.Offset)
 	q.assert((f.subject == "returns") == (q.filters[h] != nil), "%d goes to a member whose filter excludes it", d.Offset)
 	q.assert(!f.finishSaved, "%d comes again, after its verdict was saved or the next of its key was delivered", d.Offset)
@@ -368,8 +371,11 @@ func (q *queue) handle(l *leader, h share.Holder, offset int64) {
 func (q *queue) acknowledge(l *leader, h share.Holder, a share.Ack) {
 	f, k, now, verdict := q.facts[a.First], l.locks[a.First], q.now(), a.Verdicts[0]
 	q.expireLocks(l)
-	change, code, _ := l.partition.Acknowledge(now, h, []share.Ack{a})
 	holds := k != nil && k.holder == h && now < k.until
+	if holds {
+		q.mayPostponeKey(l, &a)
+	}
+	change, code, _ := l.partition.Acknowledge(now, h, []share.Ack{a})
 	q.assert(holds == (code == kerr.None), "a verdict on %d is answered with %v", a.First, code)
 	if !holds {
 		q.engine.Mark("refused")

@@ -57,7 +57,7 @@ func TestOverloadedFleetFinishes(t *testing.T) {
 //
 //	go test ./mq/internal/sim/queuesim -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) {
-	sim.Mutants{Dir: "../..", Tests: "TestRule.*", Seeds: "1-200"}.Test(t)
+	sim.Mutants{Dir: "../..", Tests: "TestRule.*|TestTurnsSim", Seeds: "1-200"}.Test(t)
 }
 
 type world struct {
@@ -75,24 +75,21 @@ func run(e *sim.Engine) error {
 	}
 
 	w := &world{engine: e, rng: e.Rand("world")}
-	fault := func(name string, mean time.Duration, do func()) sim.Fault {
-		return sim.Fault{Name: name, Mean: mean, Do: func(*rand.Rand) bool { do(); return true }}
-	}
 	var faults []sim.Fault
 	var finals []func()
 	if sim.Chance(w.rng, 0.2) { // these have fewer ways to go wrong
 		h := newRelays(w)
 		u := newPurges(w)
 		finals, faults = []func(){h.final, u.final}, []sim.Fault{
-			fault("purged leader", time.Second, u.elect), fault("purged store", time.Second, u.store.failOver),
-			fault("hub", time.Second/2, h.move), fault("connection", time.Second, h.disconnect),
+			faultOf("purged leader", time.Second, u.elect), faultOf("purged store", time.Second, u.store.failOver),
+			faultOf("hub", time.Second/2, h.move), faultOf("connection", time.Second, h.disconnect),
 		}
 	} else {
 		q, d, r := newQueue(w), newDelays(w), newRegistry(w)
 		finals, faults = []func(){q.final, d.final, newThinning(q, d).final, r.final}, []sim.Fault{
-			fault("coordinator", 3*time.Second, r.move),
-			fault("leader", time.Second, q.elect), fault("store", time.Second, q.store.failOver), fault("compaction", time.Second, q.store.compact),
-			fault("mover", time.Second, d.load), fault("clock", 2*time.Second, d.stepClock),
+			faultOf("coordinator", 3*time.Second, r.move),
+			faultOf("leader", time.Second, q.elect), faultOf("store", time.Second, q.store.failOver), faultOf("compaction", time.Second, q.store.compact),
+			faultOf("mover", time.Second, d.load), faultOf("clock", 2*time.Second, d.stepClock),
 		}
 	}
 	if rng := e.Rand("fleet"); sim.Chance(rng, 0.5) {
@@ -117,6 +114,10 @@ func run(e *sim.Engine) error {
 		final()
 	}
 	return w.err
+}
+
+func faultOf(name string, mean time.Duration, do func()) sim.Fault {
+	return sim.Fault{Name: name, Mean: mean, Do: func(*rand.Rand) bool { do(); return true }}
 }
 
 // healEnd is when all work must be done. A fleet may have a single handler, which runs the jobs one after another.
