@@ -19,6 +19,10 @@ type packer struct {
 	records      []byte
 	acquired     []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord
 	last         share.Delivery // the delivery that began the last range
+	// The last reduced batch: where it begins in records, its base offset, and its number of records, or 0 if none.
+	reducedAt    int
+	reducedBase  int64
+	reducedCount int32
 }
 
 // add packs the records that the member has acquired from pg, a stretch of the log in memory. got is in log order, and
@@ -40,13 +44,19 @@ func (k *packer) add(pg *page, got []share.Delivery) {
 // addBatch packs the acquired records of one batch.
 func (k *packer) addBatch(b *pageBatch, got []share.Delivery) {
 	switch {
-	case len(got) < int(b.Count):
-		start := len(k.records)
-		packed := slices.Grow(k.records, packedBytes(got))[:start+batch.HeaderLen]
+	case len(got) < int(b.Count) || b.whole == nil:
+		packed := slices.Grow(k.records, packedBytes(got))
+		if k.reducedCount == 0 || k.reducedBase != b.BaseOffset { // otherwise an earlier page has begun the batch
+			k.reducedAt = len(packed)
+			k.reducedBase = b.BaseOffset
+			k.reducedCount = 0
+			packed = packed[:len(packed)+batch.HeaderLen]
+		}
 		for _, d := range got {
 			packed = append(packed, d.Raw...)
 		}
-		batch.PutReducedHeader(packed[start:], b.Header, batch.None, int32(len(got)), b.MaxTimestamp)
+		k.reducedCount += int32(len(got))
+		batch.PutReducedHeader(packed[k.reducedAt:], b.Header, batch.None, k.reducedCount, b.MaxTimestamp)
 		k.records = packed
 	case k.records == nil:
 		k.records = slices.Clip(b.whole) // saves a copy; Clip keeps a later append from writing into the page
