@@ -70,7 +70,7 @@ type world struct {
 }
 
 func run(e *sim.Engine) error {
-	if err := runCoalescing(e); err != nil {
+	if err := runCoalescing(e, share.KeyTurns{}); err != nil {
 		return err
 	}
 

@@ -40,6 +40,9 @@ func runTurns(e *sim.Engine) error {
 	w := &world{engine: e, rng: e.Rand("world")}
 	q := newQueue(w)
 	turns := share.KeyTurns{Turns: true, KeyConcurrency: w.rng.IntN(4), KeyInterval: w.rng.Int64N(2) * 40}
+	if err := runCoalescing(e, share.KeyTurns{Turns: true, KeyConcurrency: turns.KeyConcurrency}); err != nil {
+		return err
+	}
 	q.limits = &keyLimits{KeyTurns: turns, notBefore: map[leaderAndKey]int64{}}
 	q.leaderSettings.KeyTurns = turns
 	nemesis := sim.NewNemesis(e, faultPhase, 60, []sim.Fault{
