@@ -517,6 +517,26 @@ func TestTurnsAreUnsupportedOnApacheKafka(t *testing.T) {
 	})
 }
 
+func TestRetryNowEndsThePostponementOfAKey(t *testing.T) {
+	withTenantsAt(t, "mem:", mq.QueueConfig{KeyConcurrency: 1}, func(s *tenants) {
+		var refused atomic.Bool
+		s.send("a", 5, 0)
+		s.receive(func(context.Context, *mq.Message) error {
+			if refused.Swap(true) {
+				return nil
+			}
+			return mq.PostponeKey(time.Hour)
+		})
+		testwait.Sleep(time.Second)
+		require.Zero(s, s.doneCount())
+
+		_, err := s.q.RetryAllNow(s.Context())
+		require.NoError(s, err)
+		testwait.Sleep(time.Second)
+		require.Equal(s, 5, s.doneCount())
+	})
+}
+
 func TestLimitsByKeyAreChecked(t *testing.T) {
 	withTenantsAt(t, "mem:", mq.QueueConfig{}, func(s *tenants) {
 		for field, cfg := range map[string]mq.QueueConfig{"KeyConcurrency": {KeyConcurrency: -1}, "KeyInterval": {KeyInterval: 500}} {

@@ -36,6 +36,11 @@ func TestTurnsSim(t *testing.T) {
 	}.Test(t)
 }
 
+// A Plain member gets a copy while the store still has a backlog that begins with an earlier, skipped one.
+func TestTurnBehindASkippedCopy(t *testing.T) {
+	require.NoError(t, runTurns(sim.NewEngine(71)))
+}
+
 func runTurns(e *sim.Engine) error {
 	w := &world{engine: e, rng: e.Rand("world")}
 	q := newQueue(w)
