@@ -162,7 +162,8 @@ func TestDeclareNamesWhatItTurnsOff(t *testing.T) {
 			require.NoError(t, run(t.Context(), cluster.Network, args, t.Output(), &stderr))
 			return stderr.String()
 		}
-		const all = "-subject a.b -order-by-key -durable-locks -duplicate-window 1m -duplicate-window-fixed -dead-letters dead -deliveries-max 70 -lock-duration 7s"
+		const all = "-subject a.b -order-by-key -durable-locks -duplicate-window 1m -duplicate-window-fixed -dead-letters dead -deliveries-max 70 -lock-duration 7s" +
+			" -key-concurrency 2 -key-interval 1s"
 		require.Empty(t, warnings(all))
 		require.Empty(t, warnings(all))
 		before, err := cluster.Connect().DescribeGroupConfigs(t.Context(), "mail")

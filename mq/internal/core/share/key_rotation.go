@@ -7,7 +7,7 @@ import (
 )
 
 // A rotation chooses the key whose record starts next (key_turns.go): of the keys within their limits, the one with the
-// fewest running records, and among those the one whose last turn is longest ago. Its times do not follow the clock's
+// fewest running records, and among those the one that has waited longest. Its times do not follow the clock's
 // steps.
 //
 // Members may have different filters. So a key's queued records are in lanes, one for each set of filters that is known
@@ -47,7 +47,7 @@ type keyState struct {
 	heapIndex
 	hash           uint64
 	slots          [running + 1]int32 // counts the entries of each kind but noSlot
-	ticket         int64              // rises with each turn
+	ticket         int64              // rises when a turn begins or ends
 	startedAt      int64
 	postponedUntil int64
 	restsUntil     int64
@@ -94,11 +94,17 @@ func (k *keyState) hasLimits() bool { return k.hash > keyless }
 func (r *rotation) key(hash uint64) *keyState {
 	k := r.keys[hash]
 	if k == nil {
-		r.tickets++
-		k = &keyState{hash: hash, ticket: r.tickets, head: noHead, startedAt: longAgo, postponedUntil: longAgo}
+		k = &keyState{hash: hash, head: noHead, startedAt: longAgo, postponedUntil: longAgo}
+		r.sendToBack(k)
 		r.keys[hash] = k
 	}
 	return k
+}
+
+// sendToBack puts a key behind the others that are equally busy. The caller calls place afterwards.
+func (r *rotation) sendToBack(k *keyState) {
+	r.tickets++
+	k.ticket = r.tickets
 }
 
 // laneOf returns a key's lane for a set of filters, and adds it if necessary.
@@ -151,8 +157,7 @@ func (r *rotation) first(bit uint64) (first *lane) {
 // The caller then calls move or place.
 func (r *rotation) dequeue(l *lane) (offset int64) {
 	k := l.key
-	r.tickets++
-	k.ticket = r.tickets
+	r.sendToBack(k)
 	switch {
 	case r.offersHead(l) && (k.headIsNext || len(l.offsets) == 0):
 		offset = k.head
@@ -182,6 +187,9 @@ func (r *rotation) move(hash uint64, from, to slot) {
 	}
 	if to != noSlot {
 		k.slots[to]++
+	}
+	if from == running { // the key has not waited while the record ran
+		r.sendToBack(k)
 	}
 	r.place(k)
 }
