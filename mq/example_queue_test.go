@@ -319,9 +319,9 @@ func ExampleVerdictOf() {
 		fmt.Printf("%+v %t\n", verdict, ok)
 	}
 	// Output:
-	// {Reject:true Postpone:false Wait:0s} true
-	// {Reject:false Postpone:false Wait:1m0s} true
-	// {Reject:false Postpone:true Wait:1h0m0s} true
-	// {Reject:false Postpone:false Wait:0s} false
-	// {Reject:false Postpone:false Wait:0s} false
+	// {Reject:true Postpone:false WholeKey:false Wait:0s} true
+	// {Reject:false Postpone:false WholeKey:false Wait:1m0s} true
+	// {Reject:false Postpone:true WholeKey:false Wait:1h0m0s} true
+	// {Reject:false Postpone:false WholeKey:false Wait:0s} false
+	// {Reject:false Postpone:false WholeKey:false Wait:0s} false
 }
