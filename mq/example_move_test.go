@@ -14,7 +14,7 @@ func ExampleJobQueue_forward() {
 	oldCluster, err := mq.Open(ctx, "mem:") // kafka://a:9092?secret-file=bus.secret
 	check(err)
 	defer oldCluster.Close()
-	newCluster, err := mq.Open(ctx, "mem:") // kafka://new1:9092?retry-topics=true
+	newCluster, err := mq.Open(ctx, "mem:") // kafka://new1:9092
 	check(err)
 	defer newCluster.Close()
 

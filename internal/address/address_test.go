@@ -17,20 +17,21 @@ import (
 
 func TestForms(t *testing.T) {
 	for text, want := range map[string]Address{
-		"mem:":                     {},
-		"\ufeffMEM://\r\n":         {},
-		"mem:?retention=10m":       {Retention: 10 * time.Minute},
-		"file:data?retention=720h": {Dir: "data", Retention: 720 * time.Hour},
-		"file:data":                {Dir: "data"},
-		"file:/a b/100%":           {Dir: "/a b/100%"},
-		"file:///a%20b":            {Dir: "/a b"},
-		"kafka://a:1, [::1]:2,c/":  {Seeds: []string{"a:1", "[::1]:2", "c"}},
-		"kafka://a?tls=true":       {Seeds: []string{"a"}, TLS: true},
-		"kafka://a?retry-topics=1": {Seeds: []string{"a"}, RetryTopics: true},
-		"kafka://a?ca=x":           {Seeds: []string{"a"}, TLS: true, CA: "x"},
-		"kafka://a?cert=x&key=y":   {Seeds: []string{"a"}, TLS: true, Cert: "x", Key: "y"},
-		"kafka://u:p@/+:,#%3F@a":   {Seeds: []string{"a"}, User: "u", Password: "p@/+:,#?"},
-		"kafka://u:p@a?sasl=plain": {Seeds: []string{"a"}, User: "u", Password: "p", Mechanism: "PLAIN"},
+		"mem:":                         {},
+		"\ufeffMEM://\r\n":             {},
+		"mem:?retention=10m":           {Retention: 10 * time.Minute},
+		"file:data?retention=720h":     {Dir: "data", Retention: 720 * time.Hour},
+		"file:data":                    {Dir: "data"},
+		"file:/a b/100%":               {Dir: "/a b/100%"},
+		"file:///a%20b":                {Dir: "/a b"},
+		"kafka://a:1, [::1]:2,c/":      {Seeds: []string{"a:1", "[::1]:2", "c"}},
+		"kafka://a?tls=true":           {Seeds: []string{"a"}, TLS: true},
+		"kafka://a?retry-topics=1":     {Seeds: []string{"a"}, RetryTopics: true},
+		"kafka://a?retry-topics=false": {Seeds: []string{"a"}, DisableRetryTopics: true},
+		"kafka://a?ca=x":               {Seeds: []string{"a"}, TLS: true, CA: "x"},
+		"kafka://a?cert=x&key=y":       {Seeds: []string{"a"}, TLS: true, Cert: "x", Key: "y"},
+		"kafka://u:p@/+:,#%3F@a":       {Seeds: []string{"a"}, User: "u", Password: "p@/+:,#?"},
+		"kafka://u:p@a?sasl=plain":     {Seeds: []string{"a"}, User: "u", Password: "p", Mechanism: "PLAIN"},
 	} {
 		got, err := MQ.Parse(text)
 		require.NoError(t, err, text)

@@ -38,7 +38,7 @@ func TestCopy(t *testing.T) {
 		require.Equal(t, "verified topics=2 partitions=2 records=2 positions=1 removed=0 behind=0\n", sh.ok(line+" --verify"))
 		require.Equal(t, "two\n", sh.ok("console-consumer --bootstrap-server other:9092 --topic a --group g --max-messages 1"))
 
-		sh.fails(line+" --verify --accept all", `"all" is none of [delayed groups queues records security settings]`)
+		sh.fails(line+" --verify --accept all", `"all" is none of [delayed groups queues records security settings waiting]`)
 		q, err := sh.Connect().NewQueue(mq.QueueConfig{Name: "mail", Topic: "a"})
 		require.NoError(t, err)
 		require.NoError(t, q.Send(t.Context(), &mq.Message{Delay: time.Hour}))

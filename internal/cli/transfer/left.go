@@ -21,10 +21,11 @@ const (
 	Records  Kind = "records"
 	Security Kind = "security"
 	Settings Kind = "settings"
+	Waiting  Kind = "waiting"
 )
 
 // Kinds lists every Kind.
-var Kinds = []Kind{Delayed, Groups, Queues, Records, Security, Settings}
+var Kinds = []Kind{Delayed, Groups, Queues, Records, Security, Settings, Waiting}
 
 // Left is data of the source that the target lacks.
 type Left struct {

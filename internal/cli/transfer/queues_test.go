@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -278,17 +277,31 @@ func TestUnfinishedEventsOutlastTheRetention(t *testing.T) {
 	})
 }
 
-func TestWaitingJobsAreReported(t *testing.T) {
-	for topic, warns := range map[string]bool{"t.vivarium-waiting": true, "mail.vivarium-waiting.t": true, "other.vivarium-waiting": false} {
+func TestWaitingJobsAreNotLeftBehindUnasked(t *testing.T) {
+	for topic, refuses := range map[string]bool{
+		"t.vivarium-waiting": true, "mail.vivarium-waiting.t": true, "other.vivarium-waiting": false,
+		"t.vivarium-retry.priority1": true, "mail.vivarium-retry.t.priority1": true, "t.vivarium-retry.other": false,
+	} {
 		withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
 			p.Topics = func(name string) bool { return name == "t" }
 			p.create(p.Source, 1, nil)
 			require.NoError(t, p.Source.CreateTopic(t.Context(), mq.TopicSpec{Name: topic, Partitions: 6}))
 			p.send(p.Source, &mq.Record{Topic: topic, Partition: 4})
-			p.copy()
-			require.Equal(t, warns, strings.Contains(p.log.String(), "jobs still wait"), topic)
+			if refuses {
+				p.fails(Copy, "--accept waiting")
+				_, err := p.Target.DescribeTopic(t.Context(), "t")
+				require.ErrorIs(t, err, mq.ErrUnknownTopicOrPartition)
+				p.Accept = []Kind{Waiting}
+			}
+			sum, err := Copy(t.Context(), p.Config)
+			require.NoError(t, err)
+			require.Equal(t, refuses, len(sum.Left) == 1, topic)
+			p.Accept = nil
+			if refuses {
+				p.fails(Verify, "--accept waiting")
+			}
 
-			_, err := p.Source.DeleteRecords(t.Context(), topic, map[int32]int64{4: 1})
+			_, err = p.Source.DeleteRecords(t.Context(), topic, map[int32]int64{4: 1})
 			require.NoError(t, err)
 			p.log.Reset()
 			p.copy()

@@ -39,7 +39,7 @@ type Config struct {
 	Compression mq.Compression
 	// Follow makes Copy keep copying new records, topics and positions until its context ends.
 	Follow bool
-	// Accept are the kinds of data that Verify allows to be left behind.
+	// Accept are the kinds of data that Verify allows to be left behind. Copy heeds Waiting.
 	Accept []Kind
 	// Timeout is how long a copy may go without progress.
 	Timeout time.Duration

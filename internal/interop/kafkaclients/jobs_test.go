@@ -23,6 +23,7 @@ import (
 const (
 	jobsRelease     = "4.4.0"
 	withRetryTopics = "?retry-topics=true"
+	noRetryTopics   = "?retry-topics=false"
 	jobPatience     = 2 * time.Minute
 )
 
@@ -113,16 +114,24 @@ func (c *jobClient) allow(resource mq.ACLResource, pattern mq.ACLPattern, name s
 	}
 }
 
-func TestJobsOnApacheKafka(t *testing.T) {
+// startKafkaWithACLs returns the address of a broker on which everybody may do what no ACL covers.
+func startKafkaWithACLs(t *testing.T, release string) string {
 	const authorizer = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\nallow.everyone.if.no.acl.found=true\n"
-	address := "kafka://" + harness.StartKraftKafkasWith(t, jobsRelease, 1, harness.KraftOptions{Newest: true, More: authorizer}).Addrs[0]
+	address := "kafka://" + harness.StartKraftKafkasWith(t, release, 1, harness.KraftOptions{Newest: true, More: authorizer}).Addrs[0]
 	// Create on the cluster would override the rights on topics.
 	openJobClient(t, address).allow(mq.ACLCluster, mq.ACLLiteral, "kafka-cluster", mq.ACLClusterAction, mq.ACLAlter)
+	return address
+}
+
+func TestJobsOnApacheKafka(t *testing.T) {
+	address := startKafkaWithACLs(t, jobsRelease)
 	for name, test := range map[string]func(*testing.T, string){
 		"the README's program": testFirstProgram,
 		"a blocked partition":  testBlockedPartition,
 		"all deliveries":       testAllDeliveries,
-		"Kafka's own letter":   testLetterOfRetryGroup,
+		"an expired retry":     testExpiredRetry,
+		"Kafka's own letter":   testKafkasOwnLetter,
+		"finished retries":     testFinishedRetries,
 		"retention":            testRetention,
 		"transactions":         testIdleWithTransactions,
 		"the least rights":     testLeastRights,
@@ -132,14 +141,34 @@ func TestJobsOnApacheKafka(t *testing.T) {
 	}
 }
 
-func TestRetryTopicsOnApacheKafkaThatIsTooOld(t *testing.T) {
-	c := openJobClient(t, "kafka://"+harness.StartKraftKafkasAs(t, "4.2.1", 1, true).Addrs[0]+withRetryTopics)
-	q := c.work(mq.JobQueue("mail"))
-	require.ErrorIs(t, q.Send(c.ctx, &mq.Message{Delay: time.Second}), errors.ErrUnsupported)
-	require.NoError(t, q.Send(c.ctx, &mq.Message{Subject: "failing"}))
-	require.NoError(t, c.ShutdownWhenIdle(c.ctx))
-	require.EqualValues(t, 1, c.done.Load())
-	require.Equal(t, 1, c.log.Count("cannot use retry topics"))
+// Kafka 4.2 writes no dead letters, and has one limit of deliveries for all groups.
+func TestJobsOnApacheKafka42(t *testing.T) {
+	address := startKafkaWithACLs(t, "4.2.1")
+	for name, want := range map[string]struct {
+		option     string
+		deliveries int
+	}{"waits": {"", 12}, "holds": {noRetryTopics, 4}} {
+		c := openJobClient(t, address+want.option)
+		cfg := mq.JobQueue(name)
+		cfg.DeliveriesMax = 12
+		q := c.work(cfg)
+		require.NoError(t, q.Send(c.ctx, &mq.Message{Subject: "hopeless", ID: "a"}, &mq.Message{Subject: "failing"}))
+		letter := c.awaitLetter(q)
+		require.Equal(t, []any{"a", want.deliveries, errNoMailbox.Error()}, []any{letter.ID, letter.Deliveries, letter.Reason})
+		require.NoError(t, c.ShutdownWhenIdle(c.ctx))
+		require.EqualValues(t, 1, c.done.Load())
+	}
+	testFinishedRetries(t, address)
+
+	c := openJobClient(t, address)
+	c.allow(mq.ACLTopic, mq.ACLLiteral, "dlq.noletters", mq.ACLCreate, mq.ACLRead, mq.ACLDescribeConfigs)
+	q := c.newQueue(mq.JobQueue("noletters"))
+	require.NoError(t, q.Send(c.ctx, &mq.Message{}))
+	err := q.Receive(c.ctx, func(context.Context, *mq.Message) error { return nil })
+	require.ErrorIs(t, err, mq.ErrTopicAuthorizationFailed)
+	require.ErrorContains(t, err, "WRITE on topic dlq.noletters")
+	_, err = q.Redrive(c.ctx)
+	require.NoError(t, err)
 }
 
 func testFirstProgram(t *testing.T, address string) {
@@ -147,7 +176,7 @@ func testFirstProgram(t *testing.T, address string) {
 	require.NoError(t, err)
 	require.Contains(t, string(text), `"file:data"`)
 	source := filepath.Join(t.TempDir(), "main.go")
-	for _, run := range []struct{ option, want string }{{"", "order 0: one tea\n"}, {withRetryTopics, "order 1: one tea\n"}} {
+	for _, run := range []struct{ option, want string }{{noRetryTopics, "order 0: one tea\n"}, {"", "order 1: one tea\n"}} {
 		require.NoError(t, os.WriteFile(source, []byte(strings.Replace(string(text), "file:data", address+run.option, 1)), 0o600))
 		program := harness.Build(t, harness.Root, "orders-on-apache", source)
 		out, err := exec.CommandContext(harness.Context(t), program).CombinedOutput()
@@ -159,9 +188,9 @@ func testFirstProgram(t *testing.T, address string) {
 
 func testBlockedPartition(t *testing.T, address string) {
 	for _, test := range []struct{ name, option, first, warning string }{
-		{"backoff", "", "stuck", "the backoff of a failed message holds up its partition"},
+		{"backoff", noRetryTopics, "stuck", "the backoff of a failed message holds up its partition"},
 		{"long", withRetryTopics, "long", "a long job holds up its partition"},
-		{"free", withRetryTopics, "stuck", ""},
+		{"free", "", "stuck", ""},
 	} {
 		c := openJobClient(t, address+test.option)
 		q := c.work(mq.JobQueue(test.name))
@@ -207,7 +236,7 @@ func testRetention(t *testing.T, address string) {
 
 	const sevenDays, unlimited = "604800000", "-1"
 	for topic, want := range map[string]string{
-		"clicks": sevenDays, "views": sevenDays, "chores": unlimited,
+		"clicks": sevenDays, "views": unlimited, "chores": unlimited,
 		"stats.clicks.vivarium-waiting.clicks": unlimited, "stats.clicks.vivarium-retry.clicks": unlimited,
 	} {
 		entries, err := c.DescribeTopicConfigs(c.ctx, topic)
@@ -215,15 +244,66 @@ func testRetention(t *testing.T, address string) {
 		i := slices.IndexFunc(entries, func(entry mq.ConfigEntry) bool { return entry.Name == "retention.ms" })
 		require.Equal(t, want, entries[i].Value, topic)
 	}
+
+	const warning = "has deleted events that a subscriber had not finished"
+	require.NoError(t, c.Shutdown(c.ctx))
+	c = openJobClient(t, address)
+	cfg := mq.EventQueue("stats.clicks", "clicks")
+	require.NoError(t, c.newQueue(cfg).Send(c.ctx, &mq.Message{}, &mq.Message{}))
+	_, err := c.DeleteRecords(c.ctx, "clicks", map[int32]int64{0: 2})
+	require.NoError(t, err)
+	_, err = c.DeleteRecords(c.ctx, "views", map[int32]int64{0: 1}) // which is finished
+	require.NoError(t, err)
+	c.work(mq.EventQueue("stats.views", "views"))
+	require.NoError(t, c.WaitIdle(c.ctx))
+	require.Zero(t, c.log.Count(warning))
+	c.work(cfg)
+	require.NoError(t, c.WaitIdle(c.ctx))
+	require.EqualValues(t, 1, c.done.Load())
+	require.Equal(t, 1, c.log.Count(warning))
 }
 
-func testLetterOfRetryGroup(t *testing.T, address string) {
+// A loop that leaves a message unsettled uses up its deliveries, as crashes do.
+func testKafkasOwnLetter(t *testing.T, address string) {
+	c := openJobClient(t, address+noRetryTopics)
+	cfg := mq.JobQueue("returned")
+	cfg.DeliveriesMax = 2
+	q := c.newQueue(cfg)
+	require.NoError(t, q.Send(c.ctx, &mq.Message{ID: "a", Subject: "failing"}))
+	for delivery := 1; delivery <= 10; delivery++ {
+		for m, err := range q.Messages(c.ctx) {
+			require.NoError(t, err)
+			require.Equal(t, delivery, m.Deliveries)
+			break
+		}
+	}
+	require.Empty(t, c.awaitLetter(q).Reason)
+
+	worker := openJobClient(t, address)
+	worker.work(cfg)
+	testwait.Within(t, jobPatience, "the job has run", func() bool { return worker.done.Load() == 1 })
+	require.Equal(t, 1, worker.log.Count("will be retried"), "it has its Subject, and all its attempts")
+	require.Empty(t, c.letters(q))
+}
+
+func testFinishedRetries(t *testing.T, address string) {
+	c := openJobClient(t, address)
+	q := c.work(mq.JobQueue("swept"))
+	require.NoError(t, q.Send(c.ctx, slices.Repeat([]*mq.Message{{Subject: "failing"}}, 3)...))
+	testwait.Within(t, jobPatience, "the retries are deleted", func() bool {
+		starts, _ := c.ListOffsets(c.ctx, "swept.vivarium-retry", mq.OffsetEarliest)
+		return starts[0].Offset == 3
+	})
+	require.EqualValues(t, 3, c.done.Load())
+}
+
+func testExpiredRetry(t *testing.T, address string) {
 	c := openJobClient(t, address+withRetryTopics)
 	q := c.work(mq.JobQueue("expiring"))
 	require.NoError(t, q.Send(c.ctx, &mq.Message{}))
 	require.NoError(t, c.WaitIdle(c.ctx))
 	require.NoError(t, q.Send(c.ctx, &mq.Message{Subject: "failing", Value: []byte("tea"), TTL: 6 * time.Second}))
-	require.Equal(t, "expiring.vivarium-retry", c.awaitLetter(q).Topic)
+	require.Equal(t, "Time to live exceeded.", c.awaitLetter(q).Cause)
 
 	n, err := q.Redrive(c.ctx)
 	require.NoError(t, err)
@@ -265,18 +345,22 @@ func testLeastRights(t *testing.T, address string) {
 	for _, topic := range []string{"least", "dlq.least", "least.vivarium-retry", "least.vivarium-waiting"} {
 		c.allow(mq.ACLTopic, mq.ACLLiteral, topic, mq.ACLRead, mq.ACLWrite, mq.ACLDescribeConfigs)
 	}
-	c.allow(mq.ACLTopic, mq.ACLLiteral, "least.vivarium-waiting", mq.ACLDelete)
+	c.allow(mq.ACLTopic, mq.ACLPrefixed, "least.vivarium-", mq.ACLDelete)
 	c.allow(mq.ACLGroup, mq.ACLPrefixed, "least", mq.ACLRead, mq.ACLDescribeConfigs)
 
 	q := c.work(cfg)
 	require.NoError(t, q.Send(c.ctx, &mq.Message{Subject: "hopeless", Delay: time.Second}))
 	require.Equal(t, 12, c.awaitLetter(q).Deliveries)
+	testwait.Within(t, jobPatience, "the retries are deleted", func() bool {
+		starts, _ := c.ListOffsets(c.ctx, "least.vivarium-retry", mq.OffsetEarliest)
+		return starts[0].Offset == 11
+	})
 	require.NoError(t, c.ShutdownWhenIdle(c.ctx))
 	require.Zero(t, c.log.Count("AUTHORIZATION_FAILED"))
 }
 
 func testMissingRights(t *testing.T, address string) {
-	c := openJobClient(t, address+withRetryTopics)
+	c, strict := openJobClient(t, address), openJobClient(t, address+withRetryTopics)
 	c.allow(mq.ACLGroup, mq.ACLLiteral, "unset", mq.ACLRead, mq.ACLDescribeConfigs)
 	err := c.newQueue(mq.JobQueue("unset")).Declare(c.ctx)
 	require.ErrorIs(t, err, mq.ErrGroupAuthorizationFailed)
@@ -293,6 +377,7 @@ func testMissingRights(t *testing.T, address string) {
 		"nodelete": "DELETE on topic", "notopics": "notopics.vivarium-waiting", "nocreate": "6 partitions",
 		"nogroups": "READ on group", "noalter": "share.auto.offset.reset=earliest",
 	} {
+		require.ErrorContains(t, strict.newQueue(mq.JobQueue(name)).Declare(c.ctx), named)
 		q := c.work(mq.JobQueue(name))
 		err := q.Send(c.ctx, &mq.Message{Delay: time.Second})
 		require.ErrorIs(t, err, errors.ErrUnsupported)

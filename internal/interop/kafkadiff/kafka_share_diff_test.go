@@ -50,8 +50,10 @@ func TestShareDiff(t *testing.T) {
 			q, err := cl.NewQueue(cfg)
 			require.NoError(t, err)
 			require.ErrorContains(t, q.Receive(ctx, func(context.Context, *mq.Message) error { return nil }), "QueueConfig."+field)
-			require.ErrorIs(t, q.Send(ctx, &mq.Message{Delay: time.Second}), errors.ErrUnsupported)
 		}
+		q, err := cl.NewQueue(mq.EventQueue("lacks", "shared"))
+		require.NoError(t, err)
+		require.ErrorIs(t, q.Send(ctx, &mq.Message{Delay: time.Second}), errors.ErrUnsupported)
 	})
 }
 

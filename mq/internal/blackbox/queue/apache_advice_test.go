@@ -58,8 +58,8 @@ func TestApacheWithoutShareGroupsNamesTheFeature(t *testing.T) {
 	})
 }
 
-func TestApacheThrottledFetchIsWarnedOf(t *testing.T) {
-	withDisguisedBroker(t, func(d *disguised) {
+func TestOldApacheThrottledFetchIsWarnedOf(t *testing.T) {
+	withOldBroker(t, func(d *disguised) {
 		_, q := d.work(mq.JobQueue("mail"), nil)
 		d.send(q, &mq.Message{ID: "a"})
 		require.Equal(d, []string{"a/1"}, d.ranAfter(5*time.Second))

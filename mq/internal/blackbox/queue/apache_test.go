@@ -45,14 +45,18 @@ type disguised struct {
 }
 
 func withDisguisedBroker(t *testing.T, test func(d *disguised)) {
+	withBrokerThatHides(t, func(key string) bool { return strings.HasPrefix(key, "queue.") }, test)
+}
+
+func withBrokerThatHides(t *testing.T, hides func(key string) bool, test func(d *disguised)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1},
 			mqtest.MaxVersions(func(key int16) (int16, bool) { return math.MaxInt16, kmsg.Key(key) != mqtest.Relay }))
 		c.Inject(kmsg.DescribeConfigs, mqtest.Fault{Times: mqtest.Always, Handle: func(r *mqtest.Request) kmsg.Response {
 			resp := r.Serve()
 			if described, ok := resp.(*kmsg.DescribeConfigsResponse); ok {
-				isOurs := func(c kmsg.DescribeConfigsResponseResourceConfig) bool { return strings.HasPrefix(c.Name, "queue.") }
-				described.Resources[0].Configs = slices.DeleteFunc(described.Resources[0].Configs, isOurs)
+				isHidden := func(c kmsg.DescribeConfigsResponseResourceConfig) bool { return hides(c.Name) }
+				described.Resources[0].Configs = slices.DeleteFunc(described.Resources[0].Configs, isHidden)
 			}
 			return resp
 		}})
@@ -67,7 +71,7 @@ func withDisguisedBroker(t *testing.T, test func(d *disguised)) {
 }
 
 func (d *disguised) open(cfg mq.QueueConfig, retryTopics bool) (*mq.Client, *mq.Queue) {
-	client, err := d.cluster.ConnectWith(d.Context(), mq.ClientConfig{RetryTopics: retryTopics, Logger: d.log.Logger()})
+	client, err := d.cluster.ConnectWith(d.Context(), mq.ClientConfig{DisableRetryTopics: !retryTopics, Logger: d.log.Logger()})
 	require.NoError(d, err)
 	d.Cleanup(func() { _ = client.Close() })
 	q, err := client.NewQueue(cfg)
@@ -271,7 +275,7 @@ func TestApacheRefusedDelayedJobTakesTheRetryTopic(t *testing.T) {
 		d.refuse(kmsg.Produce, "mail", mq.ErrTopicAuthorizationFailed)
 		_, q := d.work(mq.JobQueue("mail"), nil)
 		d.send(q, &mq.Message{ID: "a", Delay: time.Second})
-		require.Equal(d, []string{"a/1"}, d.ranAfter(10*time.Second))
+		require.Equal(d, []string{"a/1"}, d.ranAfter(5*time.Second))
 		require.Len(d, d.cluster.Records(retryTopic), 1)
 	})
 }
@@ -292,7 +296,7 @@ func TestApacheUnfitTopicsAreStillEmptied(t *testing.T) {
 		d.send(q, &mq.Message{ID: "b"})
 		require.NoError(d, client.ShutdownWhenIdle(d.Context()))
 		require.ElementsMatch(d, []string{"a/1", "a/2", "b/1", "b/2"}, d.ranAfter(0))
-		require.Len(d, d.cluster.Records(retryTopic), 1)
+		require.EqualValues(d, 1, harness.Must(d.cluster.Connect().ListOffsets(d.Context(), retryTopic, mq.OffsetLatest))[0].Offset)
 		require.Equal(d, 1, d.log.Count("cannot use retry topics"))
 	})
 }
@@ -322,7 +326,7 @@ func TestApacheRefusalsNameTheOption(t *testing.T) {
 			client, q := d.open(cfg, i > 0)
 			err := q.Send(d.Context(), &mq.Message{Delay: time.Second})
 			require.ErrorIs(d, err, errors.ErrUnsupported)
-			require.ErrorContains(d, err, "retry-topics")
+			require.Regexp(d, "retry.topics", err.Error())
 			_, err = client.DescribeTopic(d.Context(), waitingTopic)
 			require.ErrorIs(d, err, mq.ErrUnknownTopicOrPartition)
 		}

@@ -22,6 +22,19 @@ func (p Progress) Unfinished() int64 {
 	return max(unfinished, 0)
 }
 
+// FinishedBelow returns an offset below which the group has finished all records.
+func (p Progress) FinishedBelow() int64 {
+	if p.Start != Unknown && p.Lag == 0 { // Kafka stores a new start only with a later acknowledgement
+		return p.LastStable
+	}
+	return min(max(p.LogStart, p.Start), p.LastStable)
+}
+
+// LostTo reports whether a record that was unfinished lies below logStart, the log's start at the same or a later time.
+func (p Progress) LostTo(logStart int64) bool {
+	return p.Start != Unknown && p.Start < logStart && p.Lag > max(p.HighWatermark-logStart, 0)
+}
+
 // BlockedBy reports whether messages wait because the record at offset is unfinished, for a receiver that has an idle
 // handler and holds some of the partition's records. The brokers deliver window offsets from that record on, and the
 // rest of the last batch.

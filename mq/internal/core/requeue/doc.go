@@ -14,6 +14,7 @@
 // # Files
 //
 //	policy.go   which record replaces a failed message, and which verdict follows
+//	suspects.go what becomes of a record whose deliveries have ended without a verdict
 //	headers.go  what a waiting job and a retry carry
 //	move.go     how long a record stays in the waiting topic, and where it goes then
 //	topics.go   the names of the topics, and the settings that they need

@@ -16,7 +16,19 @@ const (
 	HeaderWait = share.HeaderPrefix + "waits"
 	// HeaderRetry holds an Origin. Any sender can set a header, so receivers trust this one only in a retry topic.
 	HeaderRetry = share.HeaderPrefix + "retry"
+	// HeaderReturns counts how often a job was sent back after Kafka had given it up.
+	HeaderReturns = share.HeaderPrefix + "returns"
 )
+
+// ParseReturns reads the value of HeaderReturns. A missing or malformed one counts as 0.
+func ParseReturns(value string) int32 {
+	f := fields{rest: []byte(value)}
+	returns := f.next(0, ReturnsMax)
+	if f.malformed {
+		return 0
+	}
+	return int32(returns)
+}
 
 // Wait says when a job leaves the waiting topic.
 type Wait struct {
@@ -48,11 +60,13 @@ type Origin struct {
 	Partition         int32
 	Offset, Timestamp int64
 	Priority          int
+	// Crashes is 0 unless the job is a suspect. The header may lack it.
+	Crashes int32
 }
 
 // Encode returns the value of HeaderRetry.
 func (o Origin) Encode() []byte {
-	return fmt.Append(nil, o.Deliveries, o.Partition, o.Offset, o.Timestamp, o.Priority)
+	return fmt.Append(nil, o.Deliveries, o.Partition, o.Offset, o.Timestamp, o.Priority, o.Crashes)
 }
 
 // ParseOrigin reads the value of HeaderRetry.
@@ -64,6 +78,9 @@ func ParseOrigin(value []byte) (_ Origin, ok bool) {
 		Offset:     f.next(0, math.MaxInt64),
 		Timestamp:  f.next(math.MinInt64, math.MaxInt64),
 		Priority:   int(f.next(0, share.PrioritiesMax-1)),
+	}
+	if len(f.rest) > 0 {
+		o.Crashes = int32(f.next(0, crashesMax))
 	}
 	if f.malformed {
 		return Origin{}, false
@@ -78,11 +95,12 @@ func (o Origin) Total(recordDeliveries int32) int32 {
 
 // After returns the Origin for the copy that replaces a failed record.
 func (o Origin) After(f Failure) Origin {
-	counted := f.RecordDeliveries
-	if f.Untouched {
-		counted--
+	if !f.Untouched {
+		o.Deliveries = o.Total(1)
 	}
-	o.Deliveries = o.Total(max(counted, 0))
+	if !f.Interrupted() {
+		o.Crashes = 0
+	}
 	return o
 }
 

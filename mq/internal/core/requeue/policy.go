@@ -5,15 +5,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// HeldWaitMax is the longest wait for which a job keeps its lock and its place, if it could use the waiting topic.
-const HeldWaitMax = 1000
-
 // Policy says what a receiver can do about a failure.
 type Policy struct {
 	// Letters says that the queue has a dead-letter topic, and Waits that the receiver may add to the waiting topic.
 	Letters, Waits bool
-	// RecordDeliveriesMax is how often the brokers deliver one record. 0: not known.
+	// SoleWriter says that the brokers write no dead letters, and drop what they give up. It implies Letters.
+	SoleWriter bool
+	// RecordDeliveriesMax is how often one record is run. 0: not known.
 	RecordDeliveriesMax int32
+	// CountsCrashes says that a suspect's crashes count towards DeliveriesMax, which is unlimited unless positive.
+	CountsCrashes bool
+	DeliveriesMax int32
 }
 
 // Failure is a delivery that has not succeeded.
@@ -23,7 +25,12 @@ type Failure struct {
 	Postponed bool
 	// RecordDeliveries is the brokers' count, which begins anew with each copy of a job.
 	RecordDeliveries int32
+	// Suspect says that the record is marked, so that its redelivery would count as a crash.
+	Suspect bool
 }
+
+// Interrupted reports whether a stop of the receiver has caused the failure.
+func (f Failure) Interrupted() bool { return f.Untouched && !f.Postponed }
 
 // Replacement is a kind of record that takes the place of a failed message.
 type Replacement uint8
@@ -68,8 +75,8 @@ func (p Policy) Plan(f Failure) Plan {
 
 	plan := Plan{Outcome: f.Outcome, policy: p, failure: f}
 	spent := p.RecordDeliveriesMax > 0 && f.RecordDeliveries >= p.RecordDeliveriesMax // a release would give the record up
-	cannotStay := spent || f.Postponed || f.Wait > HeldWaitMax
-	if p.Waits && cannotStay && !f.Last {
+	keepsPlace := f.Interrupted() && f.Wait == 0 && f.RecordDeliveries == 1 && !f.Suspect
+	if p.Waits && !keepsPlace && !f.Last {
 		plan.Write = WaitingCopy
 		return plan
 	}
@@ -78,7 +85,7 @@ func (p Policy) Plan(f Failure) Plan {
 	}
 
 	plan.Outcome.Last = true
-	plan.Outcome.Failed = true
+	plan.Outcome.Failed = f.Failed || !f.Last
 	if p.Letters {
 		plan.Write = DeadLetter
 	} else if !spent {

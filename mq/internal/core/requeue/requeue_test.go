@@ -25,6 +25,44 @@ func failed(wait int64, recordDeliveries int32) Failure {
 	return Failure{Outcome: receive.Outcome{Kind: share.Release, Remark: share.Remark{Wait: wait}, Failed: true}, RecordDeliveries: recordDeliveries}
 }
 
+func stopped(recordDeliveries int32, suspect bool) Failure {
+	return Failure{Outcome: receive.Outcome{Kind: share.Release, Remark: share.Remark{Untouched: true}}, RecordDeliveries: recordDeliveries, Suspect: suspect}
+}
+
+// R40: however many deliveries do not happen, a job ends only after five runs as a suspect.
+func TestOnlyRunsGiveAJobUp(t *testing.T) {
+	eachSeed(t, func(seed uint64, r *rand.Rand) {
+		var a Arrival
+		runs := 0
+		for admission := Run; admission != GiveUp; {
+			a.RecordDeliveries += 1 + r.Int32N(3)
+			var next Origin
+			admission, next = Policy{Waits: true}.Admit(a)
+			switch admission {
+			case Detour:
+				a = Arrival{Origin: next}
+			case RunMarked, RunLast:
+				a.Marked = true
+				runs++
+				require.Equal(t, runs > 3, admission == RunLast, "seed %d", seed)
+			case Run:
+				require.Less(t, a.RecordDeliveries, int32(detourAt), "seed %d", seed)
+			}
+		}
+		require.Equal(t, 5, runs, "seed %d", seed)
+		require.Zero(t, a.Deliveries, "seed %d", seed)
+	})
+}
+
+func TestCrashesCanCountAsDeliveries(t *testing.T) {
+	policy := Policy{Waits: true, CountsCrashes: true, DeliveriesMax: 20}
+	admission, next := policy.Admit(Arrival{Origin{Deliveries: 18, Crashes: 2}, 2, true})
+	require.Equal(t, Detour, admission)
+	require.Equal(t, Origin{Deliveries: 19, Crashes: 2}, next)
+	admission, _ = policy.Admit(Arrival{next, 2, true})
+	require.Equal(t, GiveUp, admission)
+}
+
 func TestPlanChoosesTheReplacement(t *testing.T) {
 	postponed := failed(0, 1)
 	postponed.Postponed = true
@@ -34,8 +72,10 @@ func TestPlanChoosesTheReplacement(t *testing.T) {
 		failure       Failure
 		with, without Replacement // the waiting topic
 	}{
-		"a second's wait":            {failed(1000, 9), NoReplacement, NoReplacement},
-		"a longer wait":              {failed(1001, 1), WaitingCopy, NoReplacement},
+		"a second's wait":            {failed(1000, 1), WaitingCopy, NoReplacement},
+		"a stop":                     {stopped(1, false), NoReplacement, NoReplacement},
+		"a second stop":              {stopped(2, false), WaitingCopy, NoReplacement},
+		"a suspect's stop":           {stopped(1, true), WaitingCopy, NoReplacement},
 		"postponed":                  {postponed, WaitingCopy, NoReplacement},
 		"the record's last delivery": {failed(0, 10), WaitingCopy, DeadLetter},
 		"the job's last delivery":    {last, DeadLetter, DeadLetter},
@@ -88,7 +128,10 @@ func TestOnlyAnAcknowledgedReplacementAccepts(t *testing.T) {
 
 func TestHeaderFormats(t *testing.T) {
 	require.Equal(t, "1700 2", string(Wait{1700, 2}.Encode()))
-	require.Equal(t, "3 4 56 1700 2", string(Origin{3, 4, 56, 1700, 2}.Encode()))
+	require.Equal(t, "3 4 56 1700 2 5", string(Origin{3, 4, 56, 1700, 2, 5}.Encode()))
+	withoutCrashes, _ := ParseOrigin([]byte("3 4 56 1700 2"))
+	require.Equal(t, Origin{3, 4, 56, 1700, 2, 0}, withoutCrashes)
+	require.Equal(t, []int32{0, 2, 0}, []int32{ParseReturns(""), ParseReturns("2"), ParseReturns("-1")})
 	for _, text := range []string{"", "1", "1 16", "-1 0", "1  0", "x 0", "9223372036854775808 0", strings.Repeat("0", 21) + " 0"} {
 		w, ok := ParseWait([]byte(text))
 		require.False(t, ok, text)
@@ -103,7 +146,7 @@ func TestHeaderFormats(t *testing.T) {
 func TestHeadersRoundTrip(t *testing.T) {
 	eachSeed(t, func(seed uint64, r *rand.Rand) {
 		w := Wait{r.Int64() >> r.IntN(64), r.IntN(share.PrioritiesMax)}
-		o := Origin{r.Int32N(share.Unlimited), r.Int32()>>r.IntN(32) - 1, r.Int64(), int64(r.Uint64()), w.Priority}
+		o := Origin{r.Int32N(share.Unlimited), r.Int32()>>r.IntN(32) - 1, r.Int64(), int64(r.Uint64()), w.Priority, r.Int32N(crashesMax)}
 		require.Less(t, len(HeaderWait+HeaderRetry)+len(w.Encode())+len(o.Encode()), HeaderBytesMax/2+32)
 		for _, later := range []string{"", " a later field"} {
 			gotWait, _ := ParseWait(append(w.Encode(), later...))
@@ -133,9 +176,12 @@ func FuzzHeaders(f *testing.F) {
 
 func TestDeliveriesCountOn(t *testing.T) {
 	f := failed(0, 3)
-	require.EqualValues(t, 8, Origin{Deliveries: 4}.After(f).Total(1))
+	suspect := Origin{Deliveries: 4, Crashes: 3}
+	require.Equal(t, Origin{Deliveries: 5}, suspect.After(f), "the record's other deliveries had no verdict")
 	f.Untouched = true
-	require.EqualValues(t, 7, Origin{Deliveries: 4}.After(f).Total(1))
+	require.Equal(t, suspect, suspect.After(f))
+	f.Postponed = true
+	require.Equal(t, Origin{Deliveries: 4}, suspect.After(f))
 	require.EqualValues(t, share.Unlimited-1, Origin{Deliveries: share.Unlimited}.Total(10))
 }
 
@@ -230,6 +276,15 @@ func TestUnfinished(t *testing.T) {
 	require.True(t, Progress{0, 3000, 3000, 0, 1001}.BlockedBy(0, 1, 2000))
 	require.False(t, Progress{0, 3000, 3000, 0, 1}.BlockedBy(0, 1, 2000), "one large batch was delivered whole")
 	require.False(t, Progress{0, 2000, 2000, 0, 50}.BlockedBy(0, 1, 2000))
+}
+
+func TestFinishedAndLostRecords(t *testing.T) {
+	require.EqualValues(t, 2, Progress{2, 10, 10, Unknown, Unknown}.FinishedBelow())
+	require.EqualValues(t, 4, Progress{2, 10, 10, 4, 1}.FinishedBelow())
+	require.EqualValues(t, 10, Progress{2, 10, 10, 4, 0}.FinishedBelow())
+	require.True(t, Progress{0, 10, 10, 4, 6}.LostTo(5))
+	require.False(t, Progress{0, 10, 10, 4, 5}.LostTo(5), "the stored start is behind")
+	require.False(t, Progress{0, 10, 10, 4, 0}.LostTo(12))
 }
 
 func TestIndexCountsEachJobOnce(t *testing.T) {
