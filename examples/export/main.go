@@ -22,7 +22,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/table"
+	"github.com/vivarium-go/vivarium/mq/results"
 )
 
 const (
@@ -30,10 +30,10 @@ const (
 	callsPerSecond = 5 // with several processes, give each its share of the limit
 )
 
-// exporter names an export by its path, which is the job's ID and its key in the table.
+// exporter names an export by its path, which is the job's ID.
 type exporter struct {
 	jobs      *mq.Queue
-	progress  *table.Table[string]
+	exports   *results.Store[int, string] // the progress is the number of fetched pages
 	limiter   <-chan time.Time
 	fetchPage func(ctx context.Context, export string, page int) error // calls the third party
 }
@@ -50,7 +50,7 @@ func main() {
 		log.Fatal(err)
 	}
 
-	bus.Go(func(ctx context.Context) error { return e.jobs.Receive(ctx, e.run) })
+	bus.Go(func(ctx context.Context) error { return e.jobs.Receive(ctx, e.exports.Handler(e.run)) })
 	server := &http.Server{Addr: "localhost:8080", Handler: e.routes(), ReadTimeout: 10 * time.Second}
 	err = bus.Run(ctx, func(ctx context.Context) error {
 		context.AfterFunc(ctx, func() { _ = server.Close() })
@@ -72,8 +72,8 @@ func newExporter(ctx context.Context, bus *mq.Client) (*exporter, error) {
 	if err != nil {
 		return nil, err
 	}
-	progress, err := table.Open(ctx, bus, table.Config[string]{Topic: "export-progress"})
-	return &exporter{jobs: jobs, progress: progress, limiter: time.Tick(time.Second / callsPerSecond), fetchPage: printPage}, err
+	exports, err := results.Open[int, string](ctx, bus, jobs, 24*time.Hour)
+	return &exporter{jobs: jobs, exports: exports, limiter: time.Tick(time.Second / callsPerSecond), fetchPage: printPage}, err
 }
 
 func printPage(_ context.Context, export string, page int) error {
@@ -91,52 +91,38 @@ func (e *exporter) routes() http.Handler {
 
 func (e *exporter) start(r *http.Request) (string, error) {
 	export := r.URL.EscapedPath() + "/" + rand.Text()
-	if err := e.progress.Put(r.Context(), export, "waiting"); err != nil {
-		return "", err
-	}
 	return export, e.jobs.Send(r.Context(), &mq.Message{ID: export, Key: []byte(r.PathValue("customer"))})
 }
 
-// watch reads the table, which is in memory. Queue.Find would search the queue at every poll.
 func (e *exporter) watch(r *http.Request) (string, error) {
-	if state, err := e.progress.Get(cancelKey(r.URL.EscapedPath())); err == nil {
-		return state, nil
+	export, err := e.exports.Get(r.Context(), r.URL.EscapedPath())
+	if export.State == results.StateDone {
+		return export.Result, nil
 	}
-	return e.progress.Get(r.URL.EscapedPath())
+	return fmt.Sprintf("%s, %d of %d pages %s", export.State, export.Progress, pages, export.Reason), err
 }
-
-// cancelKey is where a cancellation is stored. Under the export's own key, a last report of progress could replace it.
-func cancelKey(export string) string { return "cancelled" + export }
 
 func (e *exporter) cancel(r *http.Request) (string, error) {
-	export := r.URL.EscapedPath()
-	if _, err := e.progress.Get(export); err != nil {
-		return "", err
-	}
-	ctx, stop := context.WithTimeout(context.WithoutCancel(r.Context()), time.Minute) // the customer may hang up
-	defer stop()
-	if _, err := e.jobs.Cancel(ctx, export); err != nil {
-		return "", err
-	}
-	return "cancelled", e.progress.Put(ctx, cancelKey(export), "cancelled")
+	_, err := e.jobs.Cancel(r.Context(), r.URL.EscapedPath())
+	return "cancelled", err
 }
 
-// run handles an export. After a failure or a restart it begins again.
-func (e *exporter) run(ctx context.Context, m *mq.Message) error {
-	for page := 1; page <= pages; page++ {
-		if err := e.progress.Put(ctx, m.ID, fmt.Sprintf("page %d of %d", page, pages)); err != nil {
-			return err
-		}
+// run handles an export. After a failure or a restart it continues with the next page.
+func (e *exporter) run(ctx context.Context, job *results.Job[int]) (string, error) {
+	for page := job.Progress + 1; page <= pages; page++ {
 		select {
 		case <-e.limiter:
 		case <-ctx.Done():
-			return context.Cause(ctx) // mq.ErrCancelled after a DELETE
+			return "", context.Cause(ctx) // mq.ErrCancelled after a DELETE
 		}
-		if err := e.fetchPage(ctx, m.ID, page); err != nil {
-			return errors.Join(err, e.progress.Put(ctx, m.ID, fmt.Sprintf("attempt %d has failed", m.Deliveries)))
+		if err := e.fetchPage(ctx, job.Message.ID, page); err != nil {
+			return "", err
+		}
+		if err := job.Save(ctx, page); err != nil {
+			return "", err
 		}
 	}
-	return e.progress.Put(ctx, m.ID, "done")
+	return fmt.Sprintf("done, %d pages", pages), nil
 }
 
 // textHandler responds with a line of text, or with an error.
@@ -146,10 +132,8 @@ func (handle textHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch text, err := handle(r); {
 	case err == nil:
 		fmt.Fprintln(w, text)
-	case errors.Is(err, table.ErrNotFound):
-		http.NotFound(w, r)
 	case errors.Is(err, mq.ErrNoMessage):
-		http.Error(w, "the export is over", http.StatusConflict)
+		http.NotFound(w, r)
 	default:
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 	}

@@ -33,7 +33,7 @@ func TestExports(t *testing.T) {
 			callsBySecond[time.Now().Unix()]++
 			return nil
 		}
-		go e.jobs.Receive(t.Context(), e.run)
+		go e.jobs.Receive(t.Context(), e.exports.Handler(e.run))
 
 		ask := func(method, path string, status int) string {
 			t.Helper()
@@ -50,15 +50,17 @@ func TestExports(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		require.Contains(t, ask("GET", first, http.StatusOK), "of 50")
 		require.Contains(t, ask("GET", other, http.StatusOK), "of 50")
-		require.Equal(t, "waiting", ask("GET", second, http.StatusOK))
+		require.Equal(t, "blocked, 0 of 50 pages", ask("GET", second, http.StatusOK))
 		ask("DELETE", strings.Replace(first, "alice", "bob", 1), http.StatusNotFound)
 		ask("DELETE", second, http.StatusOK)
 		ask("DELETE", first, http.StatusOK)
 
 		time.Sleep(time.Minute)
-		for export, want := range map[string]string{first: "cancelled", second: "cancelled", third: "done", other: "done"} {
-			require.Equal(t, want, ask("GET", export, http.StatusOK))
-			ask("DELETE", export, http.StatusConflict)
+		ask("GET", first, http.StatusNotFound)
+		ask("GET", second, http.StatusNotFound)
+		for _, export := range []string{third, other} {
+			ask("DELETE", export, http.StatusNotFound)
+			require.Equal(t, "done, 50 pages", ask("GET", export, http.StatusOK))
 		}
 
 		mu.Lock()
