@@ -181,3 +181,22 @@ func TestDeclareNamesWhatItTurnsOff(t *testing.T) {
 		require.Empty(t, warnings(""))
 	})
 }
+
+func TestListsSayThatAJobWaitsForItsKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		q, err := cluster.Connect().NewQueue(mq.QueueConfig{Name: "mail", KeyConcurrency: 1})
+		require.NoError(t, err)
+		require.NoError(t, q.Send(t.Context(), &mq.Message{Key: []byte("a")}, &mq.Message{Key: []byte("a"), ID: "second"}))
+
+		for _, err := range q.Messages(t.Context()) {
+			require.NoError(t, err)
+			for _, line := range []string{"waiting mail", "find mail -id second"} {
+				var out strings.Builder
+				require.NoError(t, run(t.Context(), cluster.Network, strings.Fields(line+" -server "+cluster.Addrs()[0]), &out, t.Output()))
+				require.Regexp(t, "blocked .*waits because its key has reached KeyConcurrency", out.String())
+			}
+			break
+		}
+	})
+}

@@ -26,7 +26,7 @@ export function findCard(queue) {
       { title: 'State', classes: 'whole', cell: m => badge(m.state), order: (a, b) => a.time - b.time },
       { title: 'When', cell: m => h('span.short', when(m)) },
       { title: 'Deliveries', classes: 'number wide', cell: m => count(m.deliveries) },
-      { title: 'Last error', classes: 'name', cell: m => (m.reason ? inline(m.reason) : '–') },
+      { title: 'Reason', classes: 'name', cell: m => (m.reason ? inline(m.reason) : '–') },
       { title: 'Ref', classes: 'wide', cell: m => h('span.short.name', m.ref) },
       labelColumn('Subject', 'subject'),
       labelColumn('Key', 'key'),

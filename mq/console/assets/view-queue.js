@@ -62,7 +62,7 @@ const span = (m, sign) => h('time', { title: time(m.time) }, age(Math.max(sign *
 
 const attemptColumns = [
   { title: 'Deliveries', classes: 'number wide', cell: m => count(m.deliveries) },
-  { title: 'Last error', classes: 'name', cell: m => (m.reason ? inline(m.reason) : '–') },
+  { title: 'Reason', classes: 'name', cell: m => (m.reason ? inline(m.reason) : '–') },
 ];
 
 const cancelButton = (button, refs) => button('Cancel these', 'cancelListed', answer => `Cancelled ${plural(answer.count, 'message')}.`,

@@ -210,6 +210,49 @@ func TestKeyIntervalOutlastsReceivers(t *testing.T) {
 			testwait.Sleep(5 * time.Second)
 		}
 		require.Len(s, s.startsOf("a"), 1)
+
+		_, err := s.client.SetShareStates(s.Context(), "work", map[mq.TopicPartition]mq.ShareState{{Topic: "work"}: {Start: 3}})
+		require.NoError(s, err)
+		info, err := s.q.Info(s.Context())
+		require.NoError(s, err)
+		require.Zero(s, info.Unfinished(), "the partition that keeps the wait does not hide the new offset")
+	})
+}
+
+func TestNewKeyWaitsOneRoundOfThousands(t *testing.T) {
+	const keys = 2000
+	withTenantsAt(t, "mem:", mq.QueueConfig{TurnsByKey: true}, func(s *tenants) {
+		var jobs []*mq.Message
+		for key := range keys {
+			jobs = append(jobs, jobsOfTenant(fmt.Sprint(key), 10, 100*time.Millisecond)...)
+		}
+		require.NoError(s, s.q.Send(s.Context(), jobs...))
+		s.receive(lastsAsItSays)
+		testwait.Sleep(30*time.Second + 50*time.Millisecond)
+
+		sent := time.Now()
+		require.True(s, s.startsWithin("new", 26*time.Second))
+		started := s.startsOf("new")[0]
+		for key := range keys {
+			meanwhile := slices.DeleteFunc(s.startsOf(fmt.Sprint(key)), func(at time.Time) bool { return at.Before(sent) || !at.Before(started) })
+			require.Less(s, len(meanwhile), 2)
+		}
+	})
+}
+
+func TestKeyWhoseJobsAllFailLeavesSpaceToOthers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("fails 125,000 jobs")
+	}
+	withTenantsAt(t, "mem:", mq.QueueConfig{TurnsByKey: true}, func(s *tenants) {
+		require.NoError(s, s.q.Send(s.Context(), slices.Repeat([]*mq.Message{{Key: []byte("a")}}, share.PendingMax+10_000)...))
+		s.receive(func(context.Context, *mq.Message) error { return mq.RetryAfter(time.Hour, nil) })
+		testwait.Sleep(time.Minute)
+
+		info, err := s.q.Info(s.Context())
+		require.NoError(s, err)
+		require.InDelta(s, 120_000, info.Retrying, 5999)
+		require.True(s, s.startsWithin("b", 100*time.Millisecond))
 	})
 }
 
