@@ -165,17 +165,19 @@ func newTenantWait(ctx context.Context, q *mq.Queue, _ int) (millis float64, _ e
 	return millis, err
 }
 
+// liveHeapMB returns the size of the heap without its garbage.
+func liveHeapMB() float64 {
+	var stats runtime.MemStats
+	runtime.GC()
+	runtime.GC() // the first collection only moves pooled buffers aside
+	runtime.ReadMemStats(&stats)
+	return float64(stats.HeapAlloc) / 1e6
+}
+
 func tenantHeap(ctx context.Context, q *mq.Queue, _ int) (grown float64, _ error) {
-	liveMB := func() float64 {
-		var stats runtime.MemStats
-		runtime.GC()
-		runtime.GC() // the first collection only moves pooled buffers aside
-		runtime.ReadMemStats(&stats)
-		return float64(stats.HeapAlloc) / 1e6
-	}
-	before := liveMB()
+	before := liveHeapMB()
 	err := whileBusy(ctx, q, func(context.Context, <-chan struct{}) error {
-		grown = max(liveMB()-before, 0.01)
+		grown = max(liveHeapMB()-before, 0.01)
 		return nil
 	})
 	return grown, err

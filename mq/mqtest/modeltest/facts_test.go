@@ -40,6 +40,7 @@ type message struct {
 	level  int // the priority
 	delay  time.Duration
 	mortal bool // it has a TTL
+	named  bool // it has Replace
 }
 
 // A call is a step that has made a public call, and the result. It precedes the deliveries that it causes.

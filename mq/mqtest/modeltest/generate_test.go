@@ -30,7 +30,7 @@ func generate(seed uint64, p place) (steps sequence) {
 	for range 10 + g.rng.IntN(20) {
 		steps = append(steps, g.step())
 	}
-	return append(steps, g.ending()...)
+	return append(withNames(seed, steps), g.ending()...)
 }
 
 func (g *generator) oneIn(n int) bool { return g.rng.IntN(n) == 0 }

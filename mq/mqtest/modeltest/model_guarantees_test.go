@@ -195,11 +195,11 @@ func (m *model) precedes(earlier, later *record) certainty {
 }
 
 // mayChangePlaces reports whether two records may be in their log in either order: delayed messages whose delays have
-// ended at nearly the same time, and the copies of one redrive. One send keeps the order of a key, unless its delay
-// ends during an outage.
+// ended at nearly the same time, and the copies of one redrive. One send keeps the order of a key, unless it has
+// Replace, or its delay ends during an outage.
 func mayChangePlaces(a, b *record) bool {
 	if a.wasDelayed && b.wasDelayed {
-		keepOrder := a.sent.Equal(b.sent) && a.key != "" && !a.overslept
+		keepOrder := a.sent.Equal(b.sent) && a.key != "" && !a.overslept && !a.named
 		return !keepOrder && a.arrives.Sub(b.arrives).Abs() < 3*time.Second
 	}
 	return a.recordID.redrivenIn != 0 && a.recordID.redrivenIn == b.recordID.redrivenIn
@@ -234,7 +234,7 @@ func (m *model) isBlocked(q *queue, r *record) certainty {
 
 // isDuplicate says whether a queue skips a record because of its ID. A redriven copy is no duplicate, and has none.
 func (m *model) isDuplicate(q *queue, r *record) certainty {
-	if !q.once || r.onlyFor != "" || q.progressOf(r).wasTried {
+	if !q.once || r.named || r.onlyFor != "" || q.progressOf(r).wasTried {
 		return no
 	}
 	s := q.subscriptions[r.topic]
@@ -243,7 +243,7 @@ func (m *model) isDuplicate(q *queue, r *record) certainty {
 		hasWindow = perhaps
 	}
 	return m.forEarlier(r, func(earlier *record) certainty {
-		if earlier.id != r.id || earlier.onlyFor != "" || !earlier.isFor(q.name) {
+		if earlier.id != r.id || earlier.named || earlier.onlyFor != "" || !earlier.isFor(q.name) {
 			return no
 		}
 		return min(hasWindow, m.precedes(earlier, r), m.areWithinWindow(earlier, r), m.knowsID(q, earlier))

@@ -13,6 +13,10 @@ var scenes = []struct {
 		"produce a; receive event:x/a; wait; delete event:x/a; declare event:x/a; month; receive event:x/a",
 	},
 	{
+		"a name has one waiting job, in any priority and through a kill", inFiles,
+		"send job:a/a,levels late named; send job:a/a,levels soon urgent named; kill; look; wait; send job:a/a,levels late named; month; receive job:a/a,levels",
+	},
+	{
 		"a deploy changes the filter", inMemory,
 		"declare job:a/a,odd; receive job:a/a,even; send job:a/a; receive job:a/a,even; look; receive job:a/a,odd; wait; look",
 	},

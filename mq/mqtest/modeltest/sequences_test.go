@@ -76,7 +76,7 @@ func shrink(t *testing.T, p place, steps sequence, d *disagreement) (sequence, *
 		}
 	}
 	for _, part := range []string{
-		" elsewhere", " soon", " late", " urgent", " ttl", " again", " key1", " key2", " key3", " reject", " fail", " hold",
+		" elsewhere", " named", " soon", " late", " urgent", " ttl", " again", " key1", " key2", " key3", " reject", " fail", " hold",
 		",levels", ",ordered", ",limited", ",once", ",odd", ",even",
 	} {
 		if text := steps.String(); strings.Contains(text, part) {

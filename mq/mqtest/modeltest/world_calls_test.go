@@ -172,6 +172,10 @@ func (w *world) compose(s step) (messages []message) {
 				m.level = last[i].level
 			}
 		}
+		if s.has(named) {
+			m.named = true
+			m.id = fmt.Sprint("name", i)
+		}
 		if s.has(soon) {
 			m.delay = w.shortDelay()
 		} else if s.has(late) {
@@ -200,6 +204,7 @@ func (w *world) send(ctx context.Context, q *mq.Queue, c *call) error {
 		r := m.record()
 		out := &mq.Message{
 			Key: r.Key, Value: r.Value, Headers: r.Headers, ID: m.id, Subject: string(parity(m.number)), Priority: m.level, Delay: m.delay,
+			Replace: m.named,
 		}
 		if m.delay > 0 {
 			w.addDeadline(m.delay)

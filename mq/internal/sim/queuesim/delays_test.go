@@ -26,6 +26,7 @@ type delays struct {
 	skew        int64
 	levels      delay.Levels
 	messages    map[string]*delayed
+	names       *names
 }
 
 type delayed struct {
@@ -36,10 +37,12 @@ type delayed struct {
 	uncommitted bool
 	// These are set once a cancellation for it is in the log.
 	cancelled, hidden bool
+	staged            bool
+	version           *version // nil without a name
 }
 
 func newDelays(w *world) *delays {
-	d := &delays{world: w, own: producers{}, orders: producers{}, messages: map[string]*delayed{}, open: map[int64]bool{}}
+	d := &delays{world: w, own: producers{}, orders: producers{}, messages: map[string]*delayed{}, open: map[int64]bool{}, names: newNames(w)}
 	d.load()
 	w.every(20*time.Millisecond, func() {
 		if w.faultsEnded {
@@ -47,7 +50,7 @@ func newDelays(w *world) *delays {
 		}
 		name, wait := fmt.Sprint(len(d.messages)), w.rng.Int64N([]int64{1, 100, 1000, 1000, 8000}[w.rng.IntN(5)])
 		d.messages[name] = &delayed{due: d.clock() + wait}
-		d.put([]byte(name), wait)
+		d.put([]byte(name), wait, d.drawName(name, wait)...)
 		if sim.Chance(w.rng, 0.2) {
 			d.stageLast(d.messages[name])
 		}
@@ -62,6 +65,7 @@ func (d *delays) stepClock() {
 	for _, m := range d.messages {
 		m.reached = m.reached || m.due <= d.clock()
 	}
+	d.names.steps++
 	before := d.skew
 	if d.skew = []int64{-3_600_000, 0, 0, 300, 12_000, 3_600_000}[d.rng.IntN(6)]; d.skew < before {
 		d.engine.Mark("clock set back")
@@ -78,6 +82,7 @@ func (d *delays) put(name []byte, wait int64, more ...string) {
 // stageLast makes the last record part of a transaction, which ends later.
 func (d *delays) stageLast(m *delayed) {
 	offset := int64(len(d.log) - 1)
+	m.staged = true
 	m.uncommitted, d.open[offset] = delay.Stage(&d.log[offset].Record), true
 	d.engine.After(sim.Exp(d.rng, 100*time.Millisecond), func() {
 		if m.uncommitted = sim.Chance(d.rng, 0.3); m.uncommitted {
@@ -124,12 +129,13 @@ func (d *delays) load() {
 	if staged, ok := d.staging.NextReadOffset(); ok {
 		start = min(start, staged)
 	}
-	clear(d.log[:start])
+	clear(d.log[:min(start, d.names.trimTo)])
 	if last.At > 0 {
 		d.engine.Mark("round resumed")
 	}
 	d.schedule, d.outbox, d.inRound = delay.New(limits, last.Progress), delay.NewOutbox(d.now(), share.FirstBatchID(d.rng.Uint64()), last.Pending), false
 	d.schedule.Cancellations, d.levels = cancellations, delay.Levels{}
+	d.schedule.Names.Index(whole)
 }
 
 // step takes one step of the goroutine that moves due messages to their topics, or replaces the leader.
@@ -168,6 +174,7 @@ func (d *delays) step() {
 			d.schedule.Redate()
 		}
 		d.schedule.CheckDates(share.Date{Now: d.clock()})
+		d.cancelReplaced()
 		d.cancelSome()
 		d.adopt()
 		d.inRound = d.schedule.BeginRound(d.clock())
@@ -191,7 +198,7 @@ func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 		return d.own.send(d.world, s.BatchID.Spec(0), len(records), func() {
 			for _, r := range records {
 				wait, _ := d.levels.Remaining(&r.Record, share.Date{Now: d.clock()}, d.skew)
-				d.put(r.Key, max(wait, s.MinWait(d.clock())), d.skipHeaders(&r)...)
+				d.put(r.Key, max(wait, s.MinWait(d.clock())), append(d.skipHeaders(&r), d.nameHeaders(&r, s)...)...)
 				if s.NotBefore == 0 {
 					d.engine.Mark("moved")
 				}
@@ -202,6 +209,9 @@ func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 		for _, r := range records {
 			m := d.messages[string(r.Key)]
 			m.arrivals++
+			if m.version != nil {
+				m.version.stepsToArrival = d.names.steps
+			}
 			d.checkCancelled(m, &r)
 			d.assert(m.reached || d.clock() >= m.due, "message %s arrives %d ms early", r.Key, m.due-d.clock())
 			d.assert(!m.uncommitted, "message %s arrives, and its transaction has not committed", r.Key)
@@ -213,8 +223,9 @@ func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 func (d *delays) final() {
 	for i := range len(d.messages) {
 		m := d.messages[fmt.Sprint(i)]
-		d.assert(m.arrivals > 0 || m.uncommitted || m.cancelled, "delayed message %d is lost", i)
+		d.assert(m.arrivals > 0 || m.uncommitted || m.cancelled || m.version != nil, "delayed message %d is lost", i)
 	}
+	d.checkNames()
 	d.assert(min(d.schedule.WakeAt(d.clock()), d.outbox.WakeAt(d.clock())) == share.Never, "something still waits")
 	d.engine.Count("delayed", uint64(len(d.messages)))
 }
