@@ -22,6 +22,10 @@ import (
 // A call costs one write, and a few reads while other processes compete. Below an interval of 100 ms, the callers that
 // wait together in a process share a write. If a write takes longer than the time between two writes, the limiter does
 // not reach its rate, and processes near the leader get most of the slots.
+//
+// Wait does not fail early, even if no slot is free before its deadline, and callers that give up leave no backlog. A
+// late response or a pause can make one call late, so that the next follows after less than the interval. The calls of
+// one goroutine return at least two round trips apart.
 type RateLimiter struct {
 	// ACL is the ACL of the znodes that the limiter creates. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL

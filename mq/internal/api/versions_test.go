@@ -43,7 +43,7 @@ func TestVersionsAreDocumented(t *testing.T) {
 		}
 		want = append(want, fmt.Sprintf("| %d | %s | %s |", key, apacheName(key), versions))
 	}
-	rows := regexp.MustCompile(`(?m)^\| \d+ \|[^|]*\|[^|]*\|`).FindAllString(section(t, "../../docs/reference/protocol.md", "Requests that are served"), -1)
+	rows := regexp.MustCompile(`(?m)^\| \d+ \|[^|]*\|[^|]*\|`).FindAllString(section(t, "DESIGN.md", "Requests that are served"), -1)
 	require.Equal(t, strings.Join(want, "\n"), strings.Join(rows, "\n"))
 }
 
