@@ -41,21 +41,29 @@ func (c configsByName) awaitsFirstWorker(topic string) bool {
 	return c.wasCreatedForJobs(topic) && !c.isOn(share.KeyDeleteFinished) && c.isSetOnTopic(keyRetentionMillis)
 }
 
+// readsOthersLetters reports whether one of the queue's topics holds another queue's dead letters. current has the
+// topic's settings, or is nil for a missing topic.
+func (d *declaration) readsOthersLetters(topic string, current configsByName) bool {
+	return d.cfg.Name != d.cfg.Topic && share.HoldsLetters(topic, current.ownValue)
+}
+
 // roleOf returns the role of one of a job queue's topics on vivarium's brokers.
 func (d *declaration) roleOf(ctx context.Context, topic string) (topicRole, error) {
-	exists, err := d.c.topicExists(ctx, topic)
+	if d.known[topic].created {
+		return newJobTopic, nil
+	}
+	exists, err := d.exists(ctx, topic)
 	if err != nil {
 		return sharedTopic, err
 	}
-	readsOthersLetters := func(c configsByName) bool { return d.cfg.Name != d.cfg.Topic && share.HoldsLetters(topic, c.ownValue) }
-	if !exists && readsOthersLetters(nil) {
+	if !exists && d.readsOthersLetters(topic, nil) {
 		return sharedTopic, nil
 	}
 	if !exists {
 		return newJobTopic, nil
 	}
 
-	current, err := d.c.topicConfigs(ctx, topic, deletionKeys...)
+	current, err := d.configsOf(ctx, topic)
 	switch {
 	case errors.Is(err, ErrTopicAuthorizationFailed), errors.Is(err, ErrUnknownTopicOrPartition): // the later steps deal with these
 		return newJobTopic, nil
@@ -65,7 +73,7 @@ func (d *declaration) roleOf(ctx context.Context, topic string) (topicRole, erro
 		return deletingTopic, nil
 	case !current.policyHas(policyDelete): // the declaration refuses it
 		return newJobTopic, nil
-	case readsOthersLetters(current):
+	case d.readsOthersLetters(topic, current):
 		return sharedTopic, nil
 	case topic == d.cfg.Topic && topic != d.cfg.Name && current.awaitsFirstWorker(topic):
 		return sharedTopic, nil
@@ -98,15 +106,11 @@ func (d *declaration) ensureJobTopics(ctx context.Context, vivarium bool) (err e
 			}
 		}
 
-		configs := map[string]string{}
-		if vivarium && d.cfg.Name != d.cfg.Topic { // or the topic would seem to await the queue of its name
-			configs[share.KeyDeleteFinished] = "true"
-		}
 		switch d.roles[level] {
 		case sharedTopic, unusedTopic, idleJobTopic:
 			err = d.ensureEventTopic(ctx, topic, vivarium)
 		default:
-			err = d.ensureJobTopic(ctx, topic, configs)
+			err = d.ensureJobTopic(ctx, topic, d.jobTopicConfigs(vivarium))
 		}
 		if err != nil {
 			return err
@@ -115,15 +119,28 @@ func (d *declaration) ensureJobTopics(ctx context.Context, vivarium bool) (err e
 	return nil
 }
 
+// jobTopicConfigs returns the settings of a new topic of jobs, apart from those that ensureJobTopic adds.
+func (d *declaration) jobTopicConfigs(vivarium bool) map[string]string {
+	configs := map[string]string{}
+	if vivarium && d.cfg.Name != d.cfg.Topic { // or the topic would seem to await the queue of its name
+		configs[share.KeyDeleteFinished] = "true"
+	}
+	return configs
+}
+
 // ensureJobTopic creates a topic of jobs or dead letters if it is missing, and turns its retention off. It may add to
 // configs, the settings of a new topic.
 func (d *declaration) ensureJobTopic(ctx context.Context, topic string, configs map[string]string) error {
-	if d.cfg.bare {
-		return d.c.ensureOwnedTopic(ctx, topic, configs)
+	if !d.cfg.bare {
+		keepForEver(configs)
 	}
-	keepForEver(configs)
-	if err := d.c.ensureOwnedTopic(ctx, topic, configs); err != nil {
-		return err
+	if !d.known[topic].exists {
+		if err := d.c.ensureOwnedTopic(ctx, topic, configs); err != nil {
+			return err
+		}
+	}
+	if d.cfg.bare || d.known[topic].created {
+		return nil
 	}
 	return d.protectTopic(ctx, topic, func(current configsByName) error {
 		if current.isOn(share.KeyDeleteFinished) && current.hasOwnLimit(keyRetentionMillis) { // it spares unfinished jobs
@@ -155,9 +172,10 @@ func (d *declaration) startDeleting(ctx context.Context, isDeclared bool) error 
 			continue
 		}
 
+		d.forget(topic) // a subscriber may have come meanwhile
 		// Subscribers may have finished the jobs that wait. The coordinator's agreement leads here again.
 		if role != unusedTopic && !isDeclared && !d.cfg.bare {
-			current, err := d.c.topicConfigs(ctx, topic, share.KeyKeepUnfinished)
+			current, err := d.configsOf(ctx, topic)
 			if err != nil {
 				return err
 			}
@@ -166,10 +184,11 @@ func (d *declaration) startDeleting(ctx context.Context, isDeclared bool) error 
 			}
 		}
 
-		if err := d.c.deleteFinished(ctx, topic); err != nil {
+		if err := d.deleteFinished(ctx, topic); err != nil {
 			return err
 		}
 		if role == unusedTopic || role == idleJobTopic { // only now, since a retention.ms would change the role
+			d.forget(topic)
 			if err := d.ensureJobTopic(ctx, topic, map[string]string{}); err != nil {
 				return err
 			}
