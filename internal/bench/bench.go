@@ -34,6 +34,7 @@ type Row struct {
 	Lower    bool   // less is better: a time
 	Subjects []Subject
 	Durs     int // how many times Env.Dur a repetition may take beyond Options.Timeout
+	Longer   int // by what factor the row lengthens Env.Dur; 0: not at all
 }
 
 // Subject is one of those measured.
@@ -168,6 +169,10 @@ const quietTries = 20
 // beginning with another one. A subject runs only while it is measured, so that
 // none pays for what another keeps in memory or does when it is idle.
 func Measure(ctx context.Context, env *Env, row Row, opt Options) []Result {
+	if row.Longer > 0 {
+		defer func(usual time.Duration) { env.Dur = usual }(env.Dur)
+		env.Dur *= time.Duration(row.Longer)
+	}
 	opt.Timeout += time.Duration(row.Durs) * env.Dur
 	results := make([]Result, len(row.Subjects))
 	for rep := range opt.Reps {

@@ -22,6 +22,8 @@ import (
 const (
 	jobBytes    = 200
 	jobHandlers = 16
+	// hundredQueuesLonger is the Row.Longer of 100 queues, each of which gets few jobs in a second.
+	hundredQueuesLonger = 3
 )
 
 // jobRows measure the README's first program: senders wait for each job, while handlers that do nothing are running.
@@ -34,7 +36,10 @@ func jobRows() []Row {
 		{Name: "jobs/senders-1", Title: "jobs on disk from one sender", Unit: "jobs/s", Subjects: append(jobLoad{senders: 1, queues: 1}.subjects(), bare...)},
 		{Name: "jobs/senders-64", Title: "jobs on disk from 64 senders", Unit: "jobs/s", Subjects: jobLoad{senders: 64, queues: 1}.subjects()},
 		{Name: "jobs/queues-10", Title: "jobs on disk from 64 senders, in 10 queues", Unit: "jobs/s", Subjects: jobLoad{senders: 64, queues: 10}.subjects()},
-		{Name: "jobs/queues-100", Title: "jobs on disk from 64 senders, in 100 queues", Unit: "jobs/s", Subjects: jobLoad{senders: 64, queues: 100}.subjects()},
+		{
+			Name: "jobs/queues-100", Title: "jobs on disk from 64 senders, in 100 queues", Unit: "jobs/s",
+			Longer: hundredQueuesLonger, Subjects: jobLoad{senders: 64, queues: 100}.subjects(),
+		},
 		{
 			Name: "jobs/p99-64", Title: "from one of 64 senders to the handler, p99", Unit: "µs",
 			Lower: true, Subjects: jobLoad{senders: 64, queues: 1, p99: true}.subjects(),

@@ -33,17 +33,19 @@ func replicaRows() []Row {
 		}
 		return r
 	}
-	manyQueues := func(queues string) Row {
-		return row("queues-"+queues, "jobs on three replicas from 64 senders, in "+queues+" queues", "jobs/s", (*service).rateOf64Senders,
+	manyQueues := func(queues string, longer int) Row {
+		r := row("queues-"+queues, "jobs on three replicas from 64 senders, in "+queues+" queues", "jobs/s", (*service).rateOf64Senders,
 			serviceKind{ours.name, Ours, startOurReplicas("-queues", queues)},
 			serviceKind{unsynced.name, Peer, startJetStreamReplicas("-queues", queues)},
 			serviceKind{synced.name, Peer, startJetStreamReplicas("-queues", queues, "-sync")})
+		r.Longer = longer
+		return r
 	}
 	return []Row{
 		row("senders-1", "jobs on three replicas from one sender", "jobs/s", (*service).rateOfOneSender, ours, unsynced, synced),
 		row("senders-64", "jobs on three replicas from 64 senders", "jobs/s", (*service).rateOf64Senders, ours, unsynced, synced),
-		manyQueues("10"),
-		manyQueues("100"),
+		manyQueues("10", 1),
+		manyQueues("100", hundredQueuesLonger),
 		row("send-p99", "the Send of one of 64 senders, p99", "ms", (*service).sendP99, ours, unsynced, synced),
 		row("kill", "the slowest Send through a kill of the leader", "ms", (*service).pauseAfterKill, ours, retrying),
 		row("idle", "an idle replica: processor time", "ms/s", (*service).idleProcessorTime, ours, unsynced),

@@ -20,7 +20,7 @@ import (
 const (
 	// partitions is that of each workload's topic: every node leads one.
 	partitions = 3
-	// smallPartitions is more than log.pack.min.replicas, so that brokers keep a journal of packed partitions.
+	// smallPartitions is more than the nodes' log.pack.min.replicas, so that brokers keep a journal of packed partitions.
 	smallPartitions = 210
 	// pace is what each writer waits between two operations.
 	pace = 250 * time.Millisecond

@@ -64,7 +64,7 @@ func newNodes(t *testing.T, program, dir string, have privilege) []*node {
 	for _, n := range nodes {
 		n.argv = []string{
 			program, "node", "-id", fmt.Sprint(n.id), "-hosts", strings.Join(hosts, ","),
-			"-data", n.data(), "-metrics", n.address(n.ports.metrics),
+			"-data", n.data(), "-metrics", n.address(n.ports.metrics), "-override", "log.pack.min.replicas=200",
 		}
 		if n.netns != "" {
 			n.argv = append(append([]string{"nsenter", "--net=" + n.netns}, n.argv...), "-allow-insecure")
