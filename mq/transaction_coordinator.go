@@ -185,8 +185,8 @@ func (t *transactor) initProducerID(ctx context.Context) error {
 	began := time.Now()
 	return t.request(ctx, req, func(resp kmsg.Response) error {
 		r := resp.(*kmsg.InitProducerIDResponse)
-		if err := codeError(r.ErrorCode); err != nil {
-			return err
+		if r.ErrorCode != 0 {
+			return Error(r.ErrorCode).withLimit()
 		}
 		t.coordinator.noteRetention(&r.UnknownTags, wire.TxnIDExpirationTag)
 		t.renewable.Store(r.Version >= initProducerIDVersionKIP360)

@@ -145,6 +145,8 @@ func (e *OpError) limit() string {
 		return ": the servers' disks are full, or the znodes have reached TreeBytesMax or a hard quota"
 	case errors.Is(e.Err, ErrBadArguments) && len(e.Path)+sequenceSuffixBytes > pathBytesMax:
 		return ": the path of a new znode has 4096 bytes at most"
+	case e.Err == error(ErrInvalidACL): // a wrapped one has its reason
+		return ": an ACL has 1024 entries at most, each with a known scheme and a valid id; auth needs a login"
 	case e.Err == error(ErrUnimplemented) && (op == "create" || op == "multi create"): // a wrapped one has its reason
 		return ": for a time to live, the servers need Config.ExtendedTypes (extendedTypesEnabled=true)"
 	}

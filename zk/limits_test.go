@@ -2,6 +2,7 @@ package zk_test
 
 import (
 	"bytes"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -106,6 +107,9 @@ func TestCallsBeyondLimits(t *testing.T) {
 		require.NoError(t, err)
 		_, err = c.Create(ctx, "/"+strings.Repeat("p", 4096), nil, zk.Persistent)
 		require.ErrorContains(t, err, "4096 bytes at most")
+		_, err = c.Create(ctx, "/long-acl", nil, zk.Persistent, slices.Repeat([]zk.ACL{zk.WorldACL(zk.PermAll)}, 2000)...)
+		require.ErrorIs(t, err, zk.ErrInvalidACL)
+		require.ErrorContains(t, err, "1024 entries at most")
 		require.NoError(t, connected.Err())
 	})
 }

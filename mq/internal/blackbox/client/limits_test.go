@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -92,4 +93,18 @@ func largeCommit() map[mq.TopicPartition]mq.CommittedOffset {
 		large[mq.TopicPartition{Topic: "t0", Partition: i}] = mq.CommittedOffset{Metadata: strings.Repeat("m", 4000)}
 	}
 	return large
+}
+
+func TestRefusalsWithoutAMessageStateTheirLimit(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: "t"}))
+		err := t.Client.CommitOffsets(t.Ctx, "g", map[mq.TopicPartition]mq.CommittedOffset{{Topic: "t"}: {Metadata: strings.Repeat("m", 4097)}})
+		require.ErrorIs(t, err, mq.ErrOffsetMetadataTooLarge)
+		require.ErrorContains(t, err, "offset.metadata.max.bytes, by default 4096")
+
+		p := harness.Must(t.Client.NewProducer(mq.ProducerConfig{TransactionalID: "x", TransactionTimeout: 15*time.Minute + time.Millisecond}))
+		err = p.Transact(t.Ctx, func(*mq.Transaction) error { return nil })
+		require.ErrorIs(t, err, mq.ErrInvalidTransactionTimeout)
+		require.ErrorContains(t, err, "transaction.max.timeout.ms, by default 15 minutes")
+	})
 }
