@@ -40,7 +40,7 @@ type rotation struct {
 	resting indexedHeap[*keyState] // the keys with a wait, by its end
 	tickets int64
 	now     int64
-	crowded bool // the partition was half full at the last turn
+	crowded bool // the partition was about half full at the last turn
 }
 
 type keyState struct {
@@ -50,6 +50,7 @@ type keyState struct {
 	ticket         int64              // rises when a turn begins or ends
 	startedAt      int64
 	postponedUntil int64
+	postponements  []postponement // of which postponedUntil is the latest
 	restsUntil     int64
 	head           int64 // the offset of the queued entry that is still in the key's chain, or noHead
 	headIsNext     bool  // the head alternates with the other entries, so that retries cannot starve it
@@ -57,6 +58,9 @@ type keyState struct {
 }
 
 const noHead = -1
+
+// postponement is a record whose key waits with it.
+type postponement struct{ offset, until int64 }
 
 // lane has the offsets of some queued entries of a key, oldest first. An entry may have left that phase since.
 type lane struct {
@@ -179,6 +183,18 @@ func (r *rotation) offersHead(l *lane) bool {
 
 func (r *rotation) holdsBackHead(k *keyState) bool { return r.crowded && k.slots[parked] >= parkedMax }
 
+// noteFill sets crowded by how many entries the partition has, of how many. The end of crowding visits every key, so it
+// comes at a lower level than the start.
+func (r *rotation) noteFill(entries, limit int) {
+	switch {
+	case entries > limit/2:
+		r.crowded = true
+	case r.crowded && entries <= limit/2-limit/16:
+		r.crowded = false
+		r.placeAll()
+	}
+}
+
 // move changes the slot of one entry of a key.
 func (r *rotation) move(hash uint64, from, to slot) {
 	k := r.key(hash)
@@ -197,16 +213,41 @@ func (r *rotation) move(hash uint64, from, to slot) {
 // noteStart begins a key's interval. The caller then calls move.
 func (r *rotation) noteStart(hash uint64, now int64) { r.key(hash).startedAt = now }
 
-// postpone makes a key wait until a time, at least.
-func (r *rotation) postpone(hash uint64, until int64) {
+// undoStart ends the interval that began at a time, unless the key has started a record since. The caller then calls
+// move.
+func (r *rotation) undoStart(hash uint64, at int64) {
+	if k := r.key(hash); k.startedAt == at {
+		k.startedAt = longAgo
+	}
+}
+
+// postpone makes a key wait until a time, at least, together with the record at an offset.
+func (r *rotation) postpone(hash uint64, offset, until int64) {
 	k := r.key(hash)
+	k.postponements = slices.DeleteFunc(k.postponements, func(p postponement) bool { return p.until <= r.now })
+	k.postponements = append(k.postponements, postponement{offset, until})
 	k.postponedUntil = max(k.postponedUntil, until)
+	r.place(k)
+}
+
+// resumeAfter ends the postponement that the record at an offset, which has ended, has asked for.
+func (r *rotation) resumeAfter(hash uint64, offset int64) {
+	k := r.keys[hash]
+	if k == nil || k.postponedUntil <= r.now {
+		return
+	}
+	k.postponements = slices.DeleteFunc(k.postponements, func(p postponement) bool { return p.offset == offset })
+	k.postponedUntil = longAgo
+	for _, p := range k.postponements {
+		k.postponedUntil = max(k.postponedUntil, p.until)
+	}
 	r.place(k)
 }
 
 // resume ends a key's postponement.
 func (r *rotation) resume(hash uint64) {
 	k := r.key(hash)
+	k.postponements = nil
 	k.postponedUntil = longAgo
 	r.place(k)
 }
@@ -262,6 +303,10 @@ func (r *rotation) setLimits(limits KeyTurns) {
 		return
 	}
 	r.limits = limits
+	r.placeAll()
+}
+
+func (r *rotation) placeAll() {
 	for _, k := range r.keys {
 		r.place(k)
 	}

@@ -374,6 +374,7 @@ func (q *queue) acknowledge(l *leader, h share.Holder, a share.Ack) {
 	holds := k != nil && k.holder == h && now < k.until
 	if holds {
 		q.mayPostponeKey(l, &a)
+		q.noteGivenBack(l, &a)
 	}
 	change, code, _ := l.partition.Acknowledge(now, h, []share.Ack{a})
 	q.assert(holds == (code == kerr.None), "a verdict on %d is answered with %v", a.First, code)

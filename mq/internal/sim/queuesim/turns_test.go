@@ -16,9 +16,13 @@ import (
 // keyLimits is what an observer knows of the keys of a queue with turns.
 type keyLimits struct {
 	share.KeyTurns
-	// notBefore has the end of each key's interval or postponement. Only the leader that has seen it must keep it.
-	notBefore map[leaderAndKey]int64
+	// Only the leader that has seen a key's wait must keep it.
+	lastStart      map[leaderAndKey]keyStart
+	postponedUntil map[leaderAndKey]int64
 }
+
+// keyStart is the delivery that has begun a key's interval.
+type keyStart struct{ offset, intervalEnd int64 }
 
 type leaderAndKey struct {
 	partition *share.Partition
@@ -48,7 +52,7 @@ func runTurns(e *sim.Engine) error {
 	if err := runCoalescing(e, share.KeyTurns{Turns: true, KeyConcurrency: turns.KeyConcurrency}); err != nil {
 		return err
 	}
-	q.limits = &keyLimits{KeyTurns: turns, notBefore: map[leaderAndKey]int64{}}
+	q.limits = &keyLimits{KeyTurns: turns, lastStart: map[leaderAndKey]keyStart{}, postponedUntil: map[leaderAndKey]int64{}}
 	q.leaderSettings.KeyTurns = turns
 	nemesis := sim.NewNemesis(e, faultPhase, 60, []sim.Fault{
 		faultOf("leader", time.Second, q.elect), faultOf("store", time.Second, q.store.failOver), faultOf("compaction", time.Second, q.store.compact),
@@ -96,12 +100,20 @@ func (q *queue) checkLimits(l *leader, d share.Delivery) {
 	}
 
 	at := leaderAndKey{l.partition, key}
-	notBefore := q.limits.notBefore[at]
+	notBefore := max(q.limits.lastStart[at].intervalEnd, q.limits.postponedUntil[at])
 	q.assert(now >= notBefore, "%d starts %d ms early for its key", d.Offset, notBefore-now)
 	if notBefore > 0 {
 		q.engine.Mark("key has waited")
 	}
-	q.limits.notBefore[at] = now + q.limits.KeyInterval
+	q.limits.lastStart[at] = keyStart{d.Offset, now + q.limits.KeyInterval}
+}
+
+// noteGivenBack ends the interval of a record that its member gives back without having started it.
+func (q *queue) noteGivenBack(l *leader, a *share.Ack) {
+	at := leaderAndKey{l.partition, string(q.log[a.First].Key)}
+	if q.limits != nil && a.Verdicts[0] == share.Release && a.Surplus && q.limits.lastStart[at].offset == a.First {
+		delete(q.limits.lastStart, at)
+	}
 }
 
 // mayPostponeKey turns some postponements of a record, which its member holds, into those of its key.
@@ -112,7 +124,8 @@ func (q *queue) mayPostponeKey(l *leader, a *share.Ack) {
 	key := q.log[a.First].Key
 	a.Key = share.KeyHash(key)
 	at := leaderAndKey{l.partition, string(key)}
-	q.limits.notBefore[at] = max(q.limits.notBefore[at], q.now()+a.Wait)
+	until := min(q.now()+a.Wait, q.facts[a.First].expires) // the wait ends with its record
+	q.limits.postponedUntil[at] = max(q.limits.postponedUntil[at], until)
 	q.engine.Mark("key postponed")
 }
 
