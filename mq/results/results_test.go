@@ -447,3 +447,92 @@ func TestApacheKafkaIsRefused(t *testing.T) {
 		require.Empty(t, must(client.Topics(t.Context())))
 	})
 }
+
+func named(value string, delay time.Duration) *mq.Message {
+	return &mq.Message{ID: "17", Replace: true, Value: []byte(value), Delay: delay}
+}
+
+func TestWaitReportsTheLatestRunOfAName(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start()
+		p.work(func(ctx context.Context, j *job) (string, error) {
+			value := string(j.Message.Value)
+			time.Sleep(time.Second)
+			if err := p.queue.Send(ctx, named("next month", 30*24*time.Hour)); err != nil {
+				return "", err
+			}
+			if strings.HasPrefix(value, "declined") {
+				return "", mq.Reject(errors.New(value))
+			}
+			return value, nil
+		})
+		for _, want := range []record{
+			done("one"), done("two"), {State: mq.StateDead, Reason: "declined once"}, {State: mq.StateDead, Reason: "declined twice"}, done("three"),
+		} {
+			p.send(named(want.Result+want.Reason, 0))
+			require.Equal(t, want, p.wait("17"))
+			testwait.Sleep(time.Minute)
+			require.Equal(t, want, p.get("17"))
+		}
+	})
+}
+
+func TestOlderRunOfANameKeepsItsProgressAndLeavesTheNewerResult(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		resumedAt := make(chan int, 1)
+		p := c.start().work(func(ctx context.Context, j *job) (string, error) {
+			value := string(j.Message.Value)
+			if value == "old" && j.Message.Deliveries == 1 {
+				return "", mq.RetryAfter(time.Minute, j.Save(ctx, 7))
+			}
+			if value == "old" {
+				resumedAt <- j.Progress
+			}
+			return value, nil
+		})
+		p.send(named("old", 0))
+		testwait.Sleep(10 * time.Second)
+		p.send(named("new", 0))
+		require.Equal(t, 7, <-resumedAt)
+		testwait.Sleep(time.Minute)
+		require.Equal(t, done("new"), p.get("17"))
+	})
+}
+
+func TestJobWithAnotherTenantsIDIsNotSkipped(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start().work(returning("ok"))
+		for _, tenant := range []string{"a", "b"} {
+			p.send(&mq.Message{ID: "export/1", Key: []byte(tenant)})
+			testwait.Sleep(time.Minute)
+		}
+		require.EqualValues(t, 1, must(p.queue.Info(t.Context())).Dead)
+	})
+}
+
+func TestJobThatIsCancelledAfterItsTimeoutStoresNoResult(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start()
+		cfg := p.queue.Config()
+		cfg.HandlerTimeout = time.Second
+		cfg.RetryBackoff = 10 * time.Minute
+		p.queue = must(p.client.NewQueue(cfg))
+		p.work(func(context.Context, *job) (string, error) {
+			time.Sleep(time.Minute)
+			return "late", nil
+		})
+		p.send(&mq.Message{ID: "e"})
+		testwait.Sleep(20 * time.Second)
+		require.Equal(t, 1, must(p.queue.Cancel(t.Context(), "e")))
+		testwait.Sleep(2 * time.Minute)
+		p.requireNoJob("e")
+	})
+}
+
+func TestRunInMemoryDoesNotCountExpiriesAsLost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := openProcess(t, must(mq.Open(t.Context(), "mem:"))).work(returning("ok"))
+		p.send(&mq.Message{ID: "e"})
+		require.NoError(t, p.client.RunUntilIdle(t.Context(), nil))
+	})
+}
