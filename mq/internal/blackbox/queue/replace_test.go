@@ -398,3 +398,50 @@ func TestApacheHasNoReplace(t *testing.T) {
 		}
 	})
 }
+
+// January's charge falls due while a transaction that moves it is open. February's is sent before that ends.
+func TestHeldJobIsReplacedOnlyByTheTransactionThatHoldsIt(t *testing.T) {
+	abort := errors.New("abort")
+	for name, c := range map[string]struct {
+		end  error
+		want []string
+	}{"abort": {abort, []string{"january", "february"}}, "commit": {nil, []string{"february"}}} {
+		t.Run(name, func(t *testing.T) {
+			withTimers(t, mq.JobQueue("charges"), func(s *timerService) {
+				var ran harness.Lines
+				s.receive(func(_ context.Context, m *mq.Message) error {
+					_, err := ran.Write(m.Value)
+					return err
+				})
+				s.send(namedJob("17", "january", 5*time.Second))
+				require.ErrorIs(s, s.transact("move", func(tx *mq.Transaction) error {
+					require.NoError(s, s.q.SendIn(tx, namedJob("17", "moved", time.Hour)))
+					s.sleepUntil(10 * time.Second)
+					s.send(namedJob("17", "february", time.Minute))
+					s.sleepUntil(20 * time.Second)
+					return c.end
+				}), c.end)
+
+				testwait.Sleep(5 * time.Minute)
+				require.Equal(s, c.want, ran.Take())
+				require.Zero(s, s.delayed())
+			})
+		})
+	}
+}
+
+func TestForwardedRunsOfANameDoNotReplaceEachOther(t *testing.T) {
+	withTimers(t, mq.JobQueue("charges"), func(s *timerService) {
+		receipts := harness.Must(s.client.NewQueue(mq.JobQueue("receipts")))
+		require.NoError(s, receipts.Declare(s.Context()))
+		s.receive(func(ctx context.Context, m *mq.Message) error {
+			m.Delay = time.Hour
+			return receipts.Send(ctx, m)
+		})
+		for range 2 {
+			s.send(namedJob("17", "charge", 0))
+			testwait.Sleep(time.Minute)
+		}
+		require.EqualValues(s, 2, harness.Must(receipts.Info(s.Context())).Delayed)
+	})
+}

@@ -55,7 +55,7 @@ func (d *delays) nameHeaders(r *share.Record, pending *delay.PendingBatch) []str
 	}
 	first, _ := delay.FirstOf(&r.Record)
 	headers := []string{share.HeaderID, string(id), share.HeaderReplace, "1", delay.HeaderFirst, fmt.Sprint(first)}
-	if passed := d.schedule.Names.PassedDeadline(&r.Record, pending, d.clock()); passed != share.Never {
+	if passed := delay.PassedDeadline(&r.Record, pending, d.clock()); passed != share.Never {
 		d.engine.Mark("named and due")
 		headers = append(headers, delay.HeaderDue, fmt.Sprint(passed))
 	}
