@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
 )
 
 // This file has the HTTP handlers with which a viewer creates a topic, changes a setting, or resets a group's offsets.
@@ -68,13 +69,21 @@ func (be *backend) serveCreate(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-// serveSetting changes one setting of a topic or of a group.
-func (be *backend) serveSetting(w http.ResponseWriter, r *http.Request) error {
-	var in struct {
-		Topic, Group, Name string
-		Value              *string // nil: back to the default
-	}
+// settingRequest is a request to change one setting of a topic or of a group.
+type settingRequest struct {
+	Topic, Group, Name string
+	Value              *string // nil: back to the default
+	Preview            bool    // only say what would change
+}
 
+// settingPreview has the values for the page's question.
+type settingPreview struct {
+	Current  string  `json:"current"`
+	Fallback *string `json:"fallback,omitempty"` // the default, if the request asks for it and the brokers tell it
+}
+
+func (be *backend) serveSetting(w http.ResponseWriter, r *http.Request) error {
+	var in settingRequest
 	client, err := be.beginWrite(w, r, &in)
 	if err != nil {
 		return err
@@ -83,13 +92,21 @@ func (be *backend) serveSetting(w http.ResponseWriter, r *http.Request) error {
 		return badRequest("a setting needs its name, and either a topic or a group")
 	}
 
+	ctx, cancel := context.WithTimeout(r.Context(), writeTimeout)
+	defer cancel()
+	if in.Preview {
+		preview, err := in.preview(ctx, client)
+		if err != nil {
+			return err
+		}
+		replyJSON(w, preview)
+		return nil
+	}
+
 	change := mq.ConfigChange{Name: in.Name, Delete: in.Value == nil}
 	if in.Value != nil {
 		change.Value = *in.Value
 	}
-
-	ctx, cancel := context.WithTimeout(r.Context(), writeTimeout)
-	defer cancel()
 	if in.Group != "" {
 		err = be.alterGroup(ctx, client, in.Group, change)
 	} else {
@@ -100,6 +117,50 @@ func (be *backend) serveSetting(w http.ResponseWriter, r *http.Request) error {
 	}
 	be.settingChanges.Add(1) // makes the console read its cached settings again
 	replyJSON(w, struct{}{})
+	return nil
+}
+
+func (in *settingRequest) preview(ctx context.Context, client *mq.Client) (out settingPreview, err error) {
+	var entries []mq.ConfigEntry
+	if in.Group != "" {
+		entries, err = client.DescribeGroupConfigs(ctx, parseDisplayName(in.Group))
+	} else {
+		entries, err = client.DescribeTopicConfigs(ctx, in.Topic)
+	}
+	if err != nil {
+		return out, err
+	}
+
+	out.Current = valueOf(entries, in.Name)
+	if in.Value == nil {
+		out.Fallback = in.defaultValue(ctx, client)
+	}
+	return out, nil
+}
+
+// defaultValue returns nil if the brokers do not tell the setting's default, as when ACLs forbid the request.
+func (in *settingRequest) defaultValue(ctx context.Context, client *mq.Client) *string {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	var defaults []mq.ConfigEntry
+	name := in.Name
+	if in.Group != "" {
+		defaults, _ = client.DescribeGroupConfigs(ctx, "__defaults") // a group that does not exist has no overrides
+	} else if key := configkeys.FindTopic(name); key != nil {
+		cluster, err := client.Cluster(ctx)
+		if err != nil || len(cluster.Brokers) == 0 {
+			return nil
+		}
+		name = key.Name
+		defaults, _ = client.DescribeBrokerConfigs(ctx, cluster.Brokers[0].ID)
+	}
+
+	for _, e := range defaults {
+		if e.Name == name && !e.IsNull {
+			return &e.Value
+		}
+	}
 	return nil
 }
 
@@ -148,6 +209,15 @@ type resetRequest struct {
 	Partition    string // blank: all
 	To           string // earliest, latest, time or offset
 	At           string // the time in milliseconds, or the offset
+	Preview      bool   // only say what would change
+}
+
+// move is what a reset does in one partition.
+type move struct {
+	Partition int32     `json:"partition"`
+	From      jsonInt64 `json:"from"`
+	To        jsonInt64 `json:"to"`
+	End       jsonInt64 `json:"end"`
 }
 
 func (be *backend) serveReset(w http.ResponseWriter, r *http.Request) error {
@@ -165,16 +235,26 @@ func (be *backend) serveReset(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 
-	offsets, err := in.offsets(ctx, client)
+	moves, err := in.moves(ctx, client, g)
 	if err != nil {
 		return err
 	}
+	if !in.Preview {
+		if err := applyMoves(ctx, client, g, in.Topic, moves); err != nil {
+			return err
+		}
+	}
+	replyJSON(w, map[string][]move{"moves": moves})
+	return nil
+}
 
+func applyMoves(ctx context.Context, client *mq.Client, g *group, topic string, moves []move) (err error) {
 	commits := map[mq.TopicPartition]mq.CommittedOffset{}
 	states := map[mq.TopicPartition]mq.ShareState{}
-	for tp, offset := range offsets {
-		commits[tp] = mq.CommittedOffset{Offset: offset, LeaderEpoch: -1}
-		states[tp] = mq.ShareState{Start: offset}
+	for _, m := range moves {
+		tp := mq.TopicPartition{Topic: topic, Partition: m.Partition}
+		commits[tp] = mq.CommittedOffset{Offset: int64(m.To), LeaderEpoch: -1}
+		states[tp] = mq.ShareState{Start: int64(m.To)}
 	}
 
 	if g.isShareGroup() {
@@ -186,15 +266,11 @@ func (be *backend) serveReset(w http.ResponseWriter, r *http.Request) error {
 	if errors.Is(err, mq.ErrNonEmptyGroup) || errors.Is(err, mq.ErrUnknownMemberID) {
 		return statusError(http.StatusConflict, "the group has members: stop them first")
 	}
-	if err != nil {
-		return err
-	}
-	replyJSON(w, map[string]int{"partitions": len(offsets)})
-	return nil
+	return err
 }
 
-// offsets returns the offsets that the group will have after the reset.
-func (in *resetRequest) offsets(ctx context.Context, client *mq.Client) (map[mq.TopicPartition]int64, error) {
+// moves returns what the reset will do to the group.
+func (in *resetRequest) moves(ctx context.Context, client *mq.Client, g *group) ([]move, error) {
 	if !slices.Contains([]string{"earliest", "latest", "time", "offset"}, in.To) {
 		return nil, badRequest("a group can be reset to earliest, latest, a time or an offset, not to %.40q", in.To)
 	}
@@ -221,20 +297,25 @@ func (in *resetRequest) offsets(ctx context.Context, client *mq.Client) (map[mq.
 
 	// This sets each partition's End, and as its Start the first offset at or after since.
 	readOffsetRanges(ctx, client, t.partitionList, since)
-	offsets := map[mq.TopicPartition]int64{}
+	var moves []move
 	for _, p := range t.partitionList {
+		m := move{Partition: p.Partition, From: unknown, End: p.End}
+		if current := g.positions[p.topicPartition()]; current != nil {
+			m.From = current.Offset
+		}
 		switch {
 		case !p.hasFreshOffsets():
 			return nil, errNoLeader(p)
 		case in.To == "latest":
-			offsets[p.topicPartition()] = int64(p.End)
+			m.To = p.End
 		case in.To == "offset" && (jsonInt64(at) < p.Start || jsonInt64(at) > p.End):
 			return nil, badRequest("partition %d has the offsets %d to %d, not %d", p.Partition, p.Start, p.End, at)
 		case in.To == "offset":
-			offsets[p.topicPartition()] = at
+			m.To = jsonInt64(at)
 		case in.To == "earliest", in.To == "time":
-			offsets[p.topicPartition()] = int64(p.Start)
+			m.To = p.Start
 		}
+		moves = append(moves, m)
 	}
-	return offsets, nil
+	return moves, nil
 }

@@ -43,8 +43,8 @@ type Config struct {
 	// Password they declare that the program has wrapped the handler in a login of its own. Localhost and loopback
 	// addresses always need the Password, because every user of the machine and every proxy on it can use them.
 	Hosts []string
-	// RequestsMax bounds the requests that are served at once. An open page takes one, and its live tail another. 0:
-	// 64.
+	// RequestsMax bounds the requests that are served at once. An open page takes one, and a second while it polls
+	// or acts. 0: 64.
 	RequestsMax int
 }
 
@@ -94,6 +94,7 @@ type Handler struct {
 	cancel    context.CancelFunc
 	wg        sync.WaitGroup // requests and backends
 	redriving chan struct{}  // a lock: concurrent redrives would resend dead letters twice
+	writes    recentWrites
 
 	mu struct {
 		sync.Mutex
@@ -136,7 +137,7 @@ var routes = map[string]struct {
 	serve  func(*backend, http.ResponseWriter, *http.Request) error
 }{
 	"watch":   {http.MethodGet, (*backend).serveWatch},
-	"tail":    {http.MethodGet, (*backend).serveTail},
+	"tail":    {http.MethodPost, (*backend).serveTail},
 	"search":  {http.MethodPost, (*backend).serveSearch}, // a cursor over many partitions does not fit into an address
 	"record":  {http.MethodGet, (*backend).serveRecord},
 	"find":    {http.MethodGet, (*backend).serveFind},
@@ -155,7 +156,7 @@ var routes = map[string]struct {
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	setSecurityHeaders(w.Header())
 	if err := h.route(w, r); err != nil {
-		http.Error(w, err.Error(), statusOf(err))
+		replyError(w, err)
 	}
 }
 
@@ -193,6 +194,12 @@ func (h *Handler) serveAPI(w http.ResponseWriter, r *http.Request, name string) 
 		return err
 	}
 	defer h.releaseBackend(be)
+	if err := h.writes.admit(r.Header.Get("Idempotency-Key")); err != nil {
+		return err
+	}
+
+	// The request may outlast the server's WriteTimeout. Each write of the response sets a deadline of its own.
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Time{})
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	defer context.AfterFunc(h.ctx, cancel)()

@@ -97,7 +97,7 @@ func TestReadOnlyAndOwnPageOnly(t *testing.T) {
 			r.Header.Set(header[0], header[1])
 			require.Contains(t, serve(b.handler, r).Body.String(), "cross-origin", name)
 		}
-		if route.method == http.MethodPost && name != "search" {
+		if route.method == http.MethodPost && name != "search" && name != "tail" {
 			b.call(name, "{}", http.StatusForbidden)
 			b.call(name, "", http.StatusMethodNotAllowed)
 		}

@@ -19,12 +19,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
-func (n *jsonInt64) UnmarshalText(text []byte) error {
-	parsed, err := strconv.ParseInt(string(text), 10, 64)
-	*n = jsonInt64(parsed)
-	return err
-}
-
 // bench is a console, called without a network, and a client of its cluster.
 type bench struct {
 	*testing.T

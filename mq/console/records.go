@@ -13,13 +13,13 @@ import (
 // single records.
 
 const (
-	// pageRecords is the most records in a page of a search, and in an event of a tail.
+	// pageRecords is the most records in a page of a search, and in a poll of a tail.
 	pageRecords = 100
 	// previewBytes bounds each of a record's key, value and headers in a list. wholeBytes is the bound when a single
 	// record is shown.
 	previewBytes = 2 << 10
 	wholeBytes   = 1 << 20
-	// scanTimeout bounds the reading for one page or event.
+	// scanTimeout bounds the reading for one page or poll.
 	scanTimeout = 5 * time.Second
 )
 

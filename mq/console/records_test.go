@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -102,7 +103,7 @@ func TestProduceKeepsBytes(t *testing.T) {
 			{"produce", strings.Repeat(" ", bodyBytesMax+1), 413, "larger"},
 			{"search?topic=t&offset=1e3", "{}", 400, `offset "1e3"`},
 			{"search?topic=t", `{"cursor":"0:-1"}`, 400, "cursor"},
-			{"tail?topic=missing", "", 404, "missing"},
+			{"tail?topic=missing", "{}", 404, "missing"},
 			{"record?topic=t&partition=1&offset=3", "", 404, "no record at offset 3"},
 			{"record?topic=t", "", 400, "needs a partition"},
 		} {
@@ -122,13 +123,15 @@ func TestTailFollowsLeadersAndSkipsFloods(t *testing.T) {
 	onCluster(t, 3, func(b *bench) {
 		b.create("t", 1)
 		b.send(numbered("t", 150)...)
-		v := b.stream("tail?topic=t")
+		position := new(tail)
 		expect := func(first, last, skipped jsonInt64) {
 			b.Helper()
 			var event tailEvent
 			for i := 0; len(event.Records) == 0; i++ {
 				require.Less(b, i, 20)
-				event = decoded[tailEvent](v.next())
+				testwait.Sleep(time.Second)
+				event = decoded[tailEvent](b.call("tail?topic=t", string(encodeJSON(position)), http.StatusOK))
+				position = event.Position
 			}
 			require.Equal(b, []jsonInt64{first, last, skipped}, []jsonInt64{event.Records[0].Offset, event.Records[len(event.Records)-1].Offset, event.Skipped})
 		}
@@ -140,10 +143,12 @@ func TestTailFollowsLeadersAndSkipsFloods(t *testing.T) {
 		b.send(numbered("t", 1)...)
 		expect(1150, 1150, 0)
 		b.cluster.Restart(leader)
+		deleted := position.TopicID
 		require.NoError(b, b.client.DeleteTopics(b.Context(), "t"))
 		b.create("t", 1)
 		b.send(numbered("t", 1)...)
 		expect(0, 0, 0)
+		require.NotEqual(b, deleted, position.TopicID)
 	})
 }
 

@@ -89,6 +89,11 @@ func writeAndFlush(w http.ResponseWriter, contentType string, b []byte) bool {
 	return err == nil && control.Flush() == nil
 }
 
+func replyError(w http.ResponseWriter, err error) {
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(transferTimeout))
+	http.Error(w, err.Error(), statusOf(err))
+}
+
 func replyJSON(w http.ResponseWriter, response any) {
 	writeAndFlush(w, "application/json", encodeJSON(response))
 }

@@ -3,6 +3,7 @@ package console
 import (
 	"cmp"
 	"context"
+	"encoding/hex"
 	"net/url"
 	"slices"
 
@@ -16,7 +17,7 @@ func (s *sample) oneTopic(name string) pageRows {
 	if t == nil {
 		return nil
 	}
-	out := pageRows{"topic": encodeJSON(t)}
+	out := pageRows{"topic": encodeJSON(t), "topicID": encodeJSON(hex.EncodeToString(t.id[:]))}
 	for _, p := range t.partitionList {
 		out["partition/"+p.topicPartition().String()] = encodeJSON(p)
 	}

@@ -23,6 +23,13 @@ const unknown jsonInt64 = -1
 // MarshalText implements encoding.TextMarshaler.
 func (n jsonInt64) MarshalText() ([]byte, error) { return strconv.AppendInt(nil, int64(n), 10), nil }
 
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (n *jsonInt64) UnmarshalText(text []byte) error {
+	parsed, err := strconv.ParseInt(string(text), 10, 64)
+	*n = jsonInt64(parsed)
+	return err
+}
+
 // plus returns the sum of two numbers, leaving out an unknown one.
 func (n jsonInt64) plus(m jsonInt64) jsonInt64 {
 	if n < 0 || m < 0 {

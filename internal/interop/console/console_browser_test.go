@@ -3,6 +3,7 @@ package console
 import (
 	"bufio"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"os"
 	"os/exec"
@@ -17,6 +18,8 @@ import (
 // browserPatience bounds each wait for the browser.
 const browserPatience = 2 * time.Minute
 
+var slowLink = flag.Bool("slow-link", false, "give the browser a link of 2 Mbit/s with a latency of 300 ms")
+
 // chromium is a headless browser with one tab, driven by the DevTools protocol over a pair of pipes.
 type chromium struct {
 	t          *testing.T // the running subtest
@@ -25,6 +28,8 @@ type chromium struct {
 	id         int
 	session    string
 	complaints []string // exceptions, breaches of the page's policy, and dialogs other than confirm
+	questions  []string // the texts of confirm
+	declines   bool     // the viewer answers confirm with Cancel
 }
 
 func startChromium(t *testing.T) *chromium {
@@ -53,14 +58,24 @@ func startChromium(t *testing.T) *chromium {
 		_, _ = cmd.Wait(), os.RemoveAll(profile)
 	})
 	c := &chromium{t: t, to: to, from: from, messages: bufio.NewReader(from)}
-	tab := c.call("Target.createTarget", `{"url":"about:blank"}`).TargetID
+	c.openPage()
+	return c
+}
+
+// openPage opens a window, to which all further calls go.
+func (c *chromium) openPage() {
+	c.session = ""
+	tab := c.call("Target.createTarget", `{"url":"about:blank","newWindow":true}`).TargetID
 	c.session = c.call("Target.attachToTarget", `{"targetId":%s,"flatten":true}`, tab).SessionID
 	for _, domain := range []string{"Page", "Runtime", "Log"} {
 		c.call(domain+".enable", "{}")
 	}
 	c.call("Emulation.setFocusEmulationEnabled", `{"enabled":true}`)
 	c.call("Emulation.setTimezoneOverride", `{"timezoneId":"Asia/Tokyo"}`)
-	return c
+	if *slowLink {
+		c.call("Network.enable", "{}")
+		c.call("Network.emulateNetworkConditions", `{"offline":false,"latency":300,"downloadThroughput":250000,"uploadThroughput":60000}`)
+	}
 }
 
 // withJSON fills each %s with a value in JSON.
@@ -95,13 +110,15 @@ func (c *chromium) call(method, params string, values ...any) devToolsResult {
 		var m struct {
 			ID     int
 			Method string
+			Params struct{ Message any }
 			Result devToolsResult
 			Error  any
 		}
 		require.NoError(c.t, json.Unmarshal([]byte(text[:len(text)-1]), &m))
 		dialog := m.Method == "Page.javascriptDialogOpening"
 		if dialog {
-			c.send("Page.handleJavaScriptDialog", `{"accept":true}`)
+			c.questions = append(c.questions, fmt.Sprint(m.Params.Message))
+			c.send("Page.handleJavaScriptDialog", fmt.Sprintf(`{"accept":%t}`, !c.declines))
 		}
 		if dialog && !strings.Contains(text, `"type":"confirm"`) || m.Method == "Runtime.exceptionThrown" || strings.Contains(text, `"source":"security"`) {
 			c.complaints = append(c.complaints, text)
@@ -156,7 +173,7 @@ func (c *chromium) press(key string) {
 	c.call("Input.dispatchKeyEvent", `{"type":"keyUp","key":%s,"windowsVirtualKeyCode":%s}`, key, code)
 }
 
-// use works a link or a button by the keyboard. The tests have no mouse.
+// use works a link or a button by the keyboard.
 func (c *chromium) use(selector, text string) {
 	c.t.Helper()
 	c.focus(selector, text)
@@ -179,6 +196,7 @@ func (c *chromium) resize(width int) {
 func (c *chromium) run(t *testing.T, name, url string, test func(*testing.T)) {
 	t.Run(name, func(t *testing.T) {
 		c.t, c.complaints = t, nil
+		c.questions, c.declines = nil, false
 		c.resize(1280)
 		c.call("Page.navigate", `{"url":%s}`, fmt.Sprint(url, "?", c.id))
 		c.sees("nav a")

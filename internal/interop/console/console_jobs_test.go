@@ -163,7 +163,7 @@ func TestConsoleListsAndCancelsWaitingJobs(t *testing.T) {
 		s.sees(waiting+" tbody:nth-of-type(2)", "mail:0-3", "blocked")
 	})
 
-	_, readOnly := serveConsole(t, console.Config{Cluster: s.cluster})
+	_, readOnly := serveConsole(t, console.Config{Kafka: s.kafka})
 	s.run(t, "read-only", readOnly, func(t *testing.T) {
 		s.visit("queue", "mail")
 		s.sees(waiting+" tr", "mail:0-3", "blocked")

@@ -21,7 +21,7 @@ func (s *consoleStage) submit(label, button string, fields map[string]string) {
 }
 
 func (s *consoleStage) testFirstTopic(t *testing.T) {
-	address := s.cluster.Addrs()[0]
+	address := s.kafka.Seeds[0]
 	s.sees("[aria-label='No topics yet']", "connect to "+address, "vivarium topics -server "+address+" --create")
 	s.use("summary", "Create a topic")
 	s.submit("Create a topic", "Create", map[string]string{"topic": markup})

@@ -26,7 +26,8 @@ const markup = `"'><img src=x onerror=alert(1)><u>&amp;#?%41+ü`
 // consoleStage is a cluster over TCP, its console below a prefix, and the browser.
 type consoleStage struct {
 	*chromium
-	cluster   *mq.Cluster // nil: Apache's
+	cluster   *mq.Cluster // nil: Apache's, or secured nodes
+	kafka     mq.ClientConfig
 	zookeeper zk.ClientConfig
 	replicas  int
 	client    *mq.Client
@@ -51,6 +52,17 @@ func serveConsole(t *testing.T, cfg console.Config) (*httptest.Server, string) {
 
 func newConsoleStage(t *testing.T, browser *chromium, size int) *consoleStage {
 	s := &consoleStage{chromium: browser, replicas: size}
+	if *secured {
+		s.startSecured(t)
+	} else {
+		s.startCluster(t, size)
+	}
+	s.connect(t, s.kafka.Seeds)
+	s.server, s.url = serveConsole(t, s.consoleConfig())
+	return s
+}
+
+func (s *consoleStage) startCluster(t *testing.T, size int) {
 	ensemble, err := zk.StartEnsemble(t.Context(), zk.EnsembleConfig{Servers: size})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = ensemble.Close() })
@@ -61,14 +73,12 @@ func newConsoleStage(t *testing.T, browser *chromium, size int) *consoleStage {
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = s.cluster.Close() })
 	s.zookeeper = ensemble.ClientConfig()
-	s.connect(t, s.cluster.Addrs())
-	s.server, s.url = serveConsole(t, console.Config{Cluster: s.cluster, AllowWrites: true, AllowFaults: true})
-	return s
+	s.kafka.Seeds = s.cluster.Addrs()
 }
 
 func (s *consoleStage) connect(t *testing.T, seeds []string) {
 	var err error
-	s.client, err = mq.Connect(t.Context(), mq.ClientConfig{Seeds: seeds, ClientID: markup})
+	s.client, err = mq.Connect(t.Context(), mq.ClientConfig{Seeds: seeds, TLS: s.kafka.TLS, ClientID: markup})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = s.client.Close() })
 	s.producer, err = s.client.NewProducer(mq.ProducerConfig{})
@@ -107,16 +117,20 @@ func TestConsole(t *testing.T) {
 		s.run(t, "records", s.url, s.testRecords)
 		s.run(t, "queue", s.url, s.testQueue)
 		s.run(t, "ensemble", s.url, s.testEnsemble)
-		_, readOnly := serveConsole(t, console.Config{Kafka: mq.ClientConfig{Seeds: s.cluster.Addrs()}})
+		_, readOnly := serveConsole(t, console.Config{Kafka: s.kafka})
 		s.run(t, "read-only", readOnly, s.testReadOnly)
-		s.run(t, "faults", s.url, s.testFaults)
+		if !*secured {
+			s.run(t, "faults", s.url, s.testFaults)
+		}
 	})
 	t.Run("a new broker", func(t *testing.T) {
 		s := newConsoleStage(t, browser, 1)
 		s.run(t, "first topic", s.url, s.testFirstTopic)
 		s.run(t, "managing a queue", s.url, s.testManagingAQueue)
-		s.run(t, "MQTT", s.url, s.testMQTT)
-		s.run(t, "AMQP", s.url, s.testAMQP)
+		if !*secured {
+			s.run(t, "MQTT", s.url, s.testMQTT)
+			s.run(t, "AMQP", s.url, s.testAMQP)
+		}
 	})
 	t.Run("one broker", func(t *testing.T) {
 		s := newConsoleStage(t, browser, 1)
@@ -326,13 +340,12 @@ func (s *consoleStage) testFaults(t *testing.T) {
 	if testing.Short() {
 		return
 	}
-	const hide = `Object.defineProperty(document, 'hidden', {value: %s, configurable: true}); document.dispatchEvent(new Event('visibilitychange'))`
-	s.eval(`const plain = fetch; window.signals = []; window.fetch = (url, options) => { signals.push(options.signal); return plain(url, options) }`)
+	s.eval(`const plain = fetch; window.signals = []; window.fetch = (url, options) => { if (url.includes('/watch')) signals.push(options.signal); return plain(url, options) }`)
 	s.server.CloseClientConnections()
-	s.until(`signals.length >= 2`)
-	s.eval(hide, true)
+	s.until(`signals.length >= 1`)
+	s.hide(true)
 	s.until(`signals.every(signal => signal.aborted)`)
-	s.eval(hide, false)
+	s.hide(false)
 	s.produce(&mq.Record{Topic: "hardy", Value: []byte("after the break")})
 	s.until(`all('.record', 'after the break').length === 1 && all('.record').length === 2`)
 	for _, id := range s.cluster.IDs() {

@@ -1,7 +1,8 @@
 // Requests to the console's handler, at addresses relative to the page.
 
-const silenceMax = 30_000; // the handler sends something every 5 s
+export const silenceMax = 30_000; // the handler sends something every 5 s
 const retryAfter = 1500;
+const connectionWait = 1500;
 
 export function address(route, query = {}) {
   const url = new URL(`api/${route}?${new URLSearchParams(query)}`, location.href);
@@ -9,21 +10,41 @@ export function address(route, query = {}) {
   return url.href;
 }
 
-async function request(url, options) {
+async function request(url, options, silence = 'The console does not respond.') {
   const response = await fetch(url, options).catch(() => {
-    throw new Error('The console does not respond.');
+    throw new Error(silence);
   });
   if (!response.ok) throw new Error((await response.text()).trim().slice(0, 1000) || `HTTP ${response.status}`);
   return response;
 }
 
-export async function get(route, query) {
-  return (await request(address(route, query))).json();
+// A browser opens six connections to a host, for all its pages together, and each visible page holds one with its stream.
+// If a request waits, and not even the icon can be fetched, all pages drop their streams, which then connect again.
+const toPages = new BroadcastChannel('streams');
+const fromPages = new BroadcastChannel('streams'); // a channel does not hear its own messages
+
+function freeConnections() {
+  fetch(address('../assets/icon.svg'), { method: 'HEAD', cache: 'no-store', signal: AbortSignal.timeout(connectionWait) })
+    .catch(() => toPages.postMessage('drop'));
 }
 
-export async function post(route, body, { query, signal } = {}) {
-  const options = { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify(body), signal };
-  return (await request(address(route, query), options)).json();
+async function call(url, options, silence) {
+  const waiting = setTimeout(freeConnections, connectionWait);
+  try {
+    return await (await request(url, options, silence)).json();
+  } finally {
+    clearTimeout(waiting);
+  }
+}
+
+export const get = (route, query, signal) => call(address(route, query), { signal });
+
+/** With once, the request has a key by which the console refuses a copy. A browser sends one by itself if the connection breaks. */
+export function post(route, body, { query, signal, once = false } = {}) {
+  const headers = { 'Content-Type': 'application/json' };
+  if (once) headers['Idempotency-Key'] = crypto.getRandomValues(new Uint32Array(4)).join('-');
+  const silence = once ? 'The console does not respond. The request may have taken effect.' : undefined;
+  return call(address(route, query), { method: 'POST', headers, body: JSON.stringify(body), signal }, silence);
 }
 
 // EventSource would give up at an error status, and not tell its text.
@@ -42,35 +63,47 @@ async function* events(url, signal) {
 
 const visibilityChange = () => new Promise(resolve => document.addEventListener('visibilitychange', resolve, { once: true }));
 
-/**
- * Follows a stream until the signal aborts, and connects again when it ends. onEvent is told whether an event is the first of a connection.
- * A hidden tab has no connection.
- */
-export async function follow(route, query, signal, onEvent, onError) {
+/** Calls ask, again after each pause, until the signal aborts. A hidden tab asks nothing. */
+export async function repeat(pause, signal, ask) {
   while (!signal.aborted) {
     if (document.hidden) {
       await visibilityChange();
       continue;
     }
+    await ask();
+    await new Promise(resolve => setTimeout(resolve, pause));
+  }
+}
+
+/**
+ * Follows a stream until the signal aborts, and connects again when it ends. onEvent is told whether an event is the first of a connection.
+ * A hidden tab has no connection.
+ */
+export function follow(route, query, signal, onEvent, onError) {
+  repeat(retryAfter, signal, async () => {
     const attempt = new AbortController();
     const stop = () => attempt.abort();
     signal.addEventListener('abort', stop, { signal: attempt.signal });
     document.addEventListener('visibilitychange', stop, { signal: attempt.signal });
-    let watchdog = setTimeout(stop, silenceMax);
+    fromPages.addEventListener('message', stop, { signal: attempt.signal });
+    const giveUp = () => {
+      onError(new Error('The console does not respond.'));
+      stop();
+    };
+    let watchdog = setTimeout(giveUp, silenceMax);
     let first = true;
     try {
       for await (const event of events(address(route, query), attempt.signal)) {
         if (signal.aborted) break;
         clearTimeout(watchdog);
-        watchdog = setTimeout(stop, silenceMax);
+        watchdog = setTimeout(giveUp, silenceMax);
         onEvent(event, first);
         first = false;
       }
     } catch (error) {
-      if (!signal.aborted && !document.hidden) onError(error);
+      if (!attempt.signal.aborted) onError(error);
     }
     clearTimeout(watchdog);
     stop();
-    await new Promise(resolve => setTimeout(resolve, retryAfter));
-  }
+  });
 }

@@ -3,14 +3,18 @@
 
 const svgTags = new Set(['svg', 'polyline', 'polygon', 'path', 'circle']);
 const described = new WeakMap(); // node → its key and its last description
+const drafts = new WeakMap(); // the attribute `keep` → its node
 
-/** Describes an element: h('a.button', {href}, 'text'). The attributes may be left out; `key` identifies an item of a list. */
+/**
+ * Describes an element: h('a.button', {href}, 'text'). The attributes may be left out; `key` identifies an item of a list.
+ * `keep` is an object that owns the element, which then comes back with what was typed into it after it was off the page.
+ */
 export function h(selector, ...children) {
   const [tag, ...classes] = selector.split('.');
   const attributes = children[0]?.constructor === Object && !children[0].tag ? children.shift() : {};
-  const { key, ...rest } = attributes;
+  const { key, keep, ...rest } = attributes;
   rest.class = [...classes, rest.class].filter(Boolean).join(' ') || null;
-  return { tag, key, attributes: rest, children };
+  return { tag, key, keep, attributes: rest, children };
 }
 
 /** Makes the children of root as described. */
@@ -38,7 +42,8 @@ function patchChildren(parent, children) {
   }
   let place = parent.firstChild;
   for (const [key, child] of wanted) {
-    const node = kept.get(key) ?? create(child.tag);
+    const node = kept.get(key) ?? drafts.get(child.keep) ?? create(child.tag);
+    if (child.keep) drafts.set(child.keep, node);
     patch(node, described.get(node)?.child, child);
     described.set(node, { key, child });
     if (node === place) place = place.nextSibling;
@@ -64,6 +69,7 @@ function patch(node, before, after) {
     else if (value === false || value == null) node.removeAttribute(name);
     else node.setAttribute(name, value === true ? '' : value);
   }
+  if ('checked' in after.attributes) node.checked = after.attributes.checked; // a box that was clicked ignores its attribute
   patchChildren(node, after.children);
 }
 

@@ -25,6 +25,22 @@ export function age(millis) {
   return seconds < 172_800 ? `${Math.floor(seconds / 3600)} h` : `${count(Math.floor(seconds / 86_400))} days`;
 }
 
+const durationUnits = [[86_400_000, 'day'], [3_600_000, 'hour'], [60_000, 'minute'], [1000, 'second'], [1, 'millisecond']];
+
+/** A setting's value, and what it means if its name has a unit. */
+export function settingValue(name, value) {
+  const unit = name.match(/[._](ms|bytes)\b/)?.[1];
+  if (value.trim() === '') return 'an empty value';
+  if (!unit || !/^\s*[+-]?\d+\s*$/.test(value)) return value;
+  const n = Number(value);
+  if (n < 0 && name.startsWith('retention.')) return `${value} (no limit)`;
+  if (n < 0) return value;
+  if (unit === 'bytes') return `${value} (${size(n)})`;
+  const [millis, noun] = durationUnits.find(([least]) => n >= least) ?? durationUnits.at(-1);
+  const amount = grouped.format(Math.round(10 * n / millis) / 10);
+  return `${value} (${amount} ${noun}${amount === '1' ? '' : 's'})`;
+}
+
 export const clock = date => [date.getHours(), date.getMinutes(), date.getSeconds()].map(n => pad(n)).join(':');
 
 /** Local time. With brief, today's date is left out. */

@@ -1,30 +1,38 @@
 // The forms that create topics, declare queues, change settings and reset offsets.
 
 import { Action } from './action.js';
+import { post } from './api.js';
 import { h } from './dom.js';
-import { plural } from './format.js';
+import { offset, plural, settingValue } from './format.js';
 import { field, link, verbatim } from './widgets.js';
 
 const text = (label, name, attributes) => field(label, h('input', { name, ...verbatim, ...attributes }));
 const number = (label, name, placeholder) => text(label, name, { inputmode: 'numeric', placeholder });
-const choice = (label, name, options) => field(label, h('select', { name }, options.map(option => h('option', { key: option, value: option }, option))));
+const choice = (label, name, options) => field(label, h('select', { name, required: true },
+  options.map(option => h('option', { key: option, value: option }, option || 'Choose…'))));
 const lines = area => area.value.split(/\r?\n/).map(line => line.trim()).filter(Boolean);
 
-/** A form that posts request(fields, button) to a route. question(fields) is asked first. It returns the function that draws it around its contents. */
+/**
+ * A form that posts request(fields, button) to a route. With a question, it first asks the console what the request would do,
+ * and the viewer question(request, that answer). It returns the function that draws it around its contents.
+ */
 function form(route, request, success, question) {
   const action = new Action();
   const onsubmit = event => {
     event.preventDefault();
-    const fields = event.target.elements;
-    if (action.busy || (question && !confirm(question(fields)))) return;
     let sent;
-    action.run(route, () => (sent = request(fields, event.submitter)), answer => success(sent, answer));
+    const confirmed = async () => {
+      sent = request(event.target.elements, event.submitter);
+      if (question && !confirm(question(sent, await post(route, { ...sent, preview: true })))) return null;
+      return sent;
+    };
+    action.run(route, confirmed, answer => success(sent, answer));
   };
-  return (label, controls, submit, ...buttons) => h('form.body', { 'aria-label': label, onsubmit },
-    h('div.fields', controls, action.button(submit, { class: 'primary' }), buttons), action.draw());
+  return (label, controls, submit, second) => h('form.body', { keep: action, 'aria-label': label, onsubmit },
+    h('div.fields', controls, action.button(submit, { class: 'primary' }), second && action.button(second, { name: 'second' })), action.draw());
 }
 
-const folded = (title, draw, controls, submit) => h('details.card', h('summary', title), draw(title, controls, submit));
+const folded = (title, draw, controls, submit) => h('details.card', { keep: draw }, h('summary', title), draw(title, controls, submit));
 
 function parseSetting(line) {
   const parts = line.match(/^([^=]+)=(.*)$/s);
@@ -48,19 +56,31 @@ export function declareForm() {
     subjects: f.subjects.value.split(/\s+/).filter(Boolean), orderByKey: f.order.checked,
   }), sent => ['Declared ', link('queue', sent.name), '.']);
   return () => folded('Declare a queue', draw, [
-    text('Name', 'queue', { required: true }), text('Topic', 'topic', { required: true }), text('Topic of dead letters', 'letters', { placeholder: 'none' }),
-    text('Subjects', 'subjects', { placeholder: 'all' }), number('Priorities', 'priorities', '1'), number('Deliveries', 'deliveries', '5'),
+    text('Name', 'queue', { required: true }), text('Topic', 'topic', { required: true }), text('Topic of dead letters', 'letters', { placeholder: 'default' }),
+    text('Subjects', 'subjects', { placeholder: 'all' }), number('Priorities', 'priorities', '1'), number('Deliveries', 'deliveries', 'default'),
     h('label.check', h('input', { type: 'checkbox', name: 'order' }), 'Order by key'),
   ], 'Declare');
+}
+
+const deletingSettings = ['cleanup.policy', 'retention.ms', 'retention.bytes'];
+
+function settingQuestion({ topic, group, name, value }, { current, fallback }) {
+  const shown = known => settingValue(name, known);
+  const toDefault = fallback === undefined ? 'its default' : `its default, ${shown(fallback)}`;
+  const warning = deletingSettings.includes(name) ? ' The brokers delete the records that the new value does not keep.' : '';
+  return `Change ${name} of ${topic ?? group} from ${shown(current)} to ${value === null ? toDefault : shown(value)}?${warning}`;
 }
 
 /** owner is {topic} or {group}. The result takes the settings that there are. */
 export function settingForm(owner) {
   const draw = form('setting',
-    (f, button) => ({ ...owner, name: f.setting.value, value: button?.name === 'default' ? null : f.content.value }),
-    sent => (sent.value === null ? `${sent.name} has its default again.` : `${sent.name} is set.`));
-  return list => draw('Change a setting', [choice('Setting', 'setting', list.map(s => s.name).sort()), text('Value', 'content')],
-    'Set', h('button', { name: 'default' }, 'Back to the default'));
+    (f, button) => ({ ...owner, name: f.setting.value, value: button?.name === 'second' ? null : f.content.value }),
+    sent => (sent.value === null ? `${sent.name} has its default again.` : `${sent.name} is set.`), settingQuestion);
+  let names = []; // they stay while the brokers do not respond, and with them the viewer's choice
+  return list => {
+    if (list.length) names = list.map(s => s.name).sort();
+    return draw('Change a setting', [choice('Setting', 'setting', ['', ...names]), text('Value', 'content')], 'Set', 'Back to the default');
+  };
 }
 
 function resetRequest(group, f) {
@@ -71,10 +91,17 @@ function resetRequest(group, f) {
   return { group, topic: f.topic.value, partition: f.partition.value, to: f.to.value, at: String(at) };
 }
 
+const movesShownMax = 12;
+
+function resetQuestion({ group, topic }, { moves }) {
+  const describe = ({ partition, from, to, end }) => `Partition ${partition}: from offset ${offset(from)} to ${to}, with ${plural(end - to, 'record')} left to read`;
+  const more = moves.length > movesShownMax ? [`and ${plural(moves.length - movesShownMax, 'more partition')}`] : [];
+  return [`Move ${group} in ${topic}?`, ...moves.slice(0, movesShownMax).map(describe), ...more].join('\n');
+}
+
 /** The result takes the group's topics. */
 export function resetForm(group) {
-  const draw = form('reset', f => resetRequest(group, f), (_, answer) => `Moved in ${plural(answer.partitions, 'partition')}.`,
-    f => `Move ${group} in ${f.topic.value}? It will read records again, or skip them.`);
+  const draw = form('reset', f => resetRequest(group, f), (_, { moves }) => `Moved in ${plural(moves.length, 'partition')}.`, resetQuestion);
   return topics => folded('Reset offsets', draw, [
     choice('Topic', 'topic', topics), number('Partition', 'partition', 'all'), choice('To', 'to', ['earliest', 'latest', 'time', 'offset']),
     text('Time', 'time', { type: 'datetime-local', step: 1 }), number('Offset', 'offset'),

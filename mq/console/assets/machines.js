@@ -58,8 +58,10 @@ export function serverList() {
 function faultButtons({ title, process: { kind, id, down, link } }) {
   const last = pressed.get(title);
   function button(text, action, cure) {
-    const request = last?.action === action ? last.request : new Action(); // only the same button waits for its request
+    // Only the same button waits for its request. But the second click of a double click may hit the button that has replaced it.
+    const request = last?.action === action || last?.request.justPressed ? last.request : new Action();
     const onclick = () => {
+      if (request.busy) return;
       pressed.set(title, { action, request });
       request.run('fault', () => ({ kind, id, action }));
     };

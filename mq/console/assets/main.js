@@ -78,6 +78,7 @@ function draw() {
 }
 
 function onKey(event) {
+  if (event.repeat && event.key === 'Enter' && !event.target.matches('textarea')) event.preventDefault(); // a held key presses once
   if (event.ctrlKey || event.metaKey || event.altKey || event.target.matches('input, textarea, select')) return;
   const section = offered()[event.key - 1];
   const filter = event.key === '/' && document.querySelector('input[type=search]');

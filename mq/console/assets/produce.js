@@ -31,7 +31,7 @@ export function produceForm(topic) {
     event.preventDefault();
     send.run('produce', () => draft(topic, event.target.elements), at => `Written to partition ${at.partition} at offset ${at.offset}.`);
   };
-  return () => h('details.card.produce', h('summary', 'Produce a record'),
+  return () => h('details.card.produce', { keep: send }, h('summary', 'Produce a record'),
     h('form.body', { onsubmit },
       field('Key', h('span.joined', h('input', { name: 'key', placeholder: 'none', ...verbatim }), encodings('keyAs', 'Key as', 'text', 'hex'))),
       field('Partition', h('input', { name: 'partition', inputmode: 'numeric', placeholder: 'by the key', ...verbatim })),

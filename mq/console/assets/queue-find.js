@@ -62,7 +62,7 @@ export function findCard(queue) {
     ];
   };
   return () => card('Find a message', null,
-    h('form.body', { 'aria-label': 'Find by ID', onsubmit },
+    h('form.body', { keep: table, 'aria-label': 'Find by ID', onsubmit },
       h('div.fields', field('ID', h('input', { name: 'message', required: true, ...verbatim })), h('button.primary', 'Find'))),
     search && (search.result ? found(search) : loading()));
 }

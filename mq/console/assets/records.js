@@ -1,12 +1,13 @@
 // A topic's records: the live tail, or the pages of a search.
 
-import { follow, post } from './api.js';
+import { post, repeat, silenceMax } from './api.js';
 import { h, redraw } from './dom.js';
 import { count, plural } from './format.js';
 import { recordHead, RecordRow } from './record.js';
 import { card, empty, field, href, notice } from './widgets.js';
 
 const tailMax = 100;
+const tailPause = 300;
 const criteria = ['key', 'keyAs', 'text', 'partition', 'offset', 'time'];
 
 // Tail and Search both have rows (null until the first answer), problem, none, and tools().
@@ -16,19 +17,35 @@ class Tail {
   #newest = [];
   #paused = false;
   #skipped = 0;
+  #position; // from the last poll
 
   constructor(topic, signal) {
-    follow('tail', { topic }, signal, ({ records = [], skipped = 0, problem }, first) => {
-      // A record that the viewer reaches for must not scroll away.
-      const fresh = records.reverse().map(record => new RecordRow(topic, record, () => this.#pause(true)));
-      this.#newest = [...fresh, ...first ? [] : this.#newest].slice(0, tailMax);
-      this.#skipped += Number(skipped);
-      this.problem = problem;
-      this.#pause(this.#paused);
-    }, error => {
-      this.problem = error.message;
-      redraw();
+    repeat(tailPause, signal, async () => {
+      try {
+        this.#add(topic, await post('tail', this.#position ?? {}, { query: { topic }, signal: AbortSignal.any([signal, AbortSignal.timeout(silenceMax)]) }));
+      } catch (error) {
+        this.problem = error.message;
+        redraw();
+      }
     });
+  }
+
+  #add(topic, { records = [], skipped = 0, problem, position }) {
+    const isNewTopic = position.topicID !== this.#position?.topicID;
+    this.#position = position;
+    if (isNewTopic) {
+      this.#newest = [];
+      this.#skipped = 0;
+      this.#paused = false;
+    } else if (records.length === 0 && problem === this.problem) {
+      return;
+    }
+    // A record that the viewer reaches for must not scroll away.
+    const fresh = records.reverse().map(record => new RecordRow(topic, record, () => this.#pause(true)));
+    this.#newest = [...fresh, ...this.#newest].slice(0, tailMax);
+    this.#skipped += Number(skipped);
+    this.problem = problem;
+    this.#pause(this.#paused);
   }
 
   #pause(paused) {
@@ -39,7 +56,7 @@ class Tail {
 
   tools() {
     return [
-      h('span.muted', this.#paused ? 'Paused' : 'Live, newest first', this.#skipped > 0 && ` · too fast to show all: ${count(this.#skipped)} skipped`),
+      h('span.muted', this.#paused ? 'Paused' : 'Live, newest first', this.#skipped > 0 && ` · ${plural(this.#skipped, 'record')} skipped`),
       h('button', { onclick: () => this.#pause(!this.#paused) }, this.#paused ? 'Resume' : 'Pause'),
     ];
   }
@@ -96,7 +113,7 @@ function searchForm(initial, start, searching) {
     const asked = filledIn(new FormData(event.target));
     start(Object.keys(asked).length ? asked : { offset: 0 });
   };
-  return h('form.fields.body', { role: 'search', onsubmit },
+  return h('form.fields.body', { keep: initial, role: 'search', onsubmit },
     field('Contains', input('text', { type: 'search' })),
     field('Key is', h('span.joined', input('key'), h('select', { name: 'keyAs', 'aria-label': 'Key as' },
       h('option', { value: '' }, 'text'), h('option', { selected: initial.keyAs === 'hex' }, 'hex')))),
@@ -108,12 +125,15 @@ function searchForm(initial, start, searching) {
 
 const filledIn = values => Object.fromEntries(criteria.map(name => [name, values.get(name)]).filter(([, value]) => value));
 
-/** The address holds the criteria, so a search can be bookmarked. */
+/** The address holds the criteria, so a search can be bookmarked. The result takes the topic's id. */
 export function recordsCard(topic, query, signal) {
   const initial = filledIn(query);
   let source;
   let reading;
+  let current; // the criteria of source
+  let topicID;
   function start(asked) {
+    current = asked;
     reading?.abort();
     reading = new AbortController();
     source = Object.keys(asked).length ? new Search(topic, asked, reading.signal) : new Tail(topic, reading.signal);
@@ -126,5 +146,9 @@ export function recordsCard(topic, query, signal) {
   }
   signal.addEventListener('abort', () => reading.abort());
   start(initial);
-  return () => card('Records', source.tools(), searchForm(initial, start, source instanceof Search), notice(source.problem), list());
+  return id => {
+    if (topicID && id !== topicID) start(current); // the rows are of a deleted topic
+    topicID = id;
+    return card('Records', source.tools(), searchForm(initial, start, source instanceof Search), notice(source.problem), list());
+  };
 }

@@ -4,6 +4,7 @@ import { follow } from './api.js';
 import { redraw } from './dom.js';
 
 const rows = new Map();
+let unconfirmed = new Set(); // the keys of the rows that only an earlier connection has sent
 let watching;
 
 /** problem says why the rows are out of date; current says that they are of this view. */
@@ -26,15 +27,21 @@ export function watch(query, { refine = false } = {}) {
   });
 }
 
+// A new connection of the same view keeps the rows until it has figures of its own, so that the page stays as the viewer has left it.
 function apply(event, first) {
   if (first) {
-    const detail = connection.current && rows.get('detail');
-    rows.clear();
-    if (detail) rows.set('detail', detail);
+    if (!connection.current) rows.clear();
+    rows.delete('problem');
+    unconfirmed = new Set([...rows.keys()].filter(key => key !== 'detail'));
   }
   for (const [key, value] of Object.entries(event)) {
+    unconfirmed.delete(key);
     if (value === null) rows.delete(key);
     else rows.set(key, value);
+  }
+  if (event.status && !event.status.problem) {
+    for (const key of unconfirmed) rows.delete(key);
+    unconfirmed.clear();
   }
   if (event.problem) rows.delete('detail');
   Object.assign(connection, { problem: '', current: true });

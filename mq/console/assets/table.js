@@ -28,11 +28,21 @@ export class Table {
     return h('input.filter', { type: 'search', placeholder: label, 'aria-label': label, value: this.#filter, oninput });
   }
 
-  draw(items) {
+  #found(items) {
     const found = items.filter(item => !this.#filter || this.text(item).toLowerCase().includes(this.#filter));
-    if (found.length === 0) return empty(items.length ? 'Nothing matches the filter.' : this.none);
     found.sort((a, b) => this.#sorted.order?.(a, b) || this.columns[0].order?.(a, b) || 0);
-    this.#page = Math.min(this.#page, Math.ceil(found.length / pageRows) - 1);
+    if (found.length > 0) this.#page = Math.min(this.#page, Math.ceil(found.length / pageRows) - 1);
+    return found;
+  }
+
+  /** The items on the current page. */
+  visible(items) {
+    return this.#found(items).slice(this.#page * pageRows, (this.#page + 1) * pageRows);
+  }
+
+  draw(items) {
+    const found = this.#found(items);
+    if (found.length === 0) return empty(items.length ? 'Nothing matches the filter.' : this.none);
     const first = this.#page * pageRows;
     const bodies = found.slice(first, first + pageRows).map(item =>
       h('tbody', { key: this.key(item) }, this.row(this.columns.map(column => column.cell(item))), this.below(item)));

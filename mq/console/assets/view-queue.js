@@ -12,22 +12,22 @@ import { queueState } from './view-queues.js';
 import { badge, card, empty, heading, link, loading, notice, tile } from './widgets.js';
 
 /** Returns the function that makes a button for an action on the queue, which asks a question first if there is one. */
-function buttons(queue, outcome) {
+function buttons(queue, outcome, onSuccess = () => {}) {
   return (text, action, success, question, refs) => outcome.button(text, {
     key: text,
-    onclick: () => {
-      if (outcome.busy || (question && !confirm(question))) return;
-      outcome.run('queue', () => {
-        if (refs?.length === 0) throw new Error('Choose at least one message.');
-        return { queue, action, refs };
-      }, success);
-    },
+    onclick: () => outcome.run('queue', () => {
+      if (refs?.length === 0) throw new Error('Choose at least one message.');
+      return (!question || confirm(question)) && { queue, action, refs };
+    }, answer => {
+      onSuccess();
+      return success(answer);
+    }),
   });
 }
 
 /** A list of messages. tools(button, refs, outcome) gives the buttons for those that are chosen. */
 function messageCard(queue, title, none, columns, tools) {
-  const chosen = new Set();
+  let chosen = new Set();
   const outcome = new Action();
   const box = ({ ref }) => {
     const onchange = event => {
@@ -50,11 +50,16 @@ function messageCard(queue, title, none, columns, tools) {
       { title: 'Value', classes: columns.length > 1 ? 'wide name' : 'name', cell: m => inline(m.value) }, // a phone shows the error instead
     ],
   });
-  return ({ messages = [], problem }, total = 0) => card(title,
-    offers('writes') && h('span.buttons', tools(buttons(queue, outcome), messages.map(m => m.ref).filter(ref => chosen.has(ref)), outcome)),
-    h('div.outcomes', notice(problem), outcome.draw()),
-    h('div.messages', table.draw(messages)),
-    messages.length > 0 && total > messages.length && h('footer', `${count(messages.length)} of ${count(total)}. The command vivarium queues lists all.`));
+  const button = buttons(queue, outcome, () => chosen.clear());
+  return ({ messages = [], problem }, total = 0) => {
+    // A message that leaves the page loses its tick, so that a button acts only on what the viewer sees.
+    chosen = new Set(table.visible(messages).map(m => m.ref).filter(ref => chosen.has(ref)));
+    return card(title,
+      offers('writes') && h('span.buttons', tools(button, [...chosen], outcome)),
+      h('div.outcomes', notice(problem), outcome.draw()),
+      h('div.messages', table.draw(messages)),
+      messages.length > 0 && total > messages.length && h('footer', `${count(messages.length)} of ${count(total)}. The command vivarium queues lists all.`));
+  };
 }
 
 /** The time between a message's own and that of the counts. The browser's clock may be wrong. */

@@ -36,10 +36,10 @@ export function topic(query, signal) {
       heading(name, badge(plural(shown.partitions, 'partition')), badge(plural(shown.replicas, 'replica')),
         badge(plural(shown.records, 'record')), badge(`${rate(shown.rate)} a second`), topicHealth(shown)),
       offers('writes') && !shown.internal && produce(),
-      records(),
+      records(row('topicID')),
       card('Groups', null, readers.draw(shown.readers ?? [])),
       card('Partitions', null, partitions.draw(all('partition'))),
-      h('details.card', h('summary', `Settings (${count(row('detail')?.length)})`),
+      h('details.card', { keep: change }, h('summary', `Settings (${count(row('detail')?.length)})`),
         offers('writes') && !shown.internal && change(row('detail') ?? []),
         h('div.body', notice(row('problem')), settings(row('detail') ?? []))),
     ];
