@@ -113,6 +113,11 @@ func (q *Queue) Delayed(ctx context.Context) iter.Seq2[*ListedMessage, error] {
 
 // listAll yields the queue's messages that an operation lists. kind describes them in errors.
 func (q *Queue) listAll(ctx context.Context, kind string, op queueadmin.Op) messageList {
+	return q.listSoonest(ctx, kind, op, 0)
+}
+
+// listSoonest is listAll with a value for queueadmin.Queue.Soonest.
+func (q *Queue) listSoonest(ctx context.Context, kind string, op queueadmin.Op, soonest int) messageList {
 	what := fmt.Sprintf("listing %s messages", kind)
 	action := fmt.Sprintf("list the %s messages of", kind)
 	return func(yield func(*ListedMessage, error) bool) {
@@ -121,6 +126,7 @@ func (q *Queue) listAll(ctx context.Context, kind string, op queueadmin.Op) mess
 			yield(nil, q.failed(action, err))
 			return
 		}
+		queue.Soonest = soonest
 		for m, err := range q.list(ctx, what, op, queue) {
 			if !yield(m, q.failed(action, err)) {
 				return

@@ -2,6 +2,7 @@ package queuehost
 
 import (
 	"context"
+	"math"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -40,9 +41,12 @@ func (t *task) listAttempts(ctx context.Context, op queueadmin.Op, responseBytes
 
 	var attempts []share.Attempt
 	known := t.readState(ctx, func(core *share.Partition, now int64) {
-		if op == queueadmin.ListRunning {
+		switch {
+		case op == queueadmin.ListRunning:
 			attempts = core.Running(t.part.Cursor, attemptsMax)
-		} else {
+		case t.q.Soonest > 0:
+			attempts = soonestRetries(t.q.Soonest, t.part.Cursor, core.Retrying(now, 0, math.MaxInt))
+		default:
 			attempts = core.Retrying(now, t.part.Cursor, attemptsMax)
 		}
 	})
@@ -55,10 +59,15 @@ func (t *task) listAttempts(ctx context.Context, op queueadmin.Op, responseBytes
 // readAttempts adds as many messages to the result as fit, and moves its cursor. It reports whether the log was
 // readable.
 func (t *task) readAttempts(attempts []share.Attempt, responseBytes *atomic.Int64) bool {
+	offsets := make([]int64, len(attempts))
+	for i, a := range attempts {
+		offsets[i] = a.Offset
+	}
+
 	var pg *page
 	for _, a := range attempts {
 		if !pg.includes(a.Offset) {
-			pg, _ = readPage(t.log, t.epoch, a.Offset, smallPageBytes, readUncommitted)
+			pg, _ = readPageOf(t.log, t.epoch, a.Offset, smallPageBytes, readUncommitted, offsets)
 		}
 		if pg == nil {
 			return false

@@ -2,6 +2,8 @@ package queuehost
 
 import (
 	"fmt"
+	"math"
+	"slices"
 	"strconv"
 	"testing"
 	"time"
@@ -31,6 +33,29 @@ func TestCountsFollowTheFilter(t *testing.T) {
 		require.EqualValues(t, 30, counts.Ready)
 		require.EqualValues(t, 20, counts.Locked)
 	})
+}
+
+func TestCountOfAQueueWithOnlySendersIsCached(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		t.send(job("a"))
+		for name, cached := range map[string]bool{"jobs": true, "dead": false, "missing": false} {
+			q := queueadmin.Queue{Name: queueadmin.Name(name), Topics: []string{"jobs"}, Assumed: new(share.Filter)}
+			result := t.s.Manage(t.Context(), &queueadmin.Request{Op: queueadmin.CountMessages, Queues: []queueadmin.Queue{q}}, fakeRights{})[0]
+			require.EqualValues(t, 1, result.Parts[0].Counts.Ready)
+			key := partitionKey{name, share.Part{Topic: t.Image().Topics.Get("jobs").ID}}
+			require.Equal(t, cached, t.s.recordIndexes.take(key).next > 0, name)
+		}
+	})
+}
+
+func TestSoonestPicksThoseDueFirst(t *testing.T) {
+	var all []dueTime
+	for offset := range int64(100) {
+		all = append(all, dueTime{offset, (offset*7 + 3) % 50}) // each time occurs twice
+	}
+	require.Equal(t, []int64{14, 21, 71}, soonest(3, 0, slices.Values(all)))
+	require.Equal(t, []int64{21, 71}, soonest(3, 15, slices.Values(all)))
+	require.Len(t, soonest(math.MaxInt, 0, slices.Values(all)), 100)
 }
 
 func TestRetryingMessageIsListedAndRetriedWithoutAReceiver(t *testing.T) {
