@@ -32,6 +32,17 @@ func parseCount(field, text string) (int, error) {
 	return int(n), nil
 }
 
+// checkNewName refuses the names of topics and queues that the brokers would accept, but that a viewer cannot mean.
+func checkNewName(name string) error {
+	if strings.HasPrefix(name, "__") {
+		return badRequest("%.100q begins with __, and such names belong to the brokers", name)
+	}
+	if name != strings.TrimSpace(name) {
+		return badRequest("%.100q begins or ends with a blank", name)
+	}
+	return nil
+}
+
 func (be *backend) serveCreate(w http.ResponseWriter, r *http.Request) error {
 	var in struct {
 		Name, Partitions, Replicas string
@@ -57,8 +68,8 @@ func (be *backend) serveCreate(w http.ResponseWriter, r *http.Request) error {
 		spec.Configs[pair[0]] = pair[1]
 	}
 
-	if strings.HasPrefix(in.Name, "__") {
-		return badRequest("names that begin with __ belong to the brokers")
+	if err := checkNewName(in.Name); err != nil {
+		return err
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), writeTimeout)
 	defer cancel()

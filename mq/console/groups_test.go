@@ -189,3 +189,29 @@ func TestDeadLettersWithoutTheirTopic(t *testing.T) {
 		b.watch("groups").until("group/q", `'dead letters stuck'`)
 	})
 }
+
+func TestAMemberWithoutACommit(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		b.create("t", 1)
+		b.send(numbered("t", 5)...)
+		// Like another library's consumer that hangs in its first record, this one does not commit its start.
+		must(b.client.NewConsumer(mq.ConsumerConfig{Group: "g", Topics: []string{"t"}, AutoOffsetReset: mq.ResetNone}))
+		b.watch("groups").until("group/g", `'lag':'5'.*'no progress'.*without a commit`)
+	})
+}
+
+func TestLagCountsPartitionsWithoutACommit(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		b.create("t", 3)
+		records := numbered("t", 300)
+		for i, r := range records {
+			r.Partition = int32(i % 3)
+		}
+		b.send(records...)
+		b.commit("g", "t", 5)
+		v := b.watch("groups")
+		require.Contains(b, v.until("group/g", `'lag'`), `"lag":"295"`)
+		must(b.client.DeleteRecords(b.Context(), "t", map[int32]int64{1: 40}))
+		v.until("group/g", `'lag':'255'`)
+	})
+}

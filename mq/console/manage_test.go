@@ -19,6 +19,9 @@ func TestManagingAQueue(t *testing.T) {
 	onCluster(t, 1, func(b *bench) {
 		const declaration = `{"name":"q","topic":"t","deadLetters":"dead","priorities":"2"}`
 		b.call("declare", `{"name":"q","topic":"t","priorities":"17"}`, http.StatusBadRequest)
+		for _, fields := range []string{`"name":"q ","topic":"t"`, `"name":"q","topic":"__consumer_offsets"`, `"name":"__consumer_offsets"`} {
+			b.call("declare", "{"+fields+"}", http.StatusBadRequest)
+		}
 		b.call("declare", declaration, http.StatusOK)
 		b.call("declare", declaration, http.StatusConflict)
 		q := must(b.client.NewQueue(mq.QueueConfig{Name: "q", Topic: "t", Priorities: 2}))
@@ -63,7 +66,16 @@ func TestRedrivingATablesInput(t *testing.T) {
 		page := decoded[queuePage](v.until("detail", `'broken'`))
 		action := fmt.Sprintf(`{"queue":"orders.process","action":"redrive","refs":[%q]}`, page.Dead.Messages[0].Ref)
 		require.JSONEq(b, `{"count":1}`, b.call("queue", action, http.StatusOK))
-		v.until("detail", `'deadLetters':'dead','receivers':0}`)
+		v.until("detail", `'deadLetters':'dead','receivers':0,'ofTable':true}`)
+
+		ctx, cancel = context.WithTimeout(b.Context(), 20*time.Second)
+		defer cancel()
+		require.NoError(b, orders.Process(ctx, cfg, func(*mq.Transaction, *mq.Record, *int) error { return mq.Reject(errors.New("again")) }))
+		v.until("detail", `'again'`)
+		require.JSONEq(b, `{"count":1}`, b.call("queue", `{"queue":"orders.process","action":"redriveAll"}`, http.StatusOK))
+
+		require.NoError(b, must(b.client.NewQueue(mq.JobQueue("word.process"))).Declare(b.Context()))
+		require.NotContains(b, b.watch("queue&name=word.process").until("detail", `'name':'word.process'`), "ofTable")
 	})
 }
 
@@ -82,7 +94,7 @@ func TestWhatIsWrongWithJobs(t *testing.T) {
 			}
 			return map[string]error{"fail": fmt.Errorf("try %d", m.Deliveries), "reject": mq.Reject(nil)}[string(m.Value)]
 		})
-		list.until("detail", `'alerts':\['1 dropped','handler busy for 3\d s'\]`)
+		list.until("detail", `'alerts':\['1 dropped','retries','handler busy for 3\d s'\]`)
 		page := b.watch("queue&name=q")
 		page.until("detail", `'handled':1,'failed':2.*'running':.*'hang'.*'retrying':.*'t:0-0'.*'try 1'`)
 		b.call("queue", `{"queue":"q","action":"retry","refs":["0-0"]}`, http.StatusBadRequest)

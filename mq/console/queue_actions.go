@@ -51,7 +51,7 @@ func (be *backend) serveQueue(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	defer q.Close()
-	if in.Action == "redrive" {
+	if in.Action == "redrive" || in.Action == "redriveAll" {
 		if len(row.Topics) > 1 {
 			return statusError(http.StatusConflict, "%s reads both %s and %s, and a redrive sends dead letters back to one topic", row.Name, row.Topics[0], row.Topics[1])
 		}
@@ -97,6 +97,8 @@ func applyQueueAction(ctx context.Context, q *mq.Queue, in queueAction) (out que
 		count, err = q.Cancel(ctx, in.ID)
 	case "redrive":
 		count, err = q.RedriveLetters(ctx, in.Refs...)
+	case "redriveAll":
+		count, err = q.Redrive(ctx)
 	case "drop":
 		count, err = q.DropLetters(ctx, in.Refs...)
 	default:
@@ -121,7 +123,7 @@ func (be *backend) serveDeclare(w http.ResponseWriter, r *http.Request) error {
 
 	priorities, badPriorities := parseCount("number of priorities", in.Priorities)
 	deliveries, badDeliveries := parseCount("number of deliveries", in.DeliveriesMax)
-	if err := errors.Join(badPriorities, badDeliveries); err != nil {
+	if err := errors.Join(badPriorities, badDeliveries, checkNewName(in.Name), checkNewName(in.Topic), checkNewName(in.DeadLetters)); err != nil {
 		return err
 	}
 

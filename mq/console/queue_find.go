@@ -3,13 +3,21 @@ package console
 import (
 	"context"
 	"net/http"
+	"strings"
 	"time"
 )
 
 // findWait is how long a search for a message's ID may take.
 const findWait = 30 * time.Second
 
-// serveFind lists a queue's messages with an ID. Unlike the other lists it is not refreshed, since it reads the queue.
+// findResult has the messages with an ID.
+type findResult struct {
+	ID string `json:"id"`
+	messageList
+}
+
+// serveFind lists a queue's messages with an ID. If there are none, it tries the ID without the blanks around it, which
+// are easily pasted with it.
 func (be *backend) serveFind(w http.ResponseWriter, r *http.Request) error {
 	query := r.URL.Query()
 	if query.Get("id") == "" {
@@ -23,6 +31,13 @@ func (be *backend) serveFind(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	defer q.Close()
-	replyJSON(w, collect(q.Find(ctx, query.Get("id"))))
+
+	find := func(id string) findResult { return findResult{id, collect(q.Find(ctx, id), nil)} }
+	result := find(query.Get("id"))
+	foundNothing := len(result.Messages) == 0 && result.Problem == ""
+	if trimmed := strings.TrimSpace(result.ID); foundNothing && trimmed != result.ID && trimmed != "" {
+		result = find(trimmed)
+	}
+	replyJSON(w, result)
 	return nil
 }

@@ -150,6 +150,13 @@ func (q *queue) supportsCounts() bool {
 	return slices.ContainsFunc(q.Settings, func(s setting) bool { return s.Name == share.KeyFilter })
 }
 
+// limitsKeys reports whether the queue has a KeyConcurrency or a KeyInterval.
+func (q *queue) limitsKeys() bool {
+	return slices.ContainsFunc(q.Settings, func(s setting) bool {
+		return (s.Name == share.KeyKeyConcurrency || s.Name == share.KeyKeyInterval) && s.Value != "0"
+	})
+}
+
 func deadLetterTopic(entries []mq.ConfigEntry) string {
 	return cmp.Or(valueOf(entries, share.KeyDeadLetters), valueOf(entries, share.KeyLetterTopic))
 }

@@ -72,6 +72,7 @@ func (s *sample) partitionOf(p *position) *partition {
 
 // trackProgress sets lags and notes what has moved. It returns the positions that are due for a probe.
 func (s *sample) trackProgress(g, before *group) (stuck []*position) {
+	s.addUncommitted(g)
 	for tp, p := range g.positions {
 		part := s.partition(tp)
 		if part == nil {
@@ -79,9 +80,9 @@ func (s *sample) trackProgress(g, before *group) (stuck []*position) {
 			continue
 		}
 		p.End = part.End
-		p.stuckSince = s.takenAt // inherit moves this back if the position was already stuck
-		if !g.isShareGroup() && p.Offset >= 0 && p.End >= 0 {
-			p.Lag = max(p.End-max(p.Offset, part.Start), 0)
+		p.stuckSince = s.takenAt                                                             // inherit moves this back if the position was already stuck
+		if next := max(p.Offset, part.Start); !g.isShareGroup() && next >= 0 && p.End >= 0 { // without a commit, all records count
+			p.Lag = max(p.End-next, 0)
 		}
 		if old := before.positions[tp]; old != nil {
 			p.inherit(old, s.takenAt)
@@ -94,6 +95,25 @@ func (s *sample) trackProgress(g, before *group) (stuck []*position) {
 		}
 	}
 	return stuck
+}
+
+// addUncommitted gives a consumer group a position in every partition of its topics, also where it has neither a commit
+// nor a member.
+func (s *sample) addUncommitted(g *group) {
+	if g.isShareGroup() {
+		return
+	}
+	topics := map[string]*topic{}
+	for tp := range g.positions {
+		if t := s.topics[tp.Topic]; t != nil {
+			topics[t.Name] = t
+		}
+	}
+	for _, t := range topics {
+		for _, p := range t.partitionList {
+			g.ensurePosition(t.Name, p.Partition)
+		}
+	}
 }
 
 // needsProbe reports whether a position has been stuck, and not probed, for stallTime. Without an owner a position is
@@ -230,10 +250,16 @@ func (s *sample) memberStall(g *group, p *position, stuckFor time.Duration) *sta
 	switch {
 	case p.lastProbe.behindOpenTransaction:
 		return stalled("open transaction", "In partition %d a transaction is open. Readers of committed records wait until it ends.", p.Partition)
+	case g.isShareGroup() && g.Queue.limitsKeys():
+		return stalled("key limit", "Offset %d of partition %d has been unfinished for %s or more, and the queue limits its keys. The queue's page says why each message waits.",
+			p.Offset, p.Partition, formatDuration(stuckFor))
 	case g.isShareGroup():
 		return stalled("no progress", "No receiver has finished offset %d of partition %d for %s or more.", p.Offset, p.Partition, formatDuration(stuckFor))
 	case g.progressing[p.Owner] && stuckFor < busyStallTime:
 		return nil
+	case p.Offset < 0:
+		return stalled("no progress", "%s on %s has had partition %d for %s or more without a commit: its handler is still running, it does not commit, or it began at the end.",
+			cmp.Or(p.Owner.Client, p.Owner.ID), p.Owner.Host, p.Partition, formatDuration(stuckFor))
 	case g.progressing[p.Owner]:
 		return stalled("no progress", "Partition %d has been at offset %d for %s or more, while its member commits in others.", p.Partition, p.Offset, formatDuration(stuckFor))
 	}

@@ -63,7 +63,6 @@ func newBlob(b []byte, limit int) *blob {
 		b = b[:end]
 	}
 
-	isInvisible := func(r rune) bool { return unicode.IsControl(r) && !strings.ContainsRune("\t\n\r", r) }
 	if utf8.Valid(b) && !bytes.ContainsFunc(b, isInvisible) {
 		out.Text = string(b)
 	} else {
@@ -71,6 +70,8 @@ func newBlob(b []byte, limit int) *blob {
 	}
 	return out
 }
+
+func isInvisible(r rune) bool { return unicode.IsControl(r) && !strings.ContainsRune("\t\n\r", r) }
 
 // bytes returns what a viewer has typed into a field.
 func (b *blob) bytes(field string) ([]byte, error) {

@@ -39,9 +39,13 @@ func (event pageRows) addChanges(before, after pageRows) {
 // view is one screen. It picks rows from the shared sample, and may ask for details of its own, again after each pause.
 type view struct {
 	pick   func(s *sample, name string) pageRows
-	detail func(be *backend, ctx context.Context, query url.Values) (any, error)
-	pause  time.Duration
+	detail detailFunc
+	// newDetail makes a detail that has state and goroutines for one stream. They must end with ctx.
+	newDetail func(ctx context.Context, running *sync.WaitGroup) detailFunc
+	pause     time.Duration
 }
+
+type detailFunc func(be *backend, ctx context.Context, query url.Values) (any, error)
 
 var views = map[string]view{
 	"topics":   {pick: func(s *sample, _ string) pageRows { return s.topicRows() }},
@@ -49,7 +53,7 @@ var views = map[string]view{
 	"topic":    {pick: (*sample).oneTopic, detail: (*backend).topicSettings, pause: 2 * time.Second},
 	"group":    {pick: (*sample).oneGroup},
 	"queues":   {detail: (*backend).allQueues, pause: 2 * time.Second},
-	"queue":    {detail: (*backend).oneQueue, pause: time.Second},
+	"queue":    {newDetail: oneQueue, pause: time.Second},
 	"brokers":  {pick: (*sample).unhealthyPartitions, detail: (*backend).replicaDetails, pause: 2 * time.Second},
 	"ensemble": {detail: (*backend).sessions, pause: 3 * time.Second},
 	"stored":   {detail: (*backend).mqttSessions, pause: 2 * time.Second},
@@ -74,6 +78,9 @@ func (be *backend) serveWatch(w http.ResponseWriter, r *http.Request) error {
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	details := newFeed[pageRows]()
+	if shown.newDetail != nil {
+		shown.detail = shown.newDetail(ctx, &asking)
+	}
 	if shown.detail != nil {
 		asking.Go(func() {
 			details.run(ctx, shown.pause, func(ctx context.Context) pageRows { return be.detailRows(ctx, shown, query) })

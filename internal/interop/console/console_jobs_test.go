@@ -3,8 +3,10 @@ package console
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -13,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/console"
+	"github.com/vivarium-go/vivarium/mq/table"
 )
 
 func TestConsoleShowsFailingJobs(t *testing.T) {
@@ -214,6 +217,92 @@ func TestConsoleListsIDsAndSubjects(t *testing.T) {
 		require.Empty(t, s.eval(`all('.scroll').filter(e => e.scrollWidth > e.clientWidth).map(e => e.closest('.card').ariaLabel)`), "too wide")
 		const linesOfKeys = `all('td span', 'acme').map(e => { const r = new Range(); r.selectNodeContents(e); return r.getClientRects().length }).join('')`
 		require.Equal(t, "11111", s.eval(linesOfKeys))
+		s.sound()
+	})
+}
+
+func TestConsoleActsOnDeadLetters(t *testing.T) {
+	s := newConsoleStage(t, startChromium(t), 1)
+	const found, letters = "[aria-label='Find a message']", "[aria-label='Dead letters']"
+	s.run(t, "one of many", s.url, func(t *testing.T) {
+		const jobs = 260
+		q, err := s.client.NewQueue(mq.JobQueue("mail"))
+		require.NoError(t, err)
+		defer q.Close()
+		for i := 1; i <= jobs; i++ {
+			require.NoError(t, q.Send(t.Context(), &mq.Message{ID: fmt.Sprint("job-", i)}))
+		}
+		for m, err := range q.Messages(t.Context()) {
+			require.NoError(t, err)
+			require.NoError(t, m.Settle(t.Context(), mq.Reject(errors.New("\x1b[31mrefused\x1b[0m"))))
+			if m.Offset == jobs-1 {
+				break
+			}
+		}
+
+		s.resize(360)
+		s.visit("queue", "mail")
+		s.sees(letters+" tbody:first-of-type", "job-260", "refused")
+		s.submit("Find by ID", "Find", map[string]string{"message": "job-5 "})
+		s.use(found+" button", "Drop")
+		s.sees(found, "Dropped 1 dead letter", "None.")
+		s.submit("Find by ID", "Find", map[string]string{"message": "job-255"})
+		s.use(found+" button", "Redrive")
+		s.sees(found, "Sent 1 message back", "ready")
+		s.sound()
+
+		_, err = q.Cancel(t.Context(), "job-255")
+		require.NoError(t, err)
+		s.sees(found, "None.")
+	})
+
+	s.run(t, "of a table", s.url, func(t *testing.T) {
+		s.create("in")
+		s.produce(&mq.Record{Topic: "in", Key: []byte("k")})
+		orders, err := table.Open(t.Context(), s.client, table.Config[int]{Topic: "orders"})
+		require.NoError(t, err)
+		defer orders.Close()
+		var failed atomic.Bool
+		cfg := table.ProcessConfig{Input: "in", HandleConfig: mq.HandleConfig{DeadLetters: "dead"}}
+		go orders.Process(t.Context(), cfg, func(*mq.Transaction, *mq.Record, *int) error {
+			if !failed.Swap(true) {
+				return mq.Reject(errors.New("broken"))
+			}
+			return nil
+		})
+
+		s.visit("queue", "orders.process")
+		s.sees(letters+" tr", "broken")
+		require.Empty(t, s.eval(`all('main button').map(e => e.innerText).filter(text => /Pause|Purge|Delete|Retry/.test(text))`))
+		s.use("button", "Redrive all")
+		s.sees(letters, "Sent 1 message back", "no dead letters")
+		s.sound()
+	})
+}
+
+func TestConsoleSaysWhyAKeyWaits(t *testing.T) {
+	s := newConsoleStage(t, startChromium(t), 1)
+	s.run(t, "narrow", s.url, func(t *testing.T) {
+		q, err := s.client.NewQueue(mq.QueueConfig{Name: "sync", Concurrency: 4, KeyConcurrency: 2})
+		require.NoError(t, err)
+		defer q.Close()
+		require.NoError(t, q.Declare(t.Context()))
+		for _, id := range []string{"fails", "second", "third", "fourth"} {
+			require.NoError(t, q.Send(t.Context(), &mq.Message{ID: id, Key: []byte("acme")}))
+		}
+		go q.Receive(t.Context(), func(ctx context.Context, m *mq.Message) error {
+			if m.ID == "fails" {
+				return mq.RetryAfter(time.Hour, errors.New("busy"))
+			}
+			<-ctx.Done()
+			return nil
+		})
+
+		s.resize(360)
+		s.press("2")
+		s.sees("td .bad", "retries")
+		s.use("td a", "sync")
+		s.sees("[aria-label='Waiting'] tr", "fourth", "blocked", "its key has reached KeyConcurrency")
 		s.sound()
 	})
 }

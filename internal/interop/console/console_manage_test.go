@@ -43,7 +43,9 @@ func (s *consoleStage) testFirstTopic(t *testing.T) {
 	s.visit("group", markup)
 	s.use("summary", "Reset offsets")
 	for _, step := range []struct{ to, lag string }{{"earliest", "2"}, {"latest", "0"}} {
+		s.questions = nil
 		s.submit("Reset offsets", "Reset", map[string]string{"to": step.to})
+		require.Regexp(t, `Partition \d: from offset \S+ to \d, with `+step.lag+` records left`, s.asked())
 		s.sees("form .good", "2 partitions")
 		s.sees(".tile", "Lag", step.lag)
 	}

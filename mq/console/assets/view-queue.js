@@ -3,7 +3,8 @@
 import { Action } from './action.js';
 import { inline } from './bytes.js';
 import { h, redraw } from './dom.js';
-import { age, count, plural, time } from './format.js';
+import { age, byText, count, plural, time } from './format.js';
+import { buttons, dropButton, redriveButton, sentBack } from './queue-buttons.js';
 import { findCard, labelColumn } from './queue-find.js';
 import { QueueHistory } from './queue-history.js';
 import { offers, row, watch } from './store.js';
@@ -11,22 +12,10 @@ import { Table } from './table.js';
 import { queueState } from './view-queues.js';
 import { badge, card, empty, heading, link, loading, notice, tile } from './widgets.js';
 
-/** Returns the function that makes a button for an action on the queue, which asks a question first if there is one. */
-function buttons(queue, outcome, onSuccess = () => {}) {
-  return (text, action, success, question, refs) => outcome.button(text, {
-    key: text,
-    onclick: () => outcome.run('queue', () => {
-      if (refs?.length === 0) throw new Error('Choose at least one message.');
-      return (!question || confirm(question)) && { queue, action, refs };
-    }, answer => {
-      onSuccess();
-      return success(answer);
-    }),
-  });
-}
+const earliestFirst = (a, b) => a.time - b.time || byText(a.ref, b.ref);
 
-/** A list of messages. tools(button, refs, outcome) gives the buttons for those that are chosen. */
-function messageCard(queue, title, none, columns, tools) {
+/** A list of messages. tools(button, refs) gives the buttons for those that are chosen. */
+function messageCard(queue, title, none, columns, tools, order = earliestFirst) {
   let chosen = new Set();
   const outcome = new Action();
   const box = ({ ref }) => {
@@ -42,8 +31,8 @@ function messageCard(queue, title, none, columns, tools) {
     key: m => m.ref,
     none,
     columns: [
-      { title: 'Ref', cell: box, order: (a, b) => a.time - b.time || a.ref.localeCompare(b.ref, undefined, { numeric: true }) },
-      labelColumn('ID', 'id'),
+      { title: 'Ref', cell: box, order },
+      { ...labelColumn('ID', 'id'), classes: null },
       labelColumn('Subject', 'subject'),
       ...columns,
       labelColumn('Key', 'key'),
@@ -51,13 +40,15 @@ function messageCard(queue, title, none, columns, tools) {
     ],
   });
   const button = buttons(queue, outcome, () => chosen.clear());
-  return ({ messages = [], problem }, total = 0) => {
+  return (list, total = 0) => {
+    const { messages = [], problem } = total > 0 ? list : {}; // a list may be older than its count
+    const missing = total > 0 && messages.length === 0;
     // A message that leaves the page loses its tick, so that a button acts only on what the viewer sees.
     chosen = new Set(table.visible(messages).map(m => m.ref).filter(ref => chosen.has(ref)));
     return card(title,
-      offers('writes') && h('span.buttons', tools(button, [...chosen], outcome)),
+      offers('writes') && h('span.buttons', tools(button, [...chosen])),
       h('div.outcomes', notice(problem), outcome.draw()),
-      h('div.messages', table.draw(messages)),
+      missing ? !problem && loading() : h('div.messages', table.draw(messages)),
       messages.length > 0 && total > messages.length && h('footer', `${count(messages.length)} of ${count(total)}. The command vivarium queues lists all.`));
   };
 }
@@ -71,7 +62,7 @@ const attemptColumns = [
 ];
 
 const cancelButton = (button, refs) => button('Cancel these', 'cancelListed', answer => `Cancelled ${plural(answer.count, 'message')}.`,
-  refs.length > 0 && `Cancel ${plural(refs.length, 'message')}?`, refs);
+  `Cancel ${plural(refs.length, 'message')}?`, refs);
 
 const waitingCard = queue => messageCard(queue, 'Waiting', 'No message is ready or blocked.',
   [{ title: 'State', classes: 'whole', cell: m => badge(m.state) }, ...attemptColumns], cancelButton);
@@ -89,22 +80,17 @@ const retryingCard = queue => messageCard(queue, 'Retrying', 'No message waits f
 const delayedCard = queue => messageCard(queue, 'Delayed messages', 'No message is delayed.',
   [{ title: 'Due', classes: 'whole', cell: m => time(m.time, true) }],
   (button, refs) => button('Cancel chosen', 'cancel', answer => `Cancelled ${plural(answer.count, 'message')}.`,
-    refs.length > 0 && `Cancel ${plural(refs.length, 'message')}, for all readers of the topic?`, refs));
+    `Cancel ${plural(refs.length, 'message')}, for all readers of the topic?`, refs));
 
 const lettersCard = queue => messageCard(queue, 'Dead letters', 'The queue has no dead letters.', [
   { title: 'Dead-lettered', classes: 'wide whole', cell: m => time(m.time, true) },
   { title: 'Deliveries', classes: 'number wide', cell: m => count(m.deliveries) },
   { title: 'Reason', classes: 'name', cell: m => inline(m.reason) },
-], (button, refs, outcome) => [
-  button('Redrive chosen', 'redrive', answer => `Sent ${plural(answer.count, 'message')} back.`, null, refs),
-  button('Drop chosen', 'drop', answer => `Dropped ${plural(answer.count, 'dead letter')}.`, refs.length > 0 && `Drop ${plural(refs.length, 'dead letter')}?`, refs),
-  outcome.button('Redrive all', {
-    onclick: () => {
-      if (outcome.busy || !confirm(`Send all dead letters of ${queue} back to the queue?`)) return;
-      outcome.run('redrive', () => ({ queue }), answer => `Sent ${plural(answer.sent, 'message')} back.`);
-    },
-  }),
-]);
+], (button, refs) => [
+  redriveButton(button, 'Redrive chosen', refs),
+  dropButton(button, 'Drop chosen', refs),
+  button('Redrive all', 'redriveAll', sentBack, `Send all dead letters of ${queue} back to the queue?`),
+], (a, b) => earliestFirst(b, a));
 
 function controls({ name, paused }, button) {
   return h('div.buttons',
@@ -139,11 +125,11 @@ function advice({ dropped, deadLetters, atLimit }) {
   ];
 }
 
-export function queue(query) {
+export function queue(query, signal) {
   const name = query.get('name') ?? '';
   const outcome = new Action();
   const history = new QueueHistory();
-  const find = findCard(name);
+  const find = findCard(name, signal);
   const waiting = waitingCard(name);
   const running = runningCard(name);
   const retrying = retryingCard(name);
@@ -153,24 +139,24 @@ export function queue(query) {
   return () => {
     const page = row('detail');
     const shown = page?.queue;
+    const isQueue = shown && !shown.ofTable; // the group of a table has only dead letters and timers
     if (shown) history.add(page.at, shown);
     return [
-      heading(name, shown && [badge(plural(shown.receivers, 'receiver')), shown.priorities > 1 && badge(`${shown.priorities} priorities`), queueState(shown)]),
+      heading(name, shown && [badge(isQueue ? plural(shown.receivers, 'receiver') : 'of a table'), shown.priorities > 1 && badge(`${shown.priorities} priorities`), queueState(shown)]),
       notice(row('problem') || shown?.problem),
       shown && advice(shown),
       shown && h('p', 'Reads ', (shown.topics ?? []).map(topic => [link('topic', topic), ', ']),
         shown.deadLetters && ['dead-letters to ', link('topic', shown.deadLetters), ', '], 'and is ', link('group', name, 'a group'), ' with partitions, members and settings.'),
-      h('div', shown && offers('writes') && controls(shown, buttons(name, outcome)), outcome.draw()),
+      h('div', isQueue && offers('writes') && controls(shown, buttons(name, outcome)), outcome.draw()),
       shown && [
-        tiles(shown),
-        history.draw(),
-        find(),
-        retrying(page.retrying, shown.retrying),
+        isQueue && [tiles(shown), history.draw()],
+        find(isQueue),
+        isQueue && retrying(page.retrying, shown.retrying),
         delayed(page.delayed, shown.delayed),
         shown.deadLetters && letters(page.dead, shown.dead),
         // These are last, since their heights change all the time.
-        waiting(page.waiting, (shown.ready ?? 0) + (shown.blocked ?? 0)),
-        running(page.running, shown.locked),
+        isQueue && waiting(page.waiting, (shown.ready ?? 0) + (shown.blocked ?? 0)),
+        isQueue && running(page.running, shown.locked),
       ],
       page ? !shown && empty('There is no such queue.') : !row('problem') && loading(),
     ];

@@ -1,0 +1,198 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"iter"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+)
+
+// This file reads the lists of messages on a queue's page.
+
+const (
+	// listedMax bounds each list of messages on a queue's page, and listedBytesMax their keys and values.
+	listedMax, listedBytesMax = 200, 256
+	// waitingBytesMax bounds the payloads that one refresh reads for the list of waiting messages.
+	waitingBytesMax = 8 << 20
+	// listingWait is how long the page's counts wait for its lists. The lists may take up to listingTimeout.
+	listingWait, listingTimeout = time.Second, 30 * time.Second
+)
+
+// listedRow is an mq.ListedMessage.
+type listedRow struct {
+	Ref        string          `json:"ref"`
+	Time       jsonInt64       `json:"time"` // when it is due, began to run, or was given up; negative if it has no such time
+	Deliveries int             `json:"deliveries"`
+	Reason     *blob           `json:"reason"`
+	ID         *blob           `json:"id"`
+	Subject    *blob           `json:"subject"`
+	Key        *blob           `json:"key"`
+	Value      *blob           `json:"value"`
+	State      mq.MessageState `json:"state"`
+}
+
+type messageList struct {
+	Messages []listedRow `json:"messages,omitempty"`
+	Problem  string      `json:"problem,omitempty"`
+}
+
+type queueLists struct {
+	Waiting  messageList `json:"waiting"`
+	Running  messageList `json:"running"`
+	Retrying messageList `json:"retrying"`
+	Delayed  messageList `json:"delayed"`
+	Dead     messageList `json:"dead"`
+}
+
+// messages is a list such as that of mq.Queue.Running.
+type messages = iter.Seq2[*mq.ListedMessage, error]
+
+// listPoller reads the lists for one page in the background, so that a slow list arrives late and delays no count.
+type listPoller struct {
+	streaming context.Context // ends when the viewer leaves
+	running   *sync.WaitGroup
+	round     chan struct{} // closed when the current round has read all lists; nil between rounds
+
+	mu struct {
+		sync.Mutex
+		lists queueLists
+	}
+}
+
+// poll starts a round of reading unless one is running, waits for it for listingWait, and returns the latest lists. It
+// takes over q, and closes it.
+func (p *listPoller) poll(ctx context.Context, q *mq.Queue, counts queueadmin.Counts) queueLists {
+	select {
+	case <-p.round:
+		p.round = nil
+	default:
+	}
+	if p.round == nil {
+		round := make(chan struct{})
+		p.round = round
+		p.running.Go(func() {
+			defer close(round)
+			defer q.Close()
+			p.readAll(q, counts)
+		})
+	} else {
+		_ = q.Close()
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, listingWait)
+	defer cancel()
+	select {
+	case <-p.round:
+	case <-ctx.Done():
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.lists
+}
+
+func (p *listPoller) readAll(q *mq.Queue, counts queueadmin.Counts) {
+	ctx, cancel := context.WithTimeout(p.streaming, listingTimeout)
+	defer cancel()
+	var reading sync.WaitGroup
+	defer reading.Wait()
+
+	read := func(into *messageList, count int64, list messages, order func(a, b listedRow) int) {
+		reading.Go(func() {
+			var result messageList
+			if count > 0 {
+				result = collect(list, order)
+			}
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			*into = result
+		})
+	}
+	lists := &p.mu.lists
+	read(&lists.Waiting, counts.Ready+counts.Blocked, firstWaiting(ctx, q), nil)
+	read(&lists.Running, counts.Locked, q.Running(ctx), nil)
+	read(&lists.Retrying, counts.Retrying, queueseam.SoonestRetrying(ctx, q, listedMax).(messages), earliestFirst)
+	read(&lists.Delayed, counts.Delayed, queueseam.SoonestDelayed(ctx, q, listedMax).(messages), earliestFirst)
+	read(&lists.Dead, counts.Dead, queueseam.NewestLetters(ctx, q, listedMax).(messages), latestFirst)
+}
+
+// earliestFirst orders rows by their times, and then by the offsets in their refs.
+func earliestFirst(a, b listedRow) int {
+	return cmp.Or(cmp.Compare(a.Time, b.Time), cmp.Compare(len(a.Ref), len(b.Ref)), cmp.Compare(a.Ref, b.Ref))
+}
+
+func latestFirst(a, b listedRow) int { return earliestFirst(b, a) }
+
+// firstWaiting is q.Waiting up to waitingBytesMax. Unlike the other lists, this one is often full in a healthy queue.
+func firstWaiting(ctx context.Context, q *mq.Queue) messages {
+	return func(yield func(*mq.ListedMessage, error) bool) {
+		bytes := 0
+		for m, err := range q.Waiting(ctx) {
+			if !yield(m, err) || err != nil {
+				return
+			}
+			bytes += len(m.Key) + len(m.Value)
+			if bytes >= waitingBytesMax {
+				return
+			}
+		}
+	}
+}
+
+// collect returns the first listedMax messages of a list. With an order it reads the whole list, and sorts it first.
+func collect(list messages, order func(a, b listedRow) int) (out messageList) {
+	for m, err := range list {
+		if err != nil {
+			out.Problem = errorText(err)
+			break
+		}
+		out.Messages = append(out.Messages, listedRow{
+			Ref:        m.Ref,
+			Time:       jsonInt64(cmp.Or(m.DeliverAt, m.Timestamp).UnixMilli()),
+			Deliveries: m.Deliveries,
+			Reason:     textBlob(readable(cmp.Or(m.Reason, m.Cause)), 4*listedBytesMax),
+			ID:         textBlob(m.ID, listedBytesMax),
+			Subject:    textBlob(m.Subject, listedBytesMax),
+			Key:        newBlob(m.Key, listedBytesMax),
+			Value:      newBlob(m.Value, listedBytesMax),
+			State:      m.State,
+		})
+		if order == nil && len(out.Messages) == listedMax {
+			break
+		}
+	}
+
+	if order != nil {
+		slices.SortFunc(out.Messages, order)
+		out.Messages = firstN(out.Messages, listedMax)
+	}
+	return out
+}
+
+// terminalCodes matches the control sequences of ECMA-48, which set colours, for example.
+var terminalCodes = regexp.MustCompile(`\x1b\[[0-?]*[ -/]*[@-~]`)
+
+// readable returns an error's text without terminal codes, and with U+FFFD for each other byte that is not text.
+func readable(text string) string {
+	return strings.Map(func(r rune) rune {
+		if isInvisible(r) {
+			return '\uFFFD'
+		}
+		return r
+	}, terminalCodes.ReplaceAllString(text, ""))
+}
+
+// textBlob returns nil for an empty text.
+func textBlob(text string, bytesMax int) *blob {
+	if text == "" {
+		return nil
+	}
+	return newBlob([]byte(text), bytesMax)
+}

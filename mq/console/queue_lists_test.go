@@ -1,0 +1,223 @@
+package console
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// jobs returns messages whose IDs count from 0.
+func jobs(n int) (all []*mq.Message) {
+	for i := range n {
+		all = append(all, &mq.Message{ID: strconv.Itoa(i), Value: make([]byte, 100)})
+	}
+	return all
+}
+
+// settle takes n messages, and gives each the verdict for its ID.
+func settle(t testing.TB, q *mq.Queue, n int, verdict func(id int) error) {
+	for m, err := range q.Messages(t.Context()) {
+		require.NoError(t, err)
+		require.NoError(t, m.Settle(t.Context(), verdict(must(strconv.Atoi(m.ID)))))
+		n--
+		if n == 0 {
+			return
+		}
+	}
+}
+
+func reject(int) error { return mq.Reject(errors.New("broken")) }
+
+func (l messageList) ids() (ids []int) {
+	for _, m := range l.Messages {
+		ids = append(ids, must(strconv.Atoi(m.ID.Text)))
+	}
+	return ids
+}
+
+// countdown returns listedMax numbers, from one downwards.
+func countdown(from int) (numbers []int) {
+	for i := range listedMax {
+		numbers = append(numbers, from-i)
+	}
+	return numbers
+}
+
+func TestTheNewestDeadLettersAreListed(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		q := must(b.client.NewQueue(mq.QueueConfig{Name: "q", DeadLetters: "dead"}))
+		require.NoError(b, q.Send(b.Context(), jobs(260)...))
+		settle(b, q, 260, reject)
+		v := b.watch("queue&name=q")
+		require.Equal(b, countdown(259), decoded[queuePage](v.until("detail", `'dead':260.*'broken'`)).Dead.ids())
+
+		// Another queue's letters and dropped ones lie between the end of the topic and the listed ones.
+		other := must(b.client.NewQueue(mq.QueueConfig{Name: "other", DeadLetters: "dead"}))
+		require.NoError(b, other.Send(b.Context(), jobs(500)...))
+		settle(b, other, 500, reject)
+		b.watch("queue&name=other").until("detail", `'dead':500`)
+		found := decoded[findResult](b.call("find?queue=q&id=259", "", http.StatusOK))
+		require.JSONEq(b, `{"count":1}`, b.call("queue", fmt.Sprintf(`{"queue":"q","action":"drop","refs":[%q]}`, found.Messages[0].Ref), http.StatusOK))
+		require.Equal(b, countdown(258), decoded[queuePage](v.until("detail", `'dead':259.*'dead':{'messages':\[{'ref':'0-258'`)).Dead.ids())
+	})
+}
+
+func TestTheMessagesThatAreDueNextAreListed(t *testing.T) {
+	for _, valueBytes := range []int{1, 10_000} { // the larger ones take several responses
+		onCluster(t, 1, func(b *bench) {
+			const n = 700
+			wait := func(id int) time.Duration { return time.Hour + time.Duration(n-id)*time.Minute }
+			q := must(b.client.NewQueue(mq.JobQueue("q")))
+			for i, m := range jobs(n) {
+				m.Value = make([]byte, valueBytes)
+				require.NoError(b, q.Send(b.Context(), m, &mq.Message{ID: m.ID, Value: m.Value, Delay: wait(i)}))
+			}
+			settle(b, q, n, func(id int) error { return mq.RetryAfter(wait(id), errors.New("busy")) })
+
+			page := decoded[queuePage](b.watch("queue&name=q").until("detail", `'retrying':700,'delayed':700`))
+			require.Equal(b, countdown(n-1), page.Delayed.ids())
+			require.Equal(b, countdown(n-1), page.Retrying.ids())
+		})
+	}
+}
+
+func TestListsArriveFromSlowBrokers(t *testing.T) {
+	onCluster(t, 3, func(b *bench) {
+		q := must(b.client.NewQueue(mq.JobQueue("q")))
+		require.NoError(b, q.Send(b.Context(), jobs(3)...))
+		settle(b, q, 3, reject)
+		for _, id := range b.cluster.IDs() {
+			b.call("fault", fmt.Sprintf(`{"kind":"broker","id":%d,"action":"slow"}`, id), http.StatusOK)
+		}
+		page := decoded[queuePage](b.watch("queue&name=q").until("detail", `'dead':3.*'broken'`))
+		require.Empty(b, page.Dead.Problem)
+		require.Equal(b, []int{2, 1, 0}, page.Dead.ids())
+	})
+}
+
+func TestFindIgnoresPastedBlanks(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		q := must(b.client.NewQueue(mq.JobQueue("q")))
+		require.NoError(b, q.Send(b.Context(), &mq.Message{ID: "a"}, &mq.Message{ID: "b"}, &mq.Message{ID: "b "}))
+		for typed, want := range map[string]string{" a\t": "a", "b": "b", "b ": "b "} {
+			found := decoded[findResult](b.call("find?queue=q&id="+url.QueryEscape(typed), "", http.StatusOK))
+			require.Equal(b, want, found.ID)
+			require.Len(b, found.Messages, 1)
+			require.Equal(b, want, found.Messages[0].ID.Text)
+		}
+	})
+}
+
+func TestErrorsAreShownAsText(t *testing.T) {
+	for text, want := range map[string]string{
+		"\x1b[1;31mrefused\x1b[0m\nby ü": "refused\nby ü",
+		"got \x00\xff":                   "got \uFFFD\uFFFD",
+	} {
+		list := collect(func(yield func(*mq.ListedMessage, error) bool) { yield(&mq.ListedMessage{Reason: text}, nil) }, nil)
+		require.Equal(t, want, list.Messages[0].Reason.Text)
+	}
+}
+
+func TestFailingJobsMarkTheirQueue(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		q := must(b.client.NewQueue(mq.JobQueue("q")))
+		require.NoError(b, q.Send(b.Context(), jobs(1)...))
+		go q.Receive(b.Context(), func(_ context.Context, m *mq.Message) error {
+			if m.Deliveries < 6 {
+				return errors.New("busy")
+			}
+			return nil
+		})
+		v := b.watch("queues")
+		v.until("detail", `'alerts':\['retries'\]`)
+		require.NotContains(b, v.until("detail", `'handled':1`), "alerts")
+	})
+}
+
+func TestJobsSayWhyTheirKeyWaits(t *testing.T) {
+	for want, cfg := range map[string]mq.QueueConfig{
+		`'waits for its key.s turn'[^\]]*'state':'ready'`:        {TurnsByKey: true, InFlightMax: 1},
+		`has reached KeyConcurrency'[^\]]*'state':'blocked'`:     {KeyConcurrency: 1, Concurrency: 4},
+		`'waits for its key.s KeyInterval'[^\]]*'state':'ready'`: {KeyInterval: time.Hour, Concurrency: 4},
+	} {
+		onCluster(t, 1, func(b *bench) {
+			cfg.Name = "q"
+			q := must(b.client.NewQueue(cfg))
+			require.NoError(b, q.Declare(b.Context()))
+			require.NoError(b, q.Send(b.Context(), slices.Repeat([]*mq.Message{{Key: []byte("acme")}}, 3)...))
+			go q.Receive(b.Context(), func(ctx context.Context, _ *mq.Message) error {
+				if cfg.KeyInterval == 0 {
+					<-ctx.Done()
+				}
+				return nil
+			})
+			b.watch("queue&name=q").until("detail", want)
+			if cfg.KeyInterval > 0 {
+				b.watch("groups").until("group/q", `'cause':'key limit'`)
+			}
+		})
+	}
+}
+
+// BenchmarkQueuePage is one refresh of the page of a long queue, the broker's work included.
+func BenchmarkQueuePage(b *testing.B) {
+	for _, state := range []string{"ready", "delayed", "retrying", "dead"} {
+		b.Run(state, func(b *testing.B) {
+			ctx := b.Context()
+			cluster := must(mq.StartCluster(ctx, mq.ClusterConfig{Brokers: 1, Servers: 1, Logger: slog.New(slog.DiscardHandler)}))
+			defer cluster.Close()
+			fillQueue(b, must(must(cluster.Connect(ctx)).NewQueue(mq.JobQueue("q"))), state)
+
+			h := must(New(Config{Cluster: cluster}))
+			defer h.Close()
+			be := must(h.acquireBackend())
+			defer h.releaseBackend(be)
+			var running sync.WaitGroup
+			defer running.Wait()
+			page := oneQueue(ctx, &running)
+			refresh := func() { encodeJSON(must(page(be, ctx, url.Values{"name": {"q"}}))) }
+			for range 5 { // the brokers build their indexes
+				refresh()
+			}
+			for b.Loop() {
+				refresh()
+			}
+		})
+	}
+}
+
+// fillQueue puts 100,000 jobs in a state, or 10,000 if that takes a delivery.
+func fillQueue(t testing.TB, q *mq.Queue, state string) {
+	scattered := func(id int) time.Duration { return time.Hour + time.Duration(id*7919%3600)*time.Second }
+	all := jobs(100_000)
+	if state == "retrying" || state == "dead" {
+		all = all[:10_000]
+	}
+	if state == "delayed" {
+		for id, m := range all {
+			m.Delay = scattered(id)
+		}
+	}
+	for some := range slices.Chunk(all, 1000) {
+		require.NoError(t, q.Send(t.Context(), some...))
+	}
+
+	switch state {
+	case "retrying":
+		settle(t, q, len(all), func(id int) error { return mq.RetryAfter(scattered(id), errors.New("busy")) })
+	case "dead":
+		settle(t, q, len(all), reject)
+	}
+}
