@@ -39,6 +39,12 @@ type Arrival struct {
 	Marked bool
 }
 
+// PresumedMarked stands in for Marked at a suspect's redelivery, if the receiver may not store marks. It counts as late
+// as it can: a job must not crash its workers for ever, and one that never ran should last as long as under Kafka.
+func (a Arrival) PresumedMarked() bool {
+	return a.RecordDeliveries >= detourAt || a.Crashes >= crashesToLastTry
+}
+
 // Admission is what becomes of an Arrival.
 type Admission uint8
 
