@@ -44,10 +44,7 @@ func (d *disguised) givenUp(jobs ...*mq.Message) {
 }
 
 func (d *disguised) slow(key kmsg.Key, topic string, by time.Duration) {
-	d.cluster.Inject(key, mqtest.Fault{Topic: topic, Times: mqtest.Always, Handle: func(r *mqtest.Request) kmsg.Response {
-		time.Sleep(by)
-		return r.Serve()
-	}})
+	d.cluster.Inject(key, mqtest.Fault{Topic: topic, Times: mqtest.Always, Delay: by})
 }
 
 // denyMarks is an account without Read on the group mail.redrive. It may have Describe.
