@@ -3,6 +3,7 @@ package recipes
 import (
 	"context"
 	"math"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -59,8 +60,21 @@ func TestSequenceWraps(t *testing.T) {
 	require.Equal(t, "_c_a-lock-0000000001", es[2].name)
 
 	require.Equal(t, []itemPosition{{"_c_a-item-7fffffffffffffff-0000000003", -1, 3}, {"_c_a-item-8000000000000000--2147483648", 0, math.MinInt32}},
-		unclaimedInOrder([]string{"_c_a-item-8000000000000000--2147483648", "_c_a-item-7fffffffffffffff-0000000003", "_c_b-item-7fffffffffffffff-0000000004"},
-			[]string{"_c_b-item-7fffffffffffffff-0000000004"}))
+		slices.Collect(unclaimedInOrder([]string{"_c_a-item-8000000000000000--2147483648", "_c_a-item-7fffffffffffffff-0000000003", "_c_b-item-7fffffffffffffff-0000000004"},
+			[]string{"_c_b-item-7fffffffffffffff-0000000004"})))
+}
+
+func TestItemsComeByRankAndSequence(t *testing.T) {
+	item := func(rank int64, seq string) string { return "_c_a-" + kindItem + rankText(rank) + seq }
+	inOrder := []string{item(-1, "0000000009"), item(0, "0000000002"), item(0, "0000000005"), item(3, "0000000001")}
+	foreign := []string{"other", item(0, "7"), item(0, ""), "_c_a-item-8000000000000000x0000000001"}
+	listed := append(foreign, inOrder[2], inOrder[3], inOrder[0], inOrder[1])
+
+	var got []string
+	for x := range unclaimedInOrder(listed, nil) {
+		got = append(got, x.name)
+	}
+	require.Equal(t, inOrder, got)
 }
 
 func TestTagsAreUUIDs(t *testing.T) {

@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
@@ -67,9 +68,17 @@ func (n Node) AppendChildren(dst []string) []string {
 
 // AppendChildrenRecord appends the names of the children as a vector of strings on the wire (jute.StringsResponse).
 func (n Node) AppendChildrenRecord(dst []byte) []byte {
-	dst = jute.AppendInt32(dst, int32(n.v.children.len()))
+	const lengthBytes = 4
+	nameAt := len(strings.TrimSuffix(n.e.path, "/")) + 1 // only the root's path ends in a slash
+	size := lengthBytes
 	n.v.children.each(func(e *entry) bool {
-		dst = jute.AppendString(dst, baseName(e.path))
+		size += lengthBytes + len(e.path) - nameAt
+		return true
+	})
+
+	dst = jute.AppendInt32(slices.Grow(dst, size), int32(n.v.children.len()))
+	n.v.children.each(func(e *entry) bool {
+		dst = jute.AppendString(dst, e.path[nameAt:])
 		return true
 	})
 	return dst
