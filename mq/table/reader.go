@@ -199,9 +199,7 @@ func (r *reader) storeLocked(record *mq.Record) {
 	written := version{partition: record.Partition, offset: record.Offset, millis: record.Timestamp.UnixMilli(), value: bytes.Clone(record.Value)}
 	updated := old.withVersion(written, len(r.nextOffsets))
 	if published && !updated.sameWrite(old) {
-		for w := range r.store.mu.watchers {
-			w.notifyLocked(r.rows, updated)
-		}
+		r.store.mu.watchers.notifyLocked(r.rows, updated)
 	}
 	if published && updated.onlyTombstones() { // while loading, a tombstone must hide older values in unread partitions
 		r.rows.delete(key)

@@ -5,7 +5,6 @@ import (
 	"context"
 	"iter"
 	"slices"
-	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq"
@@ -28,9 +27,59 @@ type watcher struct {
 	snapshot *rows
 }
 
+// watchers finds the watchers of a key without visiting the others.
+type watchers struct {
+	byPrefix map[string]map[*watcher]struct{}
+	lengths  map[int]int // how many watchers have a prefix of each length
+}
+
+func newWatchers() watchers {
+	return watchers{byPrefix: map[string]map[*watcher]struct{}{}, lengths: map[int]int{}}
+}
+
+func (ws watchers) add(w *watcher) {
+	if ws.byPrefix[w.prefix] == nil {
+		ws.byPrefix[w.prefix] = map[*watcher]struct{}{}
+	}
+	ws.byPrefix[w.prefix][w] = struct{}{}
+	ws.lengths[len(w.prefix)]++
+}
+
+func (ws watchers) remove(w *watcher) {
+	delete(ws.byPrefix[w.prefix], w)
+	if len(ws.byPrefix[w.prefix]) == 0 {
+		delete(ws.byPrefix, w.prefix)
+	}
+	ws.lengths[len(w.prefix)]--
+	if ws.lengths[len(w.prefix)] == 0 {
+		delete(ws.lengths, len(w.prefix))
+	}
+}
+
+// notifyLocked tells a change to the watchers of its key. all holds the rows before that change.
+func (ws watchers) notifyLocked(all *rows, change row) {
+	for length := range ws.lengths {
+		if length > len(change.key) {
+			continue
+		}
+		for w := range ws.byPrefix[change.key[:length]] {
+			w.notifyLocked(all, change)
+		}
+	}
+}
+
+// snapshotLocked calls snapshotLocked of every watcher.
+func (ws watchers) snapshotLocked(all *rows) {
+	for _, samePrefix := range ws.byPrefix {
+		for w := range samePrefix {
+			w.snapshotLocked(all)
+		}
+	}
+}
+
 // notifyLocked tells the watcher of a change. all holds the rows before that change.
 func (w *watcher) notifyLocked(all *rows, change row) {
-	if w.snapshot != nil || !strings.HasPrefix(change.key, w.prefix) {
+	if w.snapshot != nil {
 		return
 	}
 	if len(w.pending) == pendingMax {
@@ -71,12 +120,12 @@ func (w *watcher) snapshotLocked(all *rows) {
 func (s *store) watch(ctx context.Context, prefix string, yield func(row) bool) error {
 	w := &watcher{prefix: prefix, wake: make(chan struct{}, 1), snapshot: newRows()}
 	s.mu.Lock()
-	s.mu.watchers[w] = struct{}{}
+	s.mu.watchers.add(w)
 	s.mu.Unlock()
 	defer func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		delete(s.mu.watchers, w)
+		s.mu.watchers.remove(w)
 	}()
 
 	for ctx.Err() == nil && s.ctx.Err() == nil {
