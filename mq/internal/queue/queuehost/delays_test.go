@@ -2,6 +2,7 @@ package queuehost
 
 import (
 	"fmt"
+	"runtime"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -106,5 +107,24 @@ func TestCancelledAndPurgedDelaysSurviveAnElection(t *testing.T) {
 		elapse(2 * time.Minute)
 		require.Empty(t, t.member("q", "m").fetch(9))
 		require.Equal(t, "purged", t.member("another", "m").fetch(9))
+	})
+}
+
+// The log has many pages, which a new leader and a count read into the same memory.
+func TestLongDelayLogIsReadInLittleMemory(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		const messages, valueBytes = 4000, 2000
+		for range messages {
+			t.logs[delay.Topic].add(t.batchOf(batch.NewSpec(), delayed(strings.Repeat("a", valueBytes), time.Hour)))
+		}
+		synctest.Wait()
+
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		t.reelect(delay.Topic)
+		elapse(time.Minute)
+		require.EqualValues(t, messages, t.counts(queueadmin.CountDelayed).Delayed)
+		runtime.ReadMemStats(&after)
+		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(messages*valueBytes))
 	})
 }
