@@ -365,3 +365,25 @@ func TestWarningsOfASubscriberInMemory(t *testing.T) {
 		require.Regexp(t, `offset out of range.* group=behind .*retention of a mem: address`, t.log.String())
 	})
 }
+
+func TestWaitIdleAsksAboutAllTopicsAtOnce(t *testing.T) {
+	onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
+		const count = 60
+		topics := []string{"missing"}
+		for i := range count {
+			topics = append(topics, fmt.Sprint("t", i))
+			t.topic(topics[i+1], 2)
+		}
+		go t.consumer("g", topics...).Handle(t.ctx, mq.HandleConfig{}, t.event)
+		t.requireIdleAfter(0)
+
+		listings := c.Inject(kmsg.ListOffsets, mqtest.Fault{Times: mqtest.Always, Handle: (*mqtest.Request).Serve})
+		t.requireIdleAfter(0)
+		require.Less(t, listings.Hits(), count)
+		listings.Remove()
+
+		t.produce("t7", 5)
+		c.Inject(kmsg.ListOffsets, mqtest.Fault{Topic: "t7", Times: 4, Err: mq.ErrNotLeaderOrFollower})
+		t.requireIdleAfter(5)
+	})
+}
