@@ -7,16 +7,20 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -267,5 +271,47 @@ func TestConsumerWithoutAGroupLetsItsLastHandlerFinish(t *testing.T) {
 		testwait.Sleep(time.Second)
 		require.NoError(t, consumer.Shutdown(t.Ctx))
 		require.NoError(t, <-ended)
+	})
+}
+
+// Each retry drops what was prefetched, so little is prefetched after one. Without failures, fetches grow again.
+func TestRetriesFetchLittleOfABacklog(t *testing.T) {
+	harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+		const batches, batchRecords, valueBytes, failing = 800, 10, 500, 100
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		c.CreateTopic("t", 1)
+		for range batches {
+			c.Produce("t", slices.Repeat([]string{strings.Repeat("a", valueBytes)}, batchRecords)...)
+		}
+		var fetches, fetchedBytes atomic.Int64
+		c.Inject(kmsg.Fetch, mqtest.Fault{Topic: "t", Times: mqtest.Always, Handle: func(r *mqtest.Request) kmsg.Response {
+			resp := r.Serve()
+			if fetched, ok := resp.(*kmsg.FetchResponse); ok && len(fetched.Topics) > 0 {
+				fetches.Add(1)
+				fetchedBytes.Add(int64(len(fetched.Topics[0].Partitions[0].RecordBatches)))
+			}
+			return resp
+		}})
+
+		consumer := harness.Must(c.Connect().NewConsumer(mq.ConsumerConfig{Topics: []string{"t"}}))
+		ctx, stop := context.WithCancel(ctx)
+		defer stop()
+		next, failed := int64(0), int64(-1)
+		require.NoError(t, consumer.Handle(ctx, mq.HandleConfig{}, func(_ context.Context, r *mq.Record) error {
+			if r.Offset < failing && r.Offset > failed {
+				failed = r.Offset
+				return errors.New("busy")
+			}
+			if r.Offset == next {
+				next++
+			}
+			if r.Offset == batches*batchRecords-1 {
+				stop()
+			}
+			return nil
+		}))
+		require.EqualValues(t, batches*batchRecords, next)
+		require.Less(t, fetchedBytes.Load(), int64(4*batches*batchRecords*valueBytes))
+		require.Less(t, fetches.Load(), int64(failing+30))
 	})
 }
