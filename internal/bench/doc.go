@@ -11,8 +11,8 @@
 // topics, and says how each figure grows with their number. Command backup
 // (cmd/backup) measures a backup and a restore beside cp.
 //
-// Command grow (cmd/grow) compares the cost of some quotas, ACLs, ordered messages
-// and compacted keys with that of ten times as many.
+// Command grow (cmd/grow) compares the cost of some items, such as quotas, queues
+// or watchers, with that of ten times as many.
 //
 // # How to read the table
 //

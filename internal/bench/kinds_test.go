@@ -10,7 +10,7 @@ import (
 func TestKinds(t *testing.T) {
 	for _, kind := range Kinds {
 		synctest.Test(t, func(t *testing.T) {
-			_, err := kind.Seconds(t.Context(), 20)
+			_, err := kind.Measure(t.Context(), min(kind.N, 20))
 			require.NoError(t, err, kind.Name)
 		})
 	}
