@@ -4,7 +4,6 @@ package queue_test
 
 import (
 	"fmt"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -29,13 +28,11 @@ func sendIDs(t *harness.QueueTest, q *mq.Queue, prefix string, n int, delay time
 	}
 }
 
-// bytesAllocatedBy returns how much the whole process allocates during a call. Reading a log allocates its pages.
-func bytesAllocatedBy(call func()) uint64 {
-	var before, after runtime.MemStats
-	runtime.ReadMemStats(&before)
+// bytesScannedBy returns how much the broker reads from its logs during a call.
+func bytesScannedBy(t *harness.QueueTest, call func()) int64 {
+	before := t.Cluster.Broker(1).Stats().Traffic.BytesScanned
 	call()
-	runtime.ReadMemStats(&after)
-	return after.TotalAlloc - before.TotalAlloc
+	return t.Cluster.Broker(1).Stats().Traffic.BytesScanned - before
 }
 
 func TestSearchesByIDReadNoBacklog(t *testing.T) {
@@ -47,9 +44,9 @@ func TestSearchesByIDReadNoBacklog(t *testing.T) {
 		sendIDs(t, q, "ready", n, 0)
 		sendIDs(t, q, "delayed", n, time.Hour)
 		require.Equal(t, "ready=30000 delayed=30000 dead=30000", t.Counts(q))
-		first := bytesAllocatedBy(func() { require.Empty(t, states(t, q, "unknown")) })
+		first := bytesScannedBy(t, func() { require.Empty(t, states(t, q, "unknown")) })
 
-		later := bytesAllocatedBy(func() {
+		later := bytesScannedBy(t, func() {
 			var all sync.WaitGroup
 			for i := range callers {
 				all.Go(func() {
