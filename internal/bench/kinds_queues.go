@@ -265,7 +265,8 @@ func viewLongQueue(ctx context.Context, c *mqtest.Cluster, client *mq.Client, n 
 	if err := errors.Join(sendJobs(ctx, q, n, 0, 0), sendJobs(ctx, q, n, time.Hour, 0)); err != nil {
 		return err
 	}
-	pages, err := console.New(console.Config{Cluster: c.Cluster, Hosts: []string{"localhost"}})
+	const password = "the console listens on no port"
+	pages, err := console.New(console.Config{Cluster: c.Cluster, Password: password})
 	if err != nil {
 		return err
 	}
@@ -275,7 +276,9 @@ func viewLongQueue(ctx context.Context, c *mqtest.Cluster, client *mq.Client, n 
 		ctx, leave := context.WithCancel(ctx)
 		defer leave()
 		page := &queuePage{ResponseRecorder: httptest.NewRecorder(), leave: leave}
-		pages.ServeHTTP(page, httptest.NewRequestWithContext(ctx, http.MethodGet, "http://localhost/api/watch?view=queue&name=jobs", nil))
+		request := httptest.NewRequestWithContext(ctx, http.MethodGet, "http://localhost/api/watch?view=queue&name=jobs", nil)
+		request.SetBasicAuth("viewer", password)
+		pages.ServeHTTP(page, request)
 		if !page.has("detail") {
 			return fmt.Errorf("the page shows no queue: %s", page.Body)
 		}
