@@ -303,6 +303,8 @@ func TestConsoleSaysWhyAKeyWaits(t *testing.T) {
 		s.sees("td .bad", "retries")
 		s.use("td a", "sync")
 		s.sees("[aria-label='Waiting'] tr", "fourth", "blocked", "its key has reached KeyConcurrency")
+		s.sees("[aria-label='Retrying'] tr", "fails", "busy")
+		require.Empty(t, s.eval(`all('.scroll').filter(e => e.scrollWidth > e.clientWidth).map(e => e.closest('.card').ariaLabel)`), "too wide")
 		s.sound()
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testsecret"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/console"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 var secured = flag.Bool("secured", false, "show nodes that a shared secret secures, as vivarium console does, and leave out faults and gateways")
@@ -33,10 +34,11 @@ func (s *consoleStage) startSecured(t *testing.T) {
 	require.NoError(t, err)
 	s.zookeeper.TLS = s.kafka.TLS
 
+	server := zk.Config{FourLetterWords: []string{"srvr", "cons", "wchc", "dump"}} // the last three list the sessions
 	var starting errgroup.Group
 	for i := range hosts {
 		starting.Go(func() error {
-			node, err := mq.StartNode(t.Context(), mq.NodeConfig{ID: int32(i + 1), Hosts: hosts, TLS: ofNodes})
+			node, err := mq.StartNode(t.Context(), mq.NodeConfig{ID: int32(i + 1), Hosts: hosts, TLS: ofNodes, Server: server})
 			if err != nil {
 				return err
 			}

@@ -13,7 +13,8 @@ export class Table {
 
   /**
    * A column has a title, cell(item), and may have order(a, b) and classes: 'number', and 'wide' if a phone leaves it out.
-   * The first column's order is the default, and breaks ties. text(item) is what the filter looks at; below(item) gives further rows.
+   * The first column's order is the default, and breaks ties; it ascends unless the column has descends.
+   * text(item) is what the filter looks at; below(item) gives further rows.
    */
   constructor({ columns, key, text = key, below = () => [], none }) {
     Object.assign(this, { columns, key, text, below, none });
@@ -66,7 +67,7 @@ export class Table {
       this.#sorted = column;
       this.#turnTo(0);
     };
-    const direction = column === this.columns[0] ? 'ascending' : 'descending';
+    const direction = column === this.columns[0] && !column.descends ? 'ascending' : 'descending';
     return h('th', { scope: 'col', class: column.classes, 'aria-sort': column.order && column === this.#sorted && direction },
       column.order ? h('button', { onclick }, column.title) : column.title);
   }

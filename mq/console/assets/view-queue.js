@@ -15,7 +15,7 @@ import { badge, card, empty, heading, link, loading, notice, tile } from './widg
 const earliestFirst = (a, b) => a.time - b.time || byText(a.ref, b.ref);
 
 /** A list of messages. tools(button, refs) gives the buttons for those that are chosen. */
-function messageCard(queue, title, none, columns, tools, order = earliestFirst) {
+function messageCard(queue, title, none, columns, tools, { descends = false } = {}) {
   let chosen = new Set();
   const outcome = new Action();
   const box = ({ ref }) => {
@@ -31,7 +31,7 @@ function messageCard(queue, title, none, columns, tools, order = earliestFirst) 
     key: m => m.ref,
     none,
     columns: [
-      { title: 'Ref', cell: box, order },
+      { title: 'Ref', cell: box, descends, order: descends ? (a, b) => earliestFirst(b, a) : earliestFirst },
       { ...labelColumn('ID', 'id'), classes: null },
       labelColumn('Subject', 'subject'),
       ...columns,
@@ -42,7 +42,7 @@ function messageCard(queue, title, none, columns, tools, order = earliestFirst) 
   const button = buttons(queue, outcome, () => chosen.clear());
   return (list, total = 0) => {
     const { messages = [], problem } = total > 0 ? list : {}; // a list may be older than its count
-    const missing = total > 0 && messages.length === 0;
+    const missing = messages.length === 0 && (total > 0 || row('detail').queue.problem); // an incomplete count of 0 proves nothing
     // A message that leaves the page loses its tick, so that a button acts only on what the viewer sees.
     chosen = new Set(table.visible(messages).map(m => m.ref).filter(ref => chosen.has(ref)));
     return card(title,
@@ -90,7 +90,7 @@ const lettersCard = queue => messageCard(queue, 'Dead letters', 'The queue has n
   redriveButton(button, 'Redrive chosen', refs),
   dropButton(button, 'Drop chosen', refs),
   button('Redrive all', 'redriveAll', sentBack, `Send all dead letters of ${queue} back to the queue?`),
-], (a, b) => earliestFirst(b, a));
+], { descends: true });
 
 function controls({ name, paused }, button) {
   return h('div.buttons',
