@@ -43,3 +43,26 @@ func TestPace(t *testing.T) {
 		require.Equal(t, time.Minute+time.Second, time.Since(began))
 	})
 }
+
+func TestPaceWokenBriefly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := NewPace()
+		p.WakeBriefly()
+		time.Sleep(AwakeFor - time.Millisecond)
+		require.False(t, p.Idle(), "the longer time stays")
+		require.False(t, p.Resting())
+
+		time.Sleep(24 * time.Hour)
+		written := p.NextWrite()
+		p.WroteProgress()
+		<-written
+		require.False(t, p.Idle())
+		require.True(t, p.Resting())
+		time.Sleep(awakeBriefly)
+		ticks := 0
+		for began := time.Now(); time.Since(began) < 10*time.Minute; ticks++ {
+			require.True(t, p.WaitWhileIdle(t.Context()))
+		}
+		require.InDelta(t, 18, ticks, 4)
+	})
+}

@@ -23,6 +23,9 @@ import (
 // A fetch that already waits would miss a new fault. So each connection tracks its current fetch, and the hook can end
 // all waits through cutFetches. The clients then fetch again.
 
+// isWatched reports whether a hook wants to see requests at the moment.
+func (s *Server) isWatched() bool { return s.cfg.Hook != nil && s.cfg.Hook.Watching() }
+
 // startHooked replaces reader.start on a server with a hook.
 func (r *reader) startHooked(cl *call, body []byte) error {
 	r.untrackFetch()
@@ -105,6 +108,9 @@ func (r *reader) intercept(cl *call, body []byte) (taken bool, err error) {
 		return false, nil // the ordinary path reports it
 	}
 	if cl.key == keyRelay && isIdleTraffic(req) { // an idle mq.Relay keeps sending these
+		return false, nil
+	}
+	if isRenewal(req) { // renewMembers refuses it, and the hook sees the heartbeats that follow
 		return false, nil
 	}
 	if fetch, ok := req.(*kmsg.FetchRequest); ok {

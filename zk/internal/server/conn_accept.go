@@ -69,7 +69,9 @@ func (f *frontend) serveClient(nc net.Conn, at servercfg.Endpoint, slot *descrip
 	}
 	c.close(err)
 	f.unregister(c)
-	f.pace.WakeFor(c.timeout) // in a test, timers must keep running until the session can have expired
+	if c.session != 0 {
+		f.pace.WakeFor(c.timeout) // in a test, timers must keep running until the session can have expired
+	}
 	c.abandonQueue()
 
 	why := c.closeReason()

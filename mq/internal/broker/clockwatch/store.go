@@ -144,7 +144,7 @@ func (w *Watch) saveDue() bool {
 	case history.Suspect():
 		return time.Since(last.at) >= suspectSavePeriod
 	default:
-		return time.Since(last.at) >= savePeriod && !w.cfg.Pace.Idle() // only a test's cluster is ever idle
+		return time.Since(last.at) >= savePeriod && !w.cfg.Pace.Resting() // only a test's cluster ever rests
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
@@ -96,7 +97,11 @@ func (p *Replica) appendToLog(epoch int32, in partition.Inspected) (partition.Ap
 
 // appendWith calls write with the current leader epoch, if the replica leads in wantEpoch and the ISR suffices.
 func (p *Replica) appendWith(wantEpoch int32, acks int16, write func(epoch int32) (partition.Appended, error), done func(backend.AppendResult)) {
-	p.shared.pace.Wrote()  // for tests, which may be waiting for a write
+	if p.topic == topicname.ShareState { // both calls are for tests, which may be waiting for a write
+		p.shared.pace.WroteProgress()
+	} else {
+		p.shared.pace.Wrote()
+	}
 	if p.skipsHungDisk() { // do not block: the connection may carry records for healthy directories too
 		p.traffic.produced(kerr.KafkaStorageError)
 		done(refused(kerr.KafkaStorageError))

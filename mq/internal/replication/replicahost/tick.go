@@ -71,7 +71,7 @@ func (h *Host) countSkippedTicks(slept time.Duration) {
 // tickReplicas advances the clock of each replica in services.toTick, and takes the replica out of that set.
 func (h *Host) tickReplicas() {
 	for p := range h.services.toTick.Take() {
-		h.pace.Wake() // in tests, keeps the timers from slowing down as in an idle cluster
+		h.pace.WakeBriefly() // in tests, keeps the timers from slowing down for as long as a follower lags
 		p.mu.Lock()
 		p.mu.queuedForTick = false // drainLocked sets it again if a follower still lags
 		p.mu.Unlock()
