@@ -24,10 +24,10 @@ import (
 type ListedMessage struct {
 	// Some fields of Message depend on State:
 	//
-	//   - A delayed message goes to Topic and Partition at the time DeliverAt.
+	//   - A delayed message goes to Topic and Partition at the time DeliverAt. Its Timestamp is when it was last stored.
 	//   - A dead letter was at Topic, Partition and Offset. It was delivered Deliveries times, and dead-lettered at the
 	//     time Timestamp.
-	//   - Any other message is at Topic, Partition and Offset, was delivered Deliveries times, and has no Timestamp.
+	//   - Any other message is at Topic, Partition and Offset since Timestamp, and was delivered Deliveries times.
 	//     Its DeliverAt is when its running delivery began, or when its retry is due, or else zero.
 	Message
 	// Ref names a delayed message for CancelDelayed, a dead letter for RedriveLetters and DropLetters, and any other
@@ -59,6 +59,9 @@ func listedMessage(op queueadmin.Op, place queueadmin.Place, in *queueadmin.Mess
 	if m.State != StateDelayed {
 		m.Ref = place.Topic + ":" + m.Ref
 		m.Offset = in.First
+	}
+	if in.Timestamp != 0 {
+		m.Timestamp = time.UnixMilli(in.Timestamp)
 	}
 	if in.Due != 0 {
 		m.DeliverAt = time.UnixMilli(in.Due)

@@ -445,3 +445,21 @@ func TestForwardedRunsOfANameDoNotReplaceEachOther(t *testing.T) {
 		require.EqualValues(s, 2, harness.Must(receipts.Info(s.Context())).Delayed)
 	})
 }
+
+func TestMessageThatIsForwardedUnderANewNameReplaces(t *testing.T) {
+	withTimers(t, mq.JobQueue("charges"), func(s *timerService) {
+		reminders := harness.Must(s.client.NewQueue(mq.JobQueue("reminders")))
+		require.NoError(s, reminders.Declare(s.Context()))
+		s.receive(func(ctx context.Context, m *mq.Message) error {
+			m.ID = "reminder/17"
+			m.Replace = true
+			m.Delay = time.Hour
+			return reminders.Send(ctx, m)
+		})
+		for range 2 {
+			s.send(namedJob("17", "charge", 0))
+			testwait.Sleep(time.Minute)
+		}
+		require.EqualValues(s, 1, harness.Must(reminders.Info(s.Context())).Delayed)
+	})
+}

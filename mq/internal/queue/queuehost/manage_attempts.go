@@ -92,7 +92,7 @@ func (t *task) readAttempts(attempts []share.Attempt, responseBytes *atomic.Int6
 func listedAttempt(place queueadmin.Place, a share.Attempt, r *share.Record) queueadmin.Message {
 	m := queueadmin.Message{
 		Place: place, First: a.Offset, Due: a.At, Key: slices.Clone(r.Key), Value: slices.Clone(r.Value),
-		Deliveries: a.Deliveries, LastError: a.LastError,
+		Timestamp: r.Timestamp, Deliveries: a.Deliveries, LastError: a.LastError,
 	}
 	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
 		m.Headers = append(m.Headers, queueadmin.Header{Key: queueadmin.Name(k), Value: slices.Clone(v)})

@@ -1,0 +1,110 @@
+package results_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+)
+
+func echo(_ context.Context, j *job) (string, error) { return string(j.Message.Value), nil }
+
+func TestWaitRightAfterEachReplace(t *testing.T) {
+	for _, latency := range []time.Duration{0, 20 * time.Millisecond} {
+		t.Run(fmt.Sprint(latency), func(t *testing.T) {
+			withCluster(t, 1, func(t *testing.T, c *cluster) {
+				if latency > 0 {
+					c.Inject(kmsg.ShareAcknowledge, mqtest.Fault{Delay: latency, Times: mqtest.Always, Optional: true})
+				}
+				p := c.start().work(echo)
+				for i := range 30 {
+					p.send(named(fmt.Sprint(i), 0))
+					require.Equal(t, done(fmt.Sprint(i)), p.wait("17"))
+				}
+			})
+		})
+	}
+}
+
+func TestOlderRunThatStillRunsHidesNoLaterOne(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start().work(func(ctx context.Context, j *job) (string, error) {
+			switch v := string(j.Message.Value); {
+			case v == "slow":
+				return hang(ctx, j)
+			case v == "three" && j.Message.Deliveries == 1:
+				return "", mq.RetryAfter(time.Minute, errors.New("later"))
+			}
+			return echo(ctx, j)
+		})
+		for _, v := range []string{"slow", "two", "three"} {
+			p.send(named(v, 0))
+			testwait.Sleep(5 * time.Second)
+		}
+		require.Equal(t, done("three"), p.wait("17"))
+	})
+}
+
+func TestWaitEndsForANameThatRecursQuickly(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start()
+		p.work(func(ctx context.Context, _ *job) (string, error) {
+			testwait.Sleep(70 * time.Millisecond)
+			return "ok", p.queue.Send(ctx, named("next", 1500*time.Millisecond))
+		})
+		p.send(named("first", 0))
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+		defer cancel()
+		_, err := p.Wait(ctx, "17")
+		require.NoError(t, err)
+	})
+}
+
+func TestOlderRunOfAnotherPriorityLeavesTheNewerResult(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start()
+		cfg := p.queue.Config()
+		cfg.Priorities = 2
+		p.queue = must(p.client.NewQueue(cfg))
+		p.work(func(ctx context.Context, j *job) (string, error) {
+			if string(j.Message.Value) != "old" {
+				return echo(ctx, j)
+			}
+			return "", mq.RetryAfter(time.Minute, errors.New("later"))
+		})
+		p.send(named("old", 0))
+		testwait.Sleep(10 * time.Second)
+		urgent := named("new", 0)
+		urgent.Priority = 1
+		p.send(urgent)
+		testwait.Sleep(10 * time.Second)
+		require.Equal(t, done("new"), p.get("17"))
+	})
+}
+
+func TestLatestRunsDeathIsReportedBesideAnOlderRetry(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start().work(func(ctx context.Context, j *job) (string, error) {
+			switch string(j.Message.Value) {
+			case "old":
+				return "", mq.RetryAfter(time.Hour, errors.New("later"))
+			case "three":
+				return "", mq.Reject(errors.New("declined"))
+			}
+			return echo(ctx, j)
+		})
+		for _, v := range []string{"old", "two", "three"} {
+			p.send(named(v, 0))
+			testwait.Sleep(10 * time.Second)
+		}
+		require.Equal(t, record{State: mq.StateDead, Reason: "declined"}, p.wait("17"))
+	})
+}
