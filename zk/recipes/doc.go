@@ -5,9 +5,9 @@
 // # Common rules
 //
 // A recipe is created by NewX(client, path). It needs a path of its own, and creates that path if it is missing. Keep
-// no data at the path of a lock or an election, which the servers delete when it is unused. Create a recipe once and
-// keep it: an abandoned wait leaves a watch behind until the znode changes, and only the same recipe value reuses that
-// watch. Set exported fields before the first use. All methods are safe for concurrent use.
+// no data at the path of a lock or an election, which Apache's servers delete when it is unused. Create a recipe once
+// and keep it: an abandoned wait leaves a watch behind until the znode changes, and only the same recipe value reuses
+// that watch. Set exported fields before the first use. All methods are safe for concurrent use.
 //
 // A call returns when its context ends. The recipe then deletes the znodes that the call has created, in the background
 // if necessary, for as long as the client lives.
