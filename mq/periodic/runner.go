@@ -55,10 +55,12 @@ type runner struct {
 	producer       *mq.Producer // nil while another process is believed to send
 }
 
-func (r *runner) run(ctx context.Context) error {
+// run sends ticks until ctx ends or a failure is permanent. It calls attempted after each attempt.
+func (r *runner) run(ctx context.Context, attempted func()) error {
 	doublings := 0
 	for {
 		through, err := r.attempt(ctx)
+		attempted()
 		if ctx.Err() != nil || isPermanent(err) {
 			return err
 		}

@@ -1,6 +1,7 @@
 package periodic
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -27,4 +28,29 @@ func TestClientShutdownEndsRun(t *testing.T) {
 			require.NoError(t, <-result)
 		})
 	}
+}
+
+func TestCommandSendsTheTickThatIsOverdue(t *testing.T) {
+	address := "file:" + t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		for day := range 3 {
+			client, err := mq.Open(t.Context(), address)
+			require.NoError(t, err)
+			q := jobs(t, client)
+			handled := 0
+			client.Go(func(ctx context.Context) error {
+				return q.Receive(ctx, func(context.Context, *mq.Message) error {
+					handled++
+					return nil
+				})
+			})
+			client.Go(func(ctx context.Context) error {
+				return Run(ctx, client, q, Config{Name: "report", Cron: "35 1 * * *"})
+			})
+
+			require.NoError(t, client.RunUntilIdle(t.Context(), nil))
+			require.Equal(t, min(day, 1), handled)
+			testwait.Sleep(24 * time.Hour)
+		}
+	})
 }

@@ -125,7 +125,7 @@ func TestAQueueFromDeclareToDelete(t *testing.T) {
 		require.Equal(t, `REF STATE DELIVERIES LAST-ERROR ID KEY VALUE orders:0-5 ready 1 "no route" - - x`, ok("waiting mail -limit 1"))
 
 		require.NoError(t, q.Send(t.Context(), &mq.Message{ID: "\x1b7"}, &mq.Message{ID: "\x1b7", Delay: time.Hour}))
-		require.Regexp(t, `STATE .* delayed \S+Z 0 - "\\x1b7" - - orders:0-7 ready - 0 - "\\x1b7"`, ok("find mail -id \x1b7"))
+		require.Regexp(t, `STATE .* delayed \S+Z 0 - "\\x1b7" - - orders:0-7 ready \S+Z 0 - "\\x1b7"`, ok("find mail -id \x1b7"))
 		require.Contains(t, ok("find mail -json -limit 1 -id \x1b7"), `"state":"delayed"`)
 		require.Equal(t, "cancelled 2", ok("cancel mail -id \x1b7"))
 		require.Equal(t, "cancelled 1", ok("cancel mail orders:0-5"))
