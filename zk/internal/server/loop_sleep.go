@@ -54,7 +54,9 @@ func (s *loop) scheduleTick() {
 
 	now := time.Since(s.started)
 	length := s.sleepLength(now, hasSlept)
-	maySleep := length > s.tick/2 && s.idleFor(length) && s.zab.MaySkipTicks(s.sleepTicks())
+	// During a sleep each touch is sent at once. So a client that is heard as the sleep ends has its event still ahead.
+	renewalDue := !hasSlept && s.front.anyHeardSinceTouch.Load()
+	maySleep := length > s.tick/2 && !renewalDue && s.idleFor(length) && s.zab.MaySkipTicks(s.sleepTicks())
 	if !maySleep {
 		s.ticker.Again()
 		return
@@ -108,8 +110,7 @@ func (s *loop) maySleepLong() bool {
 func (s *loop) idleFor(d time.Duration) bool {
 	unfinished := s.hasOldVersions || s.mustDiscardHistory || s.snapshots.compactDue || !s.digests.Idle()
 	damaged := len(s.damageToRewrite) > 0 || s.rewrite != nil || s.damageToRepair != nil
-	renewalDue := s.front.anyHeardSinceTouch.Load() // a client was heard, and its session is not renewed yet
-	if renewalDue || unfinished || damaged || len(s.requests) > 0 {
+	if unfinished || damaged || len(s.requests) > 0 {
 		return false
 	}
 	if s.lead == nil {
