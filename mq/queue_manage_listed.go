@@ -24,7 +24,7 @@ import (
 type ListedMessage struct {
 	// Some fields of Message depend on State:
 	//
-	//   - A delayed message goes to Topic and Partition at the time DeliverAt. Its Timestamp is when it was last stored.
+	//   - A delayed message goes to Topic and Partition at the time DeliverAt. It was last stored at Timestamp.
 	//   - A dead letter was at Topic, Partition and Offset. It was delivered Deliveries times, and dead-lettered at the
 	//     time Timestamp.
 	//   - Any other message is at Topic, Partition and Offset since Timestamp, and was delivered Deliveries times.
