@@ -107,6 +107,14 @@ func TestSharedBeatDelaysNothing(t *testing.T) {
 			b.subscribeAndIdle(mq.ConsumerConfig{FetchBytesMin: 1000, FetchWaitMax: 3 * time.Second})
 			require.InDelta(b.t, 2*time.Second, b.deliver(), float64(10*time.Millisecond), "the rest of the fourth poll")
 		},
+		"nothing, without transactions": func(b *quietBus) {
+			b.subscribeAndIdle(mq.ConsumerConfig{Isolation: mq.ReadCommitted})
+			fetches := func() int64 { return b.client.Embedded().Broker(1).Stats().Requests["FetchConsumer"].Count }
+			before := fetches()
+			testwait.Sleep(time.Minute)
+			require.InDelta(b.t, 12, fetches()-before, 1, "a poll every 5 s")
+			require.Zero(b.t, b.deliver())
+		},
 		"the warning of an open transaction": func(b *quietBus) {
 			b.subscribeAndIdle(mq.ConsumerConfig{Isolation: mq.ReadCommitted})
 			p, err := b.client.NewProducer(mq.ProducerConfig{TransactionalID: "x"})
