@@ -153,9 +153,13 @@ func collect(list messages, order func(a, b listedRow) int) (out messageList) {
 			out.Problem = errorText(err)
 			break
 		}
+		at := m.DeliverAt
+		if m.State == mq.StateDead {
+			at = m.Timestamp
+		}
 		out.Messages = append(out.Messages, listedRow{
 			Ref:        m.Ref,
-			Time:       jsonInt64(cmp.Or(m.DeliverAt, m.Timestamp).UnixMilli()),
+			Time:       jsonInt64(at.UnixMilli()),
 			Deliveries: m.Deliveries,
 			Reason:     textBlob(readable(cmp.Or(m.Reason, m.Cause)), 4*listedBytesMax),
 			ID:         textBlob(m.ID, listedBytesMax),
@@ -167,13 +171,21 @@ func collect(list messages, order func(a, b listedRow) int) (out messageList) {
 		if order == nil && len(out.Messages) == listedMax {
 			break
 		}
+		if len(out.Messages) == 2*listedMax { // the whole list may not fit into memory
+			out.keepFirst(order)
+		}
 	}
 
 	if order != nil {
-		slices.SortFunc(out.Messages, order)
-		out.Messages = firstN(out.Messages, listedMax)
+		out.keepFirst(order)
 	}
 	return out
+}
+
+// keepFirst sorts the list, and cuts it to listedMax messages.
+func (l *messageList) keepFirst(order func(a, b listedRow) int) {
+	slices.SortFunc(l.Messages, order)
+	l.Messages = firstN(l.Messages, listedMax)
 }
 
 // terminalCodes matches the control sequences of ECMA-48, which set colours, for example.

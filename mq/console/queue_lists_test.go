@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -220,4 +221,33 @@ func fillQueue(t testing.TB, q *mq.Queue, state string) {
 	case "dead":
 		settle(t, q, len(all), reject)
 	}
+}
+
+func TestRowsHaveOnlyTheTimeOfTheirState(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		q := must(b.client.NewQueue(mq.JobQueue("q")))
+		require.NoError(b, q.Send(b.Context(), jobs(2)...))
+		find := func(id string) listedRow {
+			return decoded[findResult](b.call("find?queue=q&id="+id, "", http.StatusOK)).Messages[0]
+		}
+		require.Negative(b, find("1").Time, "the page would sort the waiting messages by their senders' clocks")
+
+		testwait.Sleep(time.Hour)
+		settle(b, q, 2, reject)
+		b.watch("queue&name=q").until("detail", `'dead':2`)
+		require.WithinDuration(b, time.Now(), time.UnixMilli(int64(find("1").Time)), time.Minute)
+	})
+}
+
+// A broker of release 15 lists all delayed messages, and a range of dead letters can be of any length.
+func TestALongListIsNotHeldInMemory(t *testing.T) {
+	const n = 20 * listedMax
+	list := collect(func(yield func(*mq.ListedMessage, error) bool) {
+		for i, m := range jobs(n) {
+			m.DeliverAt = time.UnixMilli(int64(n - i))
+			yield(&mq.ListedMessage{Message: *m}, nil)
+		}
+	}, earliestFirst)
+	require.Equal(t, countdown(n-1), list.ids())
+	require.Less(t, cap(list.Messages), 4*listedMax)
 }

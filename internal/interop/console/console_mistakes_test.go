@@ -26,6 +26,7 @@ func TestConsoleDoesOnlyWhatItIsAsked(t *testing.T) {
 	s.run(t, "a topic created again", s.url, s.testTopicCreatedAgain)
 	s.run(t, "a lost response", s.url, s.testLostResponse)
 	s.run(t, "drafts", s.url, s.testDrafts)
+	s.run(t, "a slow stream", s.url, s.testSlowStream)
 	s.run(t, "many pages", s.url, s.testManyPages)
 }
 
@@ -275,6 +276,26 @@ func (s *consoleStage) testDrafts(t *testing.T) {
 	s.create("drafts")
 	s.sees(".heading", "0 records")
 	require.Equal(t, typed, s.eval(drafts))
+}
+
+// testSlowStream has a link so slow that the page asks for connections again before a stream's first event arrives.
+func (s *consoleStage) testSlowStream(t *testing.T) {
+	s.sees(".bar", "live")
+	dropped := s.eval(`(async () => {
+		const { follow } = await import('./assets/api.js');
+		const plain = fetch;
+		const stream = await new Promise(resolve => {
+			window.fetch = (url, options) => url.includes('/api/slow') ? new Promise(() => resolve(options.signal)) : plain(url, options);
+			follow('slow', {}, new AbortController().signal, () => {}, () => {});
+		});
+		await new Promise(resolve => {
+			window.lastToHear = new BroadcastChannel('streams'); // channels hear a message in the order of their creation
+			lastToHear.onmessage = resolve;
+			new BroadcastChannel('streams').postMessage('drop');
+		});
+		return stream.aborted;
+	})()`)
+	require.Equal(t, false, dropped)
 }
 
 // testManyPages opens as many pages as the browser has connections.

@@ -85,7 +85,6 @@ export function follow(route, query, signal, onEvent, onError) {
     const stop = () => attempt.abort();
     signal.addEventListener('abort', stop, { signal: attempt.signal });
     document.addEventListener('visibilitychange', stop, { signal: attempt.signal });
-    fromPages.addEventListener('message', stop, { signal: attempt.signal });
     const giveUp = () => {
       onError(new Error('The console does not respond.'));
       stop();
@@ -97,6 +96,8 @@ export function follow(route, query, signal, onEvent, onError) {
         if (signal.aborted) break;
         clearTimeout(watchdog);
         watchdog = setTimeout(giveUp, silenceMax);
+        // Not sooner, or on a slow link, where the icon is always late, a stream would never get an event.
+        if (first) fromPages.addEventListener('message', stop, { signal: attempt.signal });
         onEvent(event, first);
         first = false;
       }
