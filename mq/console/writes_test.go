@@ -81,7 +81,7 @@ func TestPreviewsChangeNothing(t *testing.T) {
 			}
 			require.JSONEq(b, `{"moves":[{"partition":0,"from":"1","to":"2","end":"2"},{"partition":1,"from":"-1","to":"0","end":"0"}]}`,
 				b.call("reset", `{"preview":true,"group":"g","topic":"t","to":"latest"}`, http.StatusOK))
-			testwait.Sleep(5*time.Second) // the console polls the group again
+			testwait.Sleep(5 * time.Second) // the console polls the group again
 		}
 	})
 }
