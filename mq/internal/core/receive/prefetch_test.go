@@ -47,3 +47,34 @@ func TestSlowHandlerDelaysNoFetchForTheOthers(t *testing.T) {
 	require.Equal(t, &Event{Kind: EventWake, Session: s}, r.NextEvent())
 	require.Equal(t, 3, s.NextRequest(0).Records)
 }
+
+func TestHandlerThatAFullFetchLeftIdleWaitsForNoTick(t *testing.T) {
+	r, s := fetchForIdleHandlers(t)
+	r.EndIdle(0)
+	r.Next(0)
+	req := s.NextRequest(0)
+
+	// All four handlers are idle when the three messages arrive, and their pace allows two more to be prefetched.
+	r.BeginIdle(0)
+	r.pace.Done = 4
+	r.pace.Busy(0, 4)
+	resp := &Response{LockMillis: lockMillis}
+	for offset := range int64(req.Records) {
+		l := new(Lease)
+		l.Offset = offset + 1
+		resp.Leases = append(resp.Leases, l)
+	}
+	const now = 100 * millisecond
+	require.Nil(t, s.Apply(now, req, resp))
+	require.Equal(t, 2, r.prefetchLimit())
+	require.Nil(t, s.NextRequest(now), "more messages wait than the limit allows")
+	for r.NextEvent() != nil {
+	}
+
+	for range resp.Leases {
+		r.EndIdle(now)
+		r.Next(now)
+	}
+	require.Equal(t, &Event{Kind: EventWake, Session: s}, r.NextEvent())
+	require.Equal(t, 3, s.NextRequest(now).Records)
+}
