@@ -54,3 +54,18 @@ func TestCommandSendsTheTickThatIsOverdue(t *testing.T) {
 		}
 	})
 }
+
+func TestCommandReportsAScheduleThatCannotRun(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for range 20 { // the failure and the command's stop race
+			client, err := mq.Open(t.Context(), "mem:")
+			require.NoError(t, err)
+			q, err := client.NewQueue(mq.QueueConfig{Name: "jobs", DuplicateWindow: time.Hour})
+			require.NoError(t, err)
+			client.Go(func(ctx context.Context) error {
+				return Run(ctx, client, q, Config{Name: "report", Cron: "35 1 * * *", Message: mq.Message{ID: "report"}})
+			})
+			require.ErrorIs(t, client.RunUntilIdle(t.Context(), nil), errSameID)
+		}
+	})
+}
