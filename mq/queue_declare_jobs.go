@@ -175,11 +175,15 @@ func (d *declaration) startDeleting(ctx context.Context, isDeclared bool) error 
 		d.forget(topic) // a subscriber may have come meanwhile
 		// Subscribers may have finished the jobs that wait. The coordinator's agreement leads here again.
 		if role != unusedTopic && !isDeclared && !d.cfg.bare {
-			current, err := d.configsOf(ctx, topic)
+			var hasSubscribers bool
+			err := d.withConfigs(ctx, topic, func(current configsByName) error {
+				hasSubscribers = current.isOn(share.KeyKeepUnfinished)
+				return nil
+			})
 			if err != nil {
 				return err
 			}
-			if current.isOn(share.KeyKeepUnfinished) {
+			if hasSubscribers {
 				continue
 			}
 		}

@@ -122,3 +122,22 @@ func TestReceiveRepairsWhatChangedSinceDeclare(t *testing.T) {
 		})
 	}
 }
+
+func TestDeclareWaitsForABrokerToHearOfTheNewTopic(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		var refused atomic.Bool
+		c.Inject(kmsg.DescribeConfigs, mqtest.Fault{Times: mqtest.Always, Handle: func(r *mqtest.Request) kmsg.Response {
+			resp := r.Serve().(*kmsg.DescribeConfigsResponse)
+			res := &resp.Resources[0]
+			if res.ResourceType == kmsg.ConfigResourceTypeTopic && res.ResourceName == "mail" && !refused.Swap(true) {
+				res.ErrorCode = int16(mq.ErrUnknownTopicOrPartition)
+				res.Configs = nil
+			}
+			return resp
+		}})
+
+		require.NoError(t, newMailQueue(t, c.Connect()).Declare(t.Context()))
+		require.True(t, refused.Load())
+	})
+}
