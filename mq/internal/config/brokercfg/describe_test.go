@@ -4,6 +4,7 @@ package brokercfg
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -31,5 +32,17 @@ func TestNamedKeysAreDescribedAsInTheFullList(t *testing.T) {
 			forAll := testing.AllocsPerRun(10, func() { describe() })
 			require.Less(t, forOne, forAll/5)
 		})
+	}
+}
+
+func TestDescribedOffsetsRetentionIsTheOneInEffect(t *testing.T) {
+	for want, cfg := range map[string]Config{
+		"10080":      {},
+		"2147483647": {DataDir: "data"},
+		"60":         {DataDir: "data", OffsetsRetention: time.Hour},
+	} {
+		cfg = cfg.WithDefaults()
+		current := Dynamic{Config: &cfg}
+		require.Equal(t, want, current.BrokerConfigs("offsets.retention.minutes")[0].Value)
 	}
 }
