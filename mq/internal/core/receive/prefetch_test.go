@@ -1,6 +1,7 @@
 package receive
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -48,6 +49,17 @@ func TestSlowHandlerDelaysNoFetchForTheOthers(t *testing.T) {
 	require.Equal(t, 3, s.NextRequest(0).Records)
 }
 
+// responseWith returns the response to a fetch, with n messages from offset 1 on.
+func responseWith(n int) *Response {
+	resp := &Response{LockMillis: lockMillis}
+	for offset := range int64(n) {
+		l := new(Lease)
+		l.Offset = offset + 1
+		resp.Leases = append(resp.Leases, l)
+	}
+	return resp
+}
+
 func TestHandlerThatAFullFetchLeftIdleWaitsForNoTick(t *testing.T) {
 	r, s := fetchForIdleHandlers(t)
 	r.EndIdle(0)
@@ -58,12 +70,7 @@ func TestHandlerThatAFullFetchLeftIdleWaitsForNoTick(t *testing.T) {
 	r.BeginIdle(0)
 	r.pace.Done = 4
 	r.pace.Busy(0, 4)
-	resp := &Response{LockMillis: lockMillis}
-	for offset := range int64(req.Records) {
-		l := new(Lease)
-		l.Offset = offset + 1
-		resp.Leases = append(resp.Leases, l)
-	}
+	resp := responseWith(req.Records)
 	const now = 100 * millisecond
 	require.Nil(t, s.Apply(now, req, resp))
 	require.Equal(t, 2, r.prefetchLimit())
@@ -77,4 +84,44 @@ func TestHandlerThatAFullFetchLeftIdleWaitsForNoTick(t *testing.T) {
 	}
 	require.Equal(t, &Event{Kind: EventWake, Session: s}, r.NextEvent())
 	require.Equal(t, 3, s.NextRequest(now).Records)
+}
+
+func TestLastMessageOfOneBrokerWakesTheSessionWithABacklog(t *testing.T) {
+	const handlers = 8
+	r := New(0, Config{Handlers: handlers, Concurrency: handlers, OnVivarium: true})
+	r.AddMember(0)
+	r.Route(0, 0, Topic{Partitions: []Placement{{Leader: 1}, {Leader: 2}}})
+	sessions := slices.Collect(r.Sessions())
+	full, drained := sessions[0], sessions[1]
+	for range 4 {
+		r.BeginIdle(0)
+	}
+	for _, s := range sessions {
+		s.Connect(false)
+		require.Nil(t, s.Apply(0, s.NextRequest(0), responseWith(0)))
+	}
+	toFull, toDrained := full.NextRequest(0), drained.NextRequest(0)
+
+	// Six handlers are idle when five messages arrive.
+	r.BeginIdle(0)
+	r.BeginIdle(0)
+	r.pace.Done = handlers
+	r.pace.Busy(0, handlers)
+	const now = 100 * millisecond
+	require.Nil(t, full.Apply(now, toFull, responseWith(4)))
+	require.Nil(t, drained.Apply(now, toDrained, responseWith(1)))
+	require.Nil(t, full.NextRequest(now))
+	for r.NextEvent() != nil {
+	}
+
+	for range 5 {
+		r.EndIdle(now)
+		r.Next(now)
+	}
+	woken := false
+	for e := r.NextEvent(); e != nil; e = r.NextEvent() {
+		woken = woken || (e.Kind == EventWake && e.Session == full)
+	}
+	require.True(t, woken)
+	require.Equal(t, 3, full.NextRequest(now).Records)
 }
