@@ -209,8 +209,8 @@ func (d *declaration) warnOfKeptJobs() {
 	}
 }
 
-// stopDeletingJobs makes a deleted job queue's topics keep their records, where only subscribers remain. Otherwise
-// those would finish the jobs of a sender that still runs, and the topic would delete them.
+// stopDeletingJobs leaves the records of a deleted job queue's topics to their retention, where only subscribers
+// remain. Otherwise those would finish the jobs of a sender that still runs, and the topic would delete them.
 func (q *Queue) stopDeletingJobs(ctx context.Context, kept []string) error {
 	for _, topic := range kept {
 		configs, _ := q.c.topicConfigs(ctx, topic, deletionKeys...) // a topic that the client may not describe stays as it is
@@ -220,6 +220,9 @@ func (q *Queue) stopDeletingJobs(ctx context.Context, kept []string) error {
 		}
 
 		changes := []ConfigChange{{Name: share.KeyDeleteFinished, Delete: true}, {Name: share.KeyKeepUnfinished, Value: "true"}}
+		if !configs.hasOwnLimit(keyRetentionMillis) {
+			changes = append(changes, ConfigChange{Name: keyRetentionMillis, Delete: true})
+		}
 		if err := q.c.AlterTopicConfigs(ctx, topic, changes...); err != nil && !isDenial(err) {
 			return err
 		}

@@ -98,6 +98,10 @@ func (m *model) leaveTopic(q *queue, name string, c *call) {
 		wasJobQueue := c.target.kind == jobQueue || (q.name == name && l.forJobs)
 		if l.deletes && wasJobQueue && m.hasOnlySubscribers(name) {
 			l.deletes = false
+			l.lifted = false
+			if level == 0 {
+				t.retention = max(t.retention, 0)
+			}
 		}
 	}
 	for _, r := range t.records {
