@@ -93,7 +93,7 @@ func TestTenantWithManyRetriesGoesOnWhenThePartitionHasDrained(t *testing.T) {
 		failing.Store(false)
 		var jobs []*mq.Message
 		for i := range 130_000 {
-			jobs = append(jobs, &mq.Message{Key: []byte(fmt.Sprint("k", i)), ID: "x"})
+			jobs = append(jobs, &mq.Message{Key: fmt.Append(nil, "k", i), ID: "x"})
 		}
 		s.send("hold", 2000, 0)
 		testwait.Sleep(time.Second)
