@@ -52,6 +52,13 @@ func TestOverloadedFleetFinishes(t *testing.T) {
 	require.NoError(t, run(sim.NewEngine(17988176180086)))
 }
 
+// A transaction holds a message whose copy lands behind a later one. A new leader knows that message only by its copy.
+func TestHeldMessageWhoseOriginalIsTrimmed(t *testing.T) {
+	for _, seed := range []uint64{2244, 17991249010077} {
+		require.NoError(t, run(sim.NewEngine(seed)))
+	}
+}
+
 // TestMutants puts bugs in and demands that the simulator finds them. Without the flag it only checks that they still
 // apply.
 //
