@@ -28,9 +28,12 @@ import (
 const lifeChild = "VIVARIUM_INTEROP_QUEUE_LIFE"
 
 // A program with a broker and its workers is killed and deployed, each time with other settings. Some of its jobs kill
-// it too. Every job ends handled, or as a dead letter after its own failures, and the kills that it caused or met
-// in a last try.
+// it too. Every job ends handled, or as a dead letter after its own failures or the kills that it caused.
 func TestQueueThroughKillsAndDeploys(t *testing.T) {
+	if args := os.Getenv(lifeChild); args != "" {
+		liveAsChild(t, args)
+		return
+	}
 	ends := 50
 	if testing.Short() {
 		ends = 5
@@ -57,11 +60,12 @@ const (
 	jobsPerLife = 12
 	// The program's DeliveriesMax is this, or one more.
 	deliveriesLeast = 2
-	// A job's first kills use up no delivery. Its last tries follow, once a life has lasted for lastTryWait.
-	freeKills   = 2
-	lastTryWait = 5 * time.Second
+	// A queue dead-letters a job at this crash.
+	crashesMax = 7
 	// From this life on the program sends nothing, and ends by itself when the queue is empty.
 	lastLives = 1000
+	// virtualPatience is the time that a life in a bubble may take. A suspect's waits add up to less than an hour.
+	virtualPatience = 2 * time.Hour
 )
 
 func kindOf(job string) string { return job[strings.LastIndexByte(job, '.')+1:] }
@@ -176,7 +180,7 @@ func (p *jobProgram) handle(ctx context.Context, m *mq.Message) error {
 
 // finish waits until the queue is empty, and reports the dead letters.
 func (p *jobProgram) finish(client *mq.Client, q *mq.Queue) error {
-	for patience := time.After(2 * time.Minute); ; {
+	for patience := time.After(virtualPatience / 2); ; {
 		info, err := q.Info(p.dead)
 		if err != nil {
 			return err
@@ -185,7 +189,7 @@ func (p *jobProgram) finish(client *mq.Client, q *mq.Queue) error {
 			return p.report(client, info.Dead)
 		}
 		select {
-		case <-time.After(200 * time.Millisecond):
+		case <-time.After(10 * time.Second):
 		case <-patience:
 			return fmt.Errorf("the queue does not become empty: %+v", info)
 		}
@@ -214,13 +218,9 @@ func (p *jobProgram) report(client *mq.Client, letters int64) error {
 type jobLedger struct {
 	t    *testing.T
 	jobs map[string]*jobRecord
-	// Of the current life: when it began, how it is to end, and after how many more lines about handlers.
-	began  time.Time
+	// Of the current life: how it is to end, and after how many more lines about handlers.
 	ending lifeEnd
 	left   int
-	// strayKills counts the kills that may have met the last try of an innocent job. A client has one last try at a
-	// time, so each costs at most one job a delivery. That job's handler need not have begun.
-	strayKills int
 }
 
 type jobRecord struct {
@@ -252,9 +252,6 @@ func (l *jobLedger) note(line string) lifeEnd {
 		return goesOn
 	case "kill":
 		j.kills++
-		if j.kills <= freeKills { // otherwise the last try is this job's
-			l.noteStrayKill()
-		}
 		l.ending = killed
 		return killed
 	case "handled":
@@ -266,16 +263,7 @@ func (l *jobLedger) note(line string) lifeEnd {
 	if l.left--; l.left != 0 {
 		return goesOn
 	}
-	if l.ending == killed {
-		l.noteStrayKill()
-	}
 	return l.ending
-}
-
-func (l *jobLedger) noteStrayKill() {
-	if time.Since(l.began) >= lastTryWait {
-		l.strayKills++
-	}
 }
 
 func runLives(t *testing.T, ends int, live func(life int, l *jobLedger)) {
@@ -298,43 +286,50 @@ func runLives(t *testing.T, ends int, live func(life int, l *jobLedger)) {
 		run(life, goesOn, -1)
 	}
 	dead := map[string]int{}
-	var unexplained []string // a job's name for each delivery that it has lost without a fault of its own
 	for name, j := range l.jobs {
 		kind := kindOf(name)
 		require.True(t, j.handled || j.dead || !j.sent, "%s is lost: %+v", name, j)
-		require.LessOrEqual(t, j.kills, freeKills+deliveriesLeast+1, "%s has ended too many lives", name)
+		require.LessOrEqual(t, j.kills, crashesMax, "%s has ended too many lives", name)
 		if j.dead {
 			dead[kind]++
-			for range deliveriesLeast - j.failures - j.kills {
-				unexplained = append(unexplained, name)
-			}
+			require.GreaterOrEqual(t, j.failures+j.kills, deliveriesLeast, "%s is given up too early: %+v", name, j)
 		}
 	}
-	require.LessOrEqual(t, len(unexplained), l.strayKills, "jobs are given up too early: %v", unexplained)
 	require.Positive(t, dead[poisonJob])
-	t.Logf("%d jobs through %d kills and %d deploys; dead letters: %v; %d stray kills have cost %v a delivery",
-		len(l.jobs), count[killed], count[deployed], dead, l.strayKills, unexplained)
+	t.Logf("%d jobs through %d kills and %d deploys; dead letters: %v", len(l.jobs), count[killed], count[deployed], dead)
 }
 
-// liveAsChild is the process of liveInProcess. It waits for a line after each of its own, and stops at the line
-// "deploy".
-func liveAsChild(args string) error {
+// liveAsChild is the process of liveInProcess. It writes its lines to file descriptor 3, waits for a line on its
+// standard input after each, and stops at the line "deploy". The last lives run in virtual time, because suspects wait
+// for up to half an hour.
+func liveAsChild(t *testing.T, args string) {
 	number, dir, _ := strings.Cut(args, " ")
 	life, err := strconv.Atoi(number)
-	if err != nil {
-		return err
+	require.NoError(t, err)
+	in, out := bufio.NewScanner(os.Stdin), os.NewFile(3, "lines")
+	live := func(t *testing.T) {
+		deploy, stop := context.WithCancel(t.Context())
+		defer stop()
+		var mu sync.Mutex
+		program := jobProgram{life: life, deploy: deploy, dead: t.Context(), say: func(format string, args ...any) {
+			mu.Lock()
+			defer mu.Unlock()
+			_, _ = fmt.Fprintf(out, format+"\n", args...)
+			if !in.Scan() || in.Text() == "deploy" {
+				stop()
+			}
+		}}
+		require.NoError(t, program.run(dir, nil))
 	}
-	deploy, stop := context.WithCancel(context.Background())
-	defer stop()
-	var mu sync.Mutex
-	in := bufio.NewScanner(os.Stdin)
-	return (&jobProgram{life: life, deploy: deploy, dead: context.Background(), say: func(format string, args ...any) {
-		mu.Lock()
-		defer mu.Unlock()
-		if fmt.Printf(format+"\n", args...); !in.Scan() || in.Text() == "deploy" {
-			stop()
-		}
-	}}).run(dir, nil)
+	if life < lastLives {
+		live(t)
+		return
+	}
+	start := time.Now().Add(time.Duration(life-lastLives) * virtualPatience)
+	synctest.Test(t, func(t *testing.T) {
+		time.Sleep(time.Until(start)) // a bubble's clock starts in the year 2000
+		live(t)
+	})
 }
 
 func liveInProcess(t *testing.T, dir string, life int, l *jobLedger) {
@@ -342,16 +337,18 @@ func liveInProcess(t *testing.T, dir string, life int, l *jobLedger) {
 	require.NoError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
+	out, childOut, err := os.Pipe()
+	require.NoError(t, err)
+	defer out.Close()
 	var errs strings.Builder
-	cmd := exec.CommandContext(ctx, self)
-	cmd.Env, cmd.Stderr = append(os.Environ(), fmt.Sprint(lifeChild, "=", life, " ", dir)), &errs
+	cmd := exec.CommandContext(ctx, self, "-test.run=^TestQueueThroughKillsAndDeploys$")
+	cmd.Env = append(os.Environ(), fmt.Sprint(lifeChild, "=", life, " ", dir))
+	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = &errs, &errs, []*os.File{childOut}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	in, err := cmd.StdinPipe()
 	require.NoError(t, err)
-	out, err := cmd.StdoutPipe()
-	require.NoError(t, err)
-	l.began = time.Now()
 	require.NoError(t, cmd.Start())
+	require.NoError(t, childOut.Close())
 	for lines := bufio.NewScanner(out); lines.Scan(); {
 		switch l.note(lines.Text()) {
 		case killed:
@@ -373,8 +370,7 @@ func liveInProcess(t *testing.T, dir string, life int, l *jobLedger) {
 func liveInBubble(t *testing.T, disk *vfs.Mem, life int, l *jobLedger) *vfs.Mem {
 	next := disk
 	synctest.Test(t, func(t *testing.T) {
-		l.began = time.Now()
-		dead, kill := context.WithTimeout(t.Context(), 5*time.Minute)
+		dead, kill := context.WithTimeout(t.Context(), virtualPatience)
 		defer kill()
 		deploy, stop := context.WithCancel(dead)
 		defer stop()

@@ -39,13 +39,6 @@ func TestMain(m *testing.M) {
 		}
 		return
 	}
-	if args := os.Getenv(lifeChild); args != "" {
-		if err := liveAsChild(args); err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			os.Exit(1)
-		}
-		return
-	}
 	os.Exit(m.Run())
 }
 
