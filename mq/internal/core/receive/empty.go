@@ -74,7 +74,8 @@ func (s *Session) applyEmptyFetch(req *Request, resp *Response, backlogUntilBefo
 		}
 		return
 	}
-	if holdsUpLower := r.cfg.StrictPriorities && s.Priority != 0; !holdsUpLower {
+	// A session without partitions fetches no more, so nothing would end the wait.
+	if holdsUpLower := r.cfg.StrictPriorities && s.Priority != 0 && len(s.assigned) > 0; !holdsUpLower {
 		return
 	}
 

@@ -59,6 +59,11 @@ func TestHeldMessageWhoseOriginalIsTrimmed(t *testing.T) {
 	}
 }
 
+// With strict priorities, a leader moves away, and the last fetch from its broker is interrupted.
+func TestSessionWithoutPartitionsHoldsUpNoPriority(t *testing.T) {
+	require.NoError(t, run(sim.NewEngine(686)))
+}
+
 // TestMutants puts bugs in and demands that the simulator finds them. Without the flag it only checks that they still
 // apply.
 //
