@@ -1,6 +1,15 @@
 package modeltest_test
 
-// This file has the rules for KeyConcurrency, which the option "limited" sets to 1.
+import "time"
+
+// This file has the rules for KeyConcurrency, which the option "limited" sets to 1, and for KeyInterval, which the
+// option "paced" sets.
+
+const (
+	keyInterval = 20 * time.Second
+	// startMargin bounds the time between a leader's delivery and the start of its handler.
+	startMargin = time.Second
+)
 
 // lacksSlot says whether a record waits because another of its key is running.
 func (m *model) lacksSlot(q *queue, r *record, receiver target) (lacks certainty) {
@@ -17,6 +26,26 @@ func (m *model) lacksSlot(q *queue, r *record, receiver target) (lacks certainty
 		return atMostPerhaps(lacks)
 	}
 	return lacks
+}
+
+// isWithinInterval says whether a record waits because one of its key has just started. A new leader forgets that wait.
+func (m *model) isWithinInterval(q *queue, r *record, receiver target) (within certainty) {
+	if !receiver.paced || r.key == "" {
+		return no
+	}
+	for _, other := range m.topics[r.topic].records {
+		if other.level != r.level || other.key != r.key {
+			continue
+		}
+		startedAt := q.progressOf(other).startedAt
+		switch since := m.now.Sub(startedAt); {
+		case since < keyInterval-startMargin && startedAt.After(m.lastOutage) && !m.topics[r.topic].resized:
+			return surely
+		case since < keyInterval+startMargin:
+			within = perhaps
+		}
+	}
+	return within
 }
 
 // isBehindKey is isBlocked for what a queue counts, cancels and expires. With a limit, a record may wait for its key's

@@ -29,6 +29,7 @@ func (m *model) conditions(q *queue, r *record, receiver target) []condition {
 		{"waits for its retry", certain(!p.retryAt.After(m.now))},
 		{"waits for its key", not(m.isBlocked(q, r))},
 		{"exceeds the limit of its key", not(m.lacksSlot(q, r, receiver))},
+		{"is within its key's interval", not(m.isWithinInterval(q, r, receiver))},
 		{"waits after crashes", not(m.waitsAfterCrashes(q, r))},
 		{"waits in a paused queue", certain(!q.paused)},
 	}
@@ -50,6 +51,7 @@ func (d *delivery) replay(m *model) {
 		}
 		c := weakest(m.conditions(q, r, d.queue))
 		if c.holds != no {
+			q.progressOf(r).startedAt = m.now
 			q.deliver(r, d)
 			return
 		}

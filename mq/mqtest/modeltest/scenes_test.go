@@ -29,6 +29,14 @@ var scenes = []struct {
 		"listen job:a/a,limited hold; send job:a/a,limited key1; send job:a/a,limited key1; bounce; bounce; bounce; look; finish job:a/a,limited; look",
 	},
 	{
+		"a key keeps its interval, and holds up no other key", inMemory,
+		"listen job:a/a,paced; send job:a/a,paced key1; send job:a/a,paced key1; send job:a/a,paced key2; send job:a/a,paced; look; wait; wait; look",
+	},
+	{
+		"a key's jobs outlast a kill during its interval", inFiles,
+		"send job:a/a,paced key1; send job:a/a,paced key1; receive job:a/a,paced; kill; listen job:a/a,paced; look; wait; wait; look",
+	},
+	{
 		"messages expire without a receiver, and again after a redrive", inMemory,
 		"declare job:a/a; send job:a/a soon ttl; wait; look; month; look; redrive job:a/a; look; month; look",
 	},

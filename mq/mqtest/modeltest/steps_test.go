@@ -91,6 +91,7 @@ type target struct {
 	levels      bool   // two priorities
 	ordered     bool   // OrderByKey
 	limited     bool   // a KeyConcurrency of 1
+	paced       bool   // a KeyInterval; only scenes use it
 	once        bool   // a DuplicateWindow
 	filter      filter // the option odd or even
 }
@@ -134,6 +135,9 @@ func (t target) config(p place) mq.QueueConfig {
 	if t.limited {
 		cfg.KeyConcurrency = 1
 	}
+	if t.paced {
+		cfg.KeyInterval = keyInterval
+	}
 	if t.levels {
 		cfg.Priorities = 2
 	}
@@ -159,6 +163,7 @@ func parseTarget(text string) target {
 		levels:  slices.Contains(options, "levels"),
 		ordered: slices.Contains(options, "ordered"),
 		limited: slices.Contains(options, "limited"),
+		paced:   slices.Contains(options, "paced"),
 		once:    slices.Contains(options, "once"),
 	}
 	for _, f := range []filter{onlyOdd, onlyEven} {
@@ -193,6 +198,9 @@ func (t target) String() string {
 	}
 	if t.limited {
 		text += ",limited"
+	}
+	if t.paced {
+		text += ",paced"
 	}
 	if t.once {
 		text += ",once"
