@@ -306,7 +306,8 @@ func liveAsChild(t *testing.T, args string) {
 	number, dir, _ := strings.Cut(args, " ")
 	life, err := strconv.Atoi(number)
 	require.NoError(t, err)
-	in, out := bufio.NewScanner(os.Stdin), os.NewFile(3, "lines")
+	in := bufio.NewScanner(os.Stdin)
+	out := os.NewFile(3, "lines")
 	live := func(t *testing.T) {
 		deploy, stop := context.WithCancel(t.Context())
 		defer stop()
@@ -343,7 +344,9 @@ func liveInProcess(t *testing.T, dir string, life int, l *jobLedger) {
 	var errs strings.Builder
 	cmd := exec.CommandContext(ctx, self, "-test.run=^TestQueueThroughKillsAndDeploys$")
 	cmd.Env = append(os.Environ(), fmt.Sprint(lifeChild, "=", life, " ", dir))
-	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = &errs, &errs, []*os.File{childOut}
+	cmd.Stdout = &errs
+	cmd.Stderr = &errs
+	cmd.ExtraFiles = []*os.File{childOut}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	in, err := cmd.StdinPipe()
 	require.NoError(t, err)

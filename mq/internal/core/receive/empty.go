@@ -74,8 +74,9 @@ func (s *Session) applyEmptyFetch(req *Request, resp *Response, backlogUntilBefo
 		}
 		return
 	}
-	// A session without partitions fetches no more, so nothing would end the wait.
-	if holdsUpLower := r.cfg.StrictPriorities && s.Priority != 0 && len(s.assigned) > 0; !holdsUpLower {
+	// A session without partitions sends no further fetch, so lower priorities would wait for it in vain.
+	holdsUpLower := r.cfg.StrictPriorities && s.Priority != 0 && len(s.assigned) > 0
+	if !holdsUpLower {
 		return
 	}
 
