@@ -74,8 +74,7 @@ func (s *Session) applyEmptyFetch(req *Request, resp *Response, backlogUntilBefo
 		}
 		return
 	}
-	// A session without partitions sends no further fetch, so lower priorities would wait for it in vain.
-	holdsUpLower := r.cfg.StrictPriorities && s.Priority != 0 && len(s.assigned) > 0
+	holdsUpLower := r.cfg.StrictPriorities && s.Priority != 0
 	if !holdsUpLower {
 		return
 	}

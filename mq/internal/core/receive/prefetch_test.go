@@ -125,3 +125,24 @@ func TestLastMessageOfOneBrokerWakesTheSessionWithABacklog(t *testing.T) {
 	require.True(t, woken)
 	require.Equal(t, 3, full.NextRequest(now).Records)
 }
+
+func TestSessionThatLostItsPartitionsBeforeItsFirstFetchHoldsUpNoPriority(t *testing.T) {
+	const low, high = 0, 1
+	r := New(0, Config{Handlers: 1, Concurrency: 1, OnVivarium: true, StrictPriorities: true})
+	r.AddMember(0)
+	r.AddMember(1)
+	r.Route(0, low, Topic{Partitions: []Placement{{Leader: 1}}})
+	r.Route(0, high, Topic{Partitions: []Placement{{Leader: 2}}})
+	r.Route(0, high, Topic{Partitions: []Placement{{Leader: 1}}})
+	r.BeginIdle(0)
+	waiting := map[int]int{low: 1, high: 0}
+	for s := range r.Sessions() {
+		s.Connect(false)
+		if s.Assigned() {
+			require.Nil(t, s.Apply(0, s.NextRequest(0), responseWith(waiting[int(s.Priority)])))
+		}
+	}
+
+	l, _ := r.Next(millisecond)
+	require.NotNil(t, l)
+}
