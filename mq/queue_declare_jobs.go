@@ -220,7 +220,7 @@ func (q *Queue) stopDeletingJobs(ctx context.Context, kept []string) error {
 		}
 
 		changes := []ConfigChange{{Name: share.KeyDeleteFinished, Delete: true}, {Name: share.KeyKeepUnfinished, Value: "true"}}
-		if !configs.hasOwnLimit(keyRetentionMillis) {
+		if !configs.hasOwnLimit(keyRetentionMillis) && !share.HoldsLetters(topic, configs.ownValue) {
 			changes = append(changes, ConfigChange{Name: keyRetentionMillis, Delete: true})
 		}
 		if err := q.c.AlterTopicConfigs(ctx, topic, changes...); err != nil && !isDenial(err) {
