@@ -31,6 +31,7 @@ const (
 	parked       // only an entry: it has left its chain, and waits, as for a retry
 	granted      // it has got a turn, and is free
 	running      // a member has it, or may have it
+	ending       // its delivery has ended, but that is not saved yet
 )
 
 type rotation struct {
@@ -46,8 +47,8 @@ type rotation struct {
 type keyState struct {
 	heapIndex
 	hash           uint64
-	slots          [running + 1]int32 // counts the entries of each kind but noSlot
-	ticket         int64              // rises when a turn begins or ends
+	slots          [ending + 1]int32 // counts the entries of each kind but noSlot
+	ticket         int64             // rises when a turn begins or ends
 	startedAt      int64
 	postponedUntil int64
 	postponements  []postponement // of which postponedUntil is the latest
@@ -82,11 +83,13 @@ func newRotation(limits KeyTurns) *rotation {
 	return r
 }
 
-func (k *keyState) busy() int { return int(k.slots[granted] + k.slots[running]) }
+// handlers returns how many handlers a key's records occupy. busy adds the records that a new leader would count too.
+func (k *keyState) handlers() int { return int(k.slots[granted] + k.slots[running]) }
+func (k *keyState) busy() int     { return k.handlers() + int(k.slots[ending]) }
 
 func (k *keyState) goesBefore(other *keyState) bool {
-	if k.busy() != other.busy() {
-		return k.busy() < other.busy()
+	if k.handlers() != other.handlers() {
+		return k.handlers() < other.handlers()
 	}
 	return k.ticket < other.ticket
 }
