@@ -1,8 +1,9 @@
 // Package timer waits for durations that may have run out already, without touching a timer that is due.
 //
-// It works around a fault of Go (golang/go#78156). In a synctest bubble, a goroutine that starts or receives from a
-// due timer runs that timer itself, with a race detector context that the whole bubble shares. If two goroutines do so
-// at once, "go test -race" can crash. This shows the fault:
+// It works around a fault of Go 1.26 (golang/go#78156). In a synctest bubble, a goroutine that starts or receives from
+// a due timer runs that timer itself, with a race detector context that the whole bubble shares. If another timer runs
+// at that moment, "go test -race" can crash. The workaround covers the frequent cases; a select that another event has
+// woken at its timer's instant can still meet the fault. This shows it:
 //
 //	go test -race ./internal/base/timer/testdata/crash
 package timer
