@@ -105,6 +105,9 @@ func (r *Receiver) Route(now int64, member int, topic Topic) {
 			s.assigned = append(s.assigned, p.Part)
 		}
 	}
+	if len(r.members) > 1 { // handlers may wait for a session that has lost its partitions
+		r.wakeHandlers()
+	}
 	m.wakeSessions()
 }
 

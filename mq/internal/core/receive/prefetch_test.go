@@ -132,17 +132,22 @@ func TestSessionThatLostItsPartitionsBeforeItsFirstFetchHoldsUpNoPriority(t *tes
 	r.AddMember(0)
 	r.AddMember(1)
 	r.Route(0, low, Topic{Partitions: []Placement{{Leader: 1}}})
-	r.Route(0, high, Topic{Partitions: []Placement{{Leader: 2}}})
-	r.Route(0, high, Topic{Partitions: []Placement{{Leader: 1}}})
+	r.Route(0, high, Topic{Partitions: []Placement{{Leader: 1}, {Leader: 2}}})
 	r.BeginIdle(0)
 	waiting := map[int]int{low: 1, high: 0}
 	for s := range r.Sessions() {
-		s.Connect(false)
-		if s.Assigned() {
+		if s.Broker == 1 {
+			s.Connect(false)
 			require.Nil(t, s.Apply(0, s.NextRequest(0), responseWith(waiting[int(s.Priority)])))
 		}
 	}
-
 	l, _ := r.Next(millisecond)
+	require.Nil(t, l)
+	for r.NextEvent() != nil {
+	}
+
+	r.Route(millisecond, high, Topic{Partitions: []Placement{{Leader: 1}, {Leader: NoLeader}}})
+	require.Equal(t, &Event{Kind: EventWakeHandlers}, r.NextEvent())
+	l, _ = r.Next(millisecond)
 	require.NotNil(t, l)
 }
