@@ -144,16 +144,20 @@ func TestRuleKeysTakeTurns(t *testing.T) {
 }
 
 func TestRuleAnUnsavedVerdictChangesTheOrderButFreesNoSlot(t *testing.T) {
-	for limit, want := range map[int][]int64{0: {102, 103}, 2: nil} {
-		b := newBench(share.Settings{KeyTurns: share.KeyTurns{Turns: true, KeyConcurrency: limit}}, share.State{})
-		b.add(100, "slow")
-		b.add(100, "quick")
-		first, _ := b.fetch(share.StopAtSuspect, 4)
-		require.Equal(t, []int64{0, 1, 100, 101}, first)
+	accepted := share.Ack{First: 100, Last: 101, Verdicts: []int8{share.Accept}}
+	expired := share.Ack{First: 100, Last: 101, Verdicts: []int8{share.Reject}, Remark: share.Remark{Reason: share.Expired.Message()}}
+	for _, ack := range []share.Ack{accepted, expired} {
+		for limit, want := range map[int][]int64{0: {102, 103}, 2: nil} {
+			b := newBench(share.Settings{KeyTurns: share.KeyTurns{Turns: true, KeyConcurrency: limit}}, share.State{})
+			b.add(100, "slow")
+			b.add(100, "quick")
+			first, _ := b.fetch(share.StopAtSuspect, 4)
+			require.Equal(t, []int64{0, 1, 100, 101}, first)
 
-		b.p.Acknowledge(b.now, 1, []share.Ack{{First: 100, Last: 101, Verdicts: []int8{share.Accept}}})
-		next, _ := b.fetch(share.StopAtSuspect, 2)
-		require.Equal(t, want, next)
+			b.p.Acknowledge(b.now, 1, []share.Ack{ack})
+			next, _ := b.fetch(share.StopAtSuspect, 2)
+			require.Equal(t, want, next)
+		}
 	}
 }
 
