@@ -68,6 +68,10 @@ func TestGroupsOfATestWaitForNoTimer(t *testing.T) {
 	}
 }
 
+// rejoinMax allows for one repeated join, which takes 50 ms: a controller that hears of a broker's return later than
+// the leader does takes it out of the ISR again.
+const rejoinMax = 100 * time.Millisecond
+
 func TestRestartedBrokerOfATestIsInSyncAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 3})
@@ -77,7 +81,7 @@ func TestRestartedBrokerOfATestIsInSyncAtOnce(t *testing.T) {
 		c.WaitInSync("orders", 0, 2)
 		c.Produce("orders", "tea")
 
-		requireQuick(t, 50*time.Millisecond, func() {
+		requireQuick(t, rejoinMax, func() {
 			c.Restart(follower)
 			c.WaitInSync("orders", 0, 3)
 		})
@@ -86,7 +90,20 @@ func TestRestartedBrokerOfATestIsInSyncAtOnce(t *testing.T) {
 		began := time.Now()
 		c.Restart(follower)
 		c.WaitInSync("orders", 0, 3)
-		require.LessOrEqual(t, time.Since(began), 50*time.Millisecond)
+		require.LessOrEqual(t, time.Since(began), rejoinMax)
+	})
+}
+
+func TestLongWaitNoticesAChangeInZookeeperAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t)
+		client := c.Connect()
+		created := make(chan error, 1)
+		began := time.Now()
+		time.AfterFunc(odd, func() { created <- client.CreateTopic(t.Context(), mq.TopicSpec{Name: "orders", Partitions: 1}) })
+		c.WaitLeader("orders", 0)
+		require.LessOrEqual(t, time.Since(began), odd+50*time.Millisecond)
+		require.NoError(t, <-created)
 	})
 }
 
