@@ -66,7 +66,7 @@ func TestPreviewsChangeNothing(t *testing.T) {
 		require.NoError(b, must(b.client.NewQueue(mq.QueueConfig{Name: "q", KeyConcurrency: 4})).Declare(b.Context()))
 		b.send(&mq.Record{Topic: "t", Key: []byte("a")}, &mq.Record{Topic: "t", Key: []byte("b")})
 		b.commit("g", "t", 1)
-		b.watch("groups").until("group/g", `'lag'`)
+		b.watch("groups").until("group/g", `'lag':'1'`)
 		b.create("plain", 1)
 		require.Equal(b, "604800000", valueOf(must(b.client.DescribeTopicConfigs(b.Context(), "plain")), "retention.ms"))
 
