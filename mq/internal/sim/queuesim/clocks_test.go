@@ -81,6 +81,6 @@ func (q *queue) sweep() {
 	for from, ok := p.ReadAheadOffset(end); ok; from, ok = p.ReadAheadOffset(end) {
 		p.ReadAhead(q.now(), q.log.page(q.rng, from), end)
 	}
-	p.Expire(due)
+	p.Expire(q.now(), due)
 	q.engine.Mark("swept")
 }

@@ -98,7 +98,7 @@ func (s *succession) replaceLeader() {
 	s.leader.Tick(s.now)
 	for _, j := range s.jobs {
 		if j.expires < s.now {
-			s.leader.Expire([]int64{j.Offset})
+			s.leader.Expire(s.now, []int64{j.Offset})
 		}
 		if sim.Chance(s.rng, 0.3) {
 			s.fetch()

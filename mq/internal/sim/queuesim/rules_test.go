@@ -210,7 +210,7 @@ func TestRuleRecordsExpireWithoutAFetch(t *testing.T) {
 	b := newBench(share.Settings{DeadLetters: "dead"}, share.State{Next: 1, Recall: 1, Runs: []share.Run{{Count: 1}}})
 	b.add(2, "", share.HeaderTTL, "5")
 	b.p.ReadAhead(10, b.log.page(b.r, 1), 2)
-	b.p.Expire([]int64{0})
+	b.p.Expire(10, []int64{0})
 	b.accept()
 	letters, _ := b.p.Letters(3)
 	require.Len(t, letters, 2)

@@ -45,6 +45,13 @@ func TestTurnBehindASkippedCopy(t *testing.T) {
 	require.NoError(t, runTurns(sim.NewEngine(71)))
 }
 
+// A record's time to live ends under a new leader, while the durable lock of the last one holds.
+func TestExpiredRecordKeepsItsSlotUntilItsLockEnds(t *testing.T) {
+	for _, seed := range []uint64{866, 880209} {
+		require.NoError(t, runTurns(sim.NewEngine(seed)))
+	}
+}
+
 func runTurns(e *sim.Engine) error {
 	w := &world{engine: e, rng: e.Rand("world")}
 	q := newQueue(w)
