@@ -90,7 +90,7 @@ func (s *Store) eraseErrors(now int64, group string, part Part, stored *storedSt
 
 	stored.errorsInSlot = nil
 	stored.noteRecord(snapshotSlot, &snapshot.state)
-	stored.slot = slotsMax // this write may fail, so the next save must be a snapshot too
+	stored.doubtSnapshot()
 	stored.eraseErrorsAt = now + ErrorErasureLag
 	s.Send(&fsm.PendingWrite{Deadline: now + responseWaitMax, Then: func(_ int64, code kerr.Code) {
 		if code == kerr.None {
