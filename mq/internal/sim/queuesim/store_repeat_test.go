@@ -29,7 +29,8 @@ func TestRuleAFailedRepetitionLosesNoChange(t *testing.T) {
 			store.Serve(0, 1, &c)
 			rd, _ := store.Ready()
 			write := rd.Writes[0]
-			if record := write.Records[0]; outcome == kerr.None {
+			record := write.Records[0]
+			if outcome == kerr.None {
 				compacted = slices.DeleteFunc(compacted, func(old fsm.Record) bool { return slices.Equal(old.Key, record.Key) })
 				compacted = append(compacted, record)
 			}
