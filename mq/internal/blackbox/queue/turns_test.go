@@ -162,6 +162,7 @@ func (s *tenants) startsWithin(key string, d time.Duration) bool {
 	before := len(s.startsOf(key))
 	s.send(key, 1, 0)
 	testwait.Sleep(d)
+	synctest.Wait() // a handler may become free at this very instant
 	return len(s.startsOf(key)) > before
 }
 
