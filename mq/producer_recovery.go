@@ -87,6 +87,8 @@ func (pp *producerPartition) handleResponseLocked(i int, r producerResult) {
 		pp.finishBatchLocked(pp.removeSentLocked(i))
 	case isSequenceError(r.code) && !pp.p.cfg.DisableIdempotence:
 		pp.outOfSequenceLocked(i, r)
+	case r.code == ErrGroupIDNotFound && len(b.preconditions) > 0:
+		pp.renewPreconditionsLocked(b)
 	case r.code.Retriable() && !pp.unknownForLongLocked(r): // a missing topic is retried only for UnknownTopicTimeout
 		refused := notWritten(r.code) || r.refusedForSpace()
 		b.maybeWritten = b.maybeWritten || !refused

@@ -151,13 +151,15 @@ func (d *declaration) ensureJobTopic(ctx context.Context, topic string, configs 
 }
 
 // needsDeclaration reports whether a sender's jobs are safe only once its queue is declared. They are safe without that
-// in a topic of the queue's name that keeps everything.
+// in a topic of the queue's name that was found to keep everything.
 func (d *declaration) needsDeclaration() bool {
-	if !d.cfg.isJobQueue() {
-		return false
+	for level, topic := range d.topics {
+		found := d.known[topic].configs // nil if the client may not read or change them
+		if d.roles[level] != newJobTopic || (found != nil && !share.KeepsAll(found.valueOnTopic)) {
+			return true
+		}
 	}
-	keepsAll := !slices.ContainsFunc(d.roles, func(role topicRole) bool { return role != newJobTopic })
-	return !keepsAll || d.cfg.Name != d.cfg.Topic
+	return d.cfg.Name != d.cfg.Topic
 }
 
 // startDeleting makes the queue's topics delete finished records, as far as their roles allow. isDeclared says that the
@@ -209,13 +211,18 @@ func (d *declaration) warnOfKeptJobs() {
 	}
 }
 
-// stopDeletingJobs leaves the records of a deleted job queue's topics to their retention, where only subscribers
-// remain. Otherwise those would finish the jobs of a sender that still runs, and the topic would delete them.
-func (q *Queue) stopDeletingJobs(ctx context.Context, kept []string) error {
+// leaveToSubscribers gives the records of a deleted job queue's topics back to their retention, where only subscribers
+// remain. isDeleted says that the queue's group is gone, so that a queue of its name is a new one.
+func (q *Queue) leaveToSubscribers(ctx context.Context, kept []string, isDeleted bool) error {
 	for _, topic := range kept {
 		configs, _ := q.c.topicConfigs(ctx, topic, deletionKeys...) // a topic that the client may not describe stays as it is
-		wasJobQueue := q.cfg.isJobQueue() || (share.BaseTopic(topic) == q.cfg.Name && configs.wasCreatedForJobs(topic))
-		if !wasJobQueue || !configs.isOn(share.KeyDeleteFinished) || !q.leavesOnlySubscribers(ctx, topic) {
+		isOwnTopic := share.BaseTopic(topic) == q.cfg.Name && configs.wasCreatedForJobs(topic)
+		deletesJobs := (q.cfg.isJobQueue() || isOwnTopic) && configs.isOn(share.KeyDeleteFinished)
+		awaitsWorker := isOwnTopic && share.KeepsAll(configs.valueOnTopic) && !configs.isSetOnTopic(share.KeyDeleteFinished) // only an operator sets false
+		if !deletesJobs && !awaitsWorker {
+			continue
+		}
+		if !q.leavesOnlySubscribers(ctx, topic) || (isDeleted && q.c.isJobQueueOf(ctx, q.cfg.Name, topic)) {
 			continue
 		}
 
@@ -234,9 +241,12 @@ func (q *Queue) stopDeletingJobs(ctx context.Context, kept []string) error {
 func (q *Queue) leavesOnlySubscribers(ctx context.Context, topic string) bool {
 	others, _ := q.checker.otherQueuesOf(ctx, share.BaseTopic(topic))
 	others = slices.DeleteFunc(others, isTableGroup)
-	return len(others) > 0 && !slices.ContainsFunc(others, func(name string) bool {
-		group, _ := q.c.queueSettings(ctx, name)
-		registry, _ := share.ParseRegistry(group[share.KeyReceivers].Value)
-		return registry.HasJobs(topic)
-	})
+	return len(others) > 0 && !slices.ContainsFunc(others, func(name string) bool { return q.c.isJobQueueOf(ctx, name, topic) })
+}
+
+// isJobQueueOf reports whether a name is known to be declared as a job queue of a topic.
+func (c *Client) isJobQueueOf(ctx context.Context, name, topic string) bool {
+	group, _ := c.queueSettings(ctx, name)
+	registry, _ := share.ParseRegistry(group[share.KeyReceivers].Value)
+	return registry.HasJobs(topic)
 }

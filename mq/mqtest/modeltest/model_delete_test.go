@@ -53,7 +53,9 @@ func (m *model) deleteQueue(q *queue, c *call) {
 			m.deleteTopic(q, name, c)
 		}
 	}
-	maps.DeleteFunc(m.prepared, func(v queueValue, _ *topic) bool { return v.target.name == q.name && v.elsewhere == c.has(elsewhere) })
+	maps.DeleteFunc(m.prepared, func(v queueValue, _ preparation) bool {
+		return v.target.name == q.name && v.elsewhere == c.has(elsewhere)
+	})
 }
 
 // mayHoldOthersJobs reports whether Delete keeps a topic for a JobQueue that may have only sent to it.
@@ -96,7 +98,8 @@ func (m *model) leaveTopic(q *queue, name string, c *call) {
 	for level := range t.logs {
 		l := &t.logs[level]
 		wasJobQueue := c.target.kind == jobQueue || (q.name == name && l.forJobs)
-		if l.deletes && wasJobQueue && m.hasOnlySubscribers(name) {
+		awaitsWorker := q.name == name && l.forJobs && t.keepsAll(level)
+		if ((l.deletes && wasJobQueue) || awaitsWorker) && m.hasOnlySubscribers(name) {
 			l.deletes = false
 			l.lifted = false
 			if level == 0 {

@@ -154,7 +154,7 @@ const sessionTimeout = 55 * time.Second
 func (f *outage) replay(m *model) {
 	m.lastOutage = m.now
 	isKilled := func(elsewhere bool) bool { return f.verb == kill || (f.verb == crash && elsewhere) }
-	maps.DeleteFunc(m.prepared, func(v queueValue, _ *topic) bool { return f.verb == restart || isKilled(v.elsewhere) })
+	maps.DeleteFunc(m.prepared, func(v queueValue, _ preparation) bool { return f.verb == restart || isKilled(v.elsewhere) })
 
 	for _, q := range m.queues {
 		if q.ghostsUntil.After(m.lastIdle) && f.verb != crash { // a new coordinator gives them a new session

@@ -51,10 +51,15 @@ func HoldsNothing(config map[string]string, topic string) bool {
 		return false
 	}
 	r, err := ParseRegistry(config[KeyReceivers])
-	if err != nil || r.Plain || r.overflow() != nil {
+	return err == nil && r.HoldsNothing(topic)
+}
+
+// HoldsNothing is like the function of that name. r may be nil.
+func (r *Registry) HoldsNothing(topic string) bool {
+	if r == nil || r.Plain || r.overflow() != nil {
 		return false
 	}
-	listed := slices.DeleteFunc(r.ReceiverConfigs, func(l Listed) bool { return !l.reads(topic) })
+	listed := slices.DeleteFunc(slices.Clone(r.ReceiverConfigs), func(l Listed) bool { return !l.reads(topic) })
 	return len(listed) > 0 && !slices.ContainsFunc(listed, func(l Listed) bool { return !l.Placeholder || !l.Events })
 }
 

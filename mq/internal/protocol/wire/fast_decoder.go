@@ -113,6 +113,7 @@ func scan(key, version int16, b []byte) (r scanner, ok bool) {
 // The encodings of absent values. A compact length is stored plus one, so that 0 can mean null.
 const (
 	noTags     = 0
+	oneTag     = 1
 	null       = 0
 	noElements = 1
 )
@@ -156,23 +157,59 @@ func (r *scanner) expect(c byte) {
 	}
 }
 
-// length returns a compact length that is not null.
-func (r *scanner) length() int {
+func (r *scanner) uvarint() uint64 {
 	u, n := binary.Uvarint(r.b)
-	valid := n > 0 && n <= binary.MaxVarintLen32 && u != null
-	if !valid || u-1 > uint64(len(r.b)-n) {
+	if n <= 0 || n > binary.MaxVarintLen32 {
 		r.decline()
 		return 0
 	}
 	r.b = r.b[n:]
-	return int(u - 1)
+	return u
 }
 
-func (r *scanner) bytes() []byte {
-	n := r.length()
+// available returns n if that many bytes remain.
+func (r *scanner) available(n uint64) int {
+	if n > uint64(len(r.b)) {
+		r.decline()
+		return 0
+	}
+	return int(n)
+}
+
+// length returns a compact length that is not null, which would wrap around.
+func (r *scanner) length() int { return r.available(r.uvarint() - 1) }
+
+func (r *scanner) bytes() []byte { return r.take(r.length()) }
+
+func (r *scanner) take(n int) []byte {
 	b := r.b[:n:n]
 	r.b = r.b[n:]
 	return b
+}
+
+// lastTag is the tagged field that onlyTag has read last.
+type lastTag struct {
+	value []byte
+	tags  kmsg.Tags
+}
+
+// onlyTag reads the tagged fields of a structure, which may have the given one. It allocates only if the value differs
+// from the previous one, so the result must not be changed.
+func (r *scanner) onlyTag(tag uint32, last *lastTag) kmsg.Tags {
+	if r.accept(noTags) {
+		return kmsg.Tags{}
+	}
+	r.expect(oneTag)
+	if r.uvarint() != uint64(tag) {
+		r.decline()
+	}
+
+	value := r.take(r.available(r.uvarint()))
+	if last.tags.Len() == 0 || !slices.Equal(value, last.value) {
+		*last = lastTag{value: slices.Clone(value)}
+		last.tags.Set(tag, last.value)
+	}
+	return last.tags
 }
 
 // text reads a string into last, and returns last. It allocates only if the string differs from the previous one.

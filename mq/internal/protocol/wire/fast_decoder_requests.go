@@ -14,10 +14,11 @@ import (
 // an array's length, and takes that many elements from the reused memory.
 
 type produceRequest struct {
-	m          kmsg.ProduceRequest
-	txn, topic string
-	topics     []kmsg.ProduceRequestTopic
-	partitions []kmsg.ProduceRequestTopicPartition
+	m             kmsg.ProduceRequest
+	txn, topic    string
+	topics        []kmsg.ProduceRequestTopic
+	partitions    []kmsg.ProduceRequestTopicPartition
+	preconditions lastTag
 }
 
 func (s *produceRequest) read(r *scanner) kmsg.Request {
@@ -38,8 +39,7 @@ func (s *produceRequest) read(r *scanner) kmsg.Request {
 		partitions := reusedArray(r, &s.partitions)
 		m.Topics[i] = kmsg.ProduceRequestTopic{Topic: name, TopicID: id, Partitions: partitions}
 		for j := range partitions {
-			partitions[j] = kmsg.ProduceRequestTopicPartition{Partition: r.int32(), Records: r.bytes()}
-			r.expect(noTags)
+			partitions[j] = kmsg.ProduceRequestTopicPartition{Partition: r.int32(), Records: r.bytes(), UnknownTags: r.onlyTag(PreconditionsTag, &s.preconditions)}
 		}
 		r.expect(noTags)
 	}
@@ -89,7 +89,6 @@ func (s *fetchRequest) read(r *scanner) kmsg.Request {
 	m.Rack = *r.text(&s.rack)
 
 	const (
-		oneTag            = 1
 		replicaStateTag   = 1
 		replicaStateBytes = 4 + 8 + 1 // the id, the epoch, and its own count of tags
 	)

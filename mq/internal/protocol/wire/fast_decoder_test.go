@@ -101,6 +101,25 @@ func TestFastDecoderAgreesWithDecode(t *testing.T) {
 	}
 }
 
+func TestFastDecoderTakesPreconditions(t *testing.T) {
+	s := &sample{name: "Produce with preconditions", make: func() encoder { return &kmsg.ProduceRequest{Version: 12} }}
+	parts := []kmsg.ProduceRequestTopicPartition{{Records: []byte("first")}, {Records: []byte("second")}, {Records: []byte("third")}}
+	parts[0].UnknownTags.Set(PreconditionsTag, []byte("0/mail/mail"))
+	parts[2].UnknownTags.Set(PreconditionsTag, []byte("1/mail/mailers"))
+	b := (&kmsg.ProduceRequest{Version: 12, Topics: []kmsg.ProduceRequestTopic{{Topic: "mail", Partitions: parts}}}).AppendTo([]byte{noTags})
+
+	var fast FastDecoder
+	require.NotNil(t, agrees(t, &fast, s, b))
+	for i := range b {
+		require.Nil(t, agrees(t, &fast, s, b[:i]))
+		for value := range 256 {
+			damaged := slices.Clone(b)
+			damaged[i] = byte(value)
+			agrees(t, &fast, s, damaged)
+		}
+	}
+}
+
 func TestFastDecoderMemory(t *testing.T) {
 	var fast FastDecoder
 	produce := func(partitions, bytes int) []byte {
