@@ -155,7 +155,8 @@ func (d *declaration) ensureJobTopic(ctx context.Context, topic string, configs 
 func (d *declaration) needsDeclaration() bool {
 	for level, topic := range d.topics {
 		found := d.known[topic].configs // nil if the client may not read or change them
-		if d.roles[level] != newJobTopic || (found != nil && !share.KeepsAll(found.valueOnTopic)) {
+		mayDelete := found.policyHas(policyDelete) && !share.KeepsAll(found.valueOnTopic)
+		if d.roles[level] != newJobTopic || mayDelete {
 			return true
 		}
 	}

@@ -13,8 +13,8 @@ import (
 // Precondition is what a sender relies on: that its queue is declared on Topic.
 type Precondition struct {
 	Queue, Topic string
-	// Levels is 0 if the sender has seen the declaration. Otherwise it is enough that the topics of that many priorities
-	// keep all their records.
+	// Levels is 0 if the sender has seen the declaration. Otherwise it is enough that the topics of that many
+	// priorities keep all their records.
 	Levels int
 }
 
