@@ -150,17 +150,32 @@ func (d *declaration) ensureJobTopic(ctx context.Context, topic string, configs 
 	})
 }
 
-// needsDeclaration reports whether a sender's jobs are safe only once its queue is declared. They are safe without that
-// in a topic of the queue's name that was found to keep everything.
-func (d *declaration) needsDeclaration() bool {
-	for level, topic := range d.topics {
-		found := d.known[topic].configs // nil if the client may not read or change them
-		mayDelete := found.policyHas(policyDelete) && !share.KeepsAll(found.valueOnTopic)
-		if d.roles[level] != newJobTopic || mayDelete {
-			return true
+// checkUndeclared finds out whether a sender's jobs are safe only once its queue is declared. They are safe without
+// that in topics of the queue's name that keep everything, and the sender then gets a precondition which says so. It
+// gets none, and needs no declaration, if a topic only compacts or hides its settings.
+func (d *declaration) checkUndeclared(ctx context.Context) (_ *share.Precondition, needsDeclaration bool, _ error) {
+	hasOtherRole := slices.ContainsFunc(d.roles, func(role topicRole) bool { return role != newJobTopic })
+	if !d.cfg.isJobQueue() || hasOtherRole || d.cfg.Name != d.cfg.Topic {
+		return nil, true, nil
+	}
+
+	for _, topic := range d.topics {
+		if !share.KeepsAll(d.known[topic].configs.valueOnTopic) { // createTopics may have changed the settings since
+			d.forget(topic)
+		}
+		var configs configsByName
+		err := d.withConfigs(ctx, topic, func(current configsByName) error {
+			configs = current
+			return nil
+		})
+		if isDenial(err) {
+			return nil, false, nil
+		}
+		if err != nil || !share.KeepsAll(configs.valueOnTopic) {
+			return nil, configs.policyHas(policyDelete), err
 		}
 	}
-	return d.cfg.Name != d.cfg.Topic
+	return &share.Precondition{Queue: d.cfg.Name, Topic: d.cfg.Topic, Jobs: true, Levels: len(d.topics)}, false, nil
 }
 
 // startDeleting makes the queue's topics delete finished records, as far as their roles allow. isDeclared says that the
@@ -219,8 +234,10 @@ func (q *Queue) leaveToSubscribers(ctx context.Context, kept []string, isDeleted
 		configs, _ := q.c.topicConfigs(ctx, topic, deletionKeys...) // a topic that the client may not describe stays as it is
 		isOwnTopic := share.BaseTopic(topic) == q.cfg.Name && configs.wasCreatedForJobs(topic)
 		deletesJobs := (q.cfg.isJobQueue() || isOwnTopic) && configs.isOn(share.KeyDeleteFinished)
-		awaitsWorker := isOwnTopic && share.KeepsAll(configs.valueOnTopic) && !configs.isSetOnTopic(share.KeyDeleteFinished) // only an operator sets false
-		if !deletesJobs && !awaitsWorker {
+		// A queue that has only sent looks like an operator's wish to keep everything. In memory that would fill the heap.
+		awaitsWorker := isOwnTopic && share.KeepsAll(configs.valueOnTopic) && !configs.isSetOnTopic(share.KeyDeleteFinished)
+		fillsHeap := awaitsWorker && q.c.inMemory
+		if !deletesJobs && !fillsHeap {
 			continue
 		}
 		if !q.leavesOnlySubscribers(ctx, topic) || (isDeleted && q.c.isJobQueueOf(ctx, q.cfg.Name, topic)) {

@@ -31,7 +31,9 @@ func (s *Server) checkPreconditions(cl *call, preconditions []byte) backend.Appe
 }
 
 func preconditionHolds(img *metadata.Image, precondition share.Precondition) bool {
-	if share.HasSource(img.GroupConfig(precondition.Queue)[share.KeyTopics], precondition.Topic) {
+	group := img.GroupConfig(precondition.Queue)
+	lacksHold := precondition.Jobs && share.HoldsNothing(group, precondition.Topic)
+	if share.HasSource(group[share.KeyTopics], precondition.Topic) && !lacksHold {
 		return true
 	}
 	for level := range precondition.Levels {

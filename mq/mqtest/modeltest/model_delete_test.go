@@ -98,8 +98,8 @@ func (m *model) leaveTopic(q *queue, name string, c *call) {
 	for level := range t.logs {
 		l := &t.logs[level]
 		wasJobQueue := c.target.kind == jobQueue || (q.name == name && l.forJobs)
-		awaitsWorker := q.name == name && l.forJobs && t.keepsAll(level)
-		if ((l.deletes && wasJobQueue) || awaitsWorker) && m.hasOnlySubscribers(name) {
+		fillsHeap := q.name == name && l.forJobs && t.keepsAll(level) && m.inMemory && !c.has(elsewhere)
+		if ((l.deletes && wasJobQueue) || fillsHeap) && m.hasOnlySubscribers(name) {
 			l.deletes = false
 			l.lifted = false
 			if level == 0 {

@@ -4,7 +4,7 @@ package open_test
 
 import (
 	"context"
-	"crypto/rand"
+	"errors"
 	"fmt"
 	"testing"
 	"time"
@@ -12,7 +12,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
@@ -33,11 +35,46 @@ func withTwoClients(t *testing.T, cfg mq.ClusterConfig, fn func(cluster *mqtest.
 
 var briefRetention = mq.ClusterConfig{Brokers: 1, Broker: mq.Config{LogRetention: time.Minute}}
 
+// sendsInHandle is the way to send of a handler of Transaction.Handle, whose records are held back until it returns.
+func sendsInHandle(t *keepTest, sender *mq.Queue) {
+	t.publish("orders", 1)
+	consumer := harness.Must(t.client.NewConsumer(mq.ConsumerConfig{Group: "shop", Topics: []string{"orders"}}))
+	defer consumer.Close()
+	producer := harness.TxnProducer(t.T, t.client)
+	defer producer.Close()
+	require.NoError(t, producer.Transact(t.ctx, func(tx *mq.Transaction) error {
+		return tx.Handle(consumer, mq.HandleConfig{}, func(context.Context, *mq.Record) error {
+			return sender.SendIn(tx, &mq.Message{})
+		})
+	}))
+}
+
+func TestHookedAndHeldSendsOutliveTheDeletion(t *testing.T) {
+	ignoreSend := func(context.Context, *mq.Operation) func(error) { return nil }
+	plainSend := func(t *keepTest, sender *mq.Queue) { require.NoError(t, sender.Send(t.ctx, &mq.Message{})) }
+	for _, send := range []func(*keepTest, *mq.Queue){plainSend, sendsInHandle} {
+		withTwoClients(t, briefRetention, func(cluster *mqtest.Cluster, admin, service *keepTest) {
+			service.client = harness.Must(cluster.ConnectWith(service.ctx, mq.ClientConfig{OnSend: ignoreSend}))
+			defer service.client.Close()
+			mailers := renamedJobQueue("mailers", "mail")
+			admin.create("orders")
+			admin.declare(mq.EventQueue("audit", "mail"))
+			sender := service.queue(mailers)
+			plainSend(service, sender)
+			harness.Must(admin.queue(mailers).Delete(admin.ctx))
+
+			send(service, sender)
+			require.Equal(t, 2, admin.work(mq.EventQueue("audit", "mail")))
+			admin.pass(time.Hour)
+			require.Equal(t, 2, admin.work(mailers))
+		})
+	}
+}
+
 func TestSenderOfAnotherClientOutlivesTheDeletion(t *testing.T) {
 	beginnings := map[string]func(admin *keepTest, mail mq.QueueConfig){
-		"only sent to": func(*keepTest, mq.QueueConfig) {},
-		"declared":     func(admin *keepTest, mail mq.QueueConfig) { admin.declare(mail) },
-		"prepared":     func(admin *keepTest, mail mq.QueueConfig) { admin.create("mail") },
+		"declared": func(admin *keepTest, mail mq.QueueConfig) { admin.declare(mail) },
+		"prepared": func(admin *keepTest, mail mq.QueueConfig) { admin.create("mail") },
 	}
 	for way, send := range waysToSend {
 		for beginning, begin := range beginnings {
@@ -83,9 +120,7 @@ func TestJobsAfterADeletionAreNotFreedWithFinishedEvents(t *testing.T) {
 			harness.Must(admin.queue(mail).Delete(ctx))
 
 			for range 40 {
-				body := make([]byte, 100_000)
-				rand.Read(body)
-				require.NoError(t, sender.Send(ctx, &mq.Message{Key: []byte("ann"), Value: body}))
+				require.NoError(t, sender.Send(ctx, &mq.Message{Key: []byte("ann"), Value: harness.Noise(100_000)}))
 			}
 			require.Equal(t, 41, admin.work(audit))
 			admin.pass(10 * time.Minute)
@@ -262,7 +297,7 @@ func TestDeleteLeavesTheTopicToAQueueThatIsDeclaredMeanwhile(t *testing.T) {
 }
 
 func TestDeleteKeepsTheHistoryThatAnOperatorHasAskedFor(t *testing.T) {
-	withService(t, "file:", aWeek, func(t *keepTest) {
+	withService(t, "mem:", "?retention=1m", func(t *keepTest) {
 		audit := mq.EventQueue("audit", "mail")
 		t.declare(mq.JobQueue("mail"))
 		t.declare(audit)
@@ -276,20 +311,117 @@ func TestDeleteKeepsTheHistoryThatAnOperatorHasAskedFor(t *testing.T) {
 	})
 }
 
-func TestSenderThatMayNotDeclareItsDeletedQueueSendsLikeANewOne(t *testing.T) {
-	harness.WithSecured(t, 1, mq.SASLConfig{}, func(ctx context.Context, t *testing.T, s *harness.Secured) {
-		admin := &keepTest{T: t, ctx: ctx, client: s.Admin}
+func TestSenderWithFewRightsOutlivesTheDeletion(t *testing.T) {
+	rights := map[string]func(s *harness.Secured){
+		"to the topic's settings": func(s *harness.Secured) { s.Allow("alice", mq.ACLAlterConfigs, mq.ACLTopic, "mail") },
+		"to the group": func(s *harness.Secured) {
+			s.Allow("alice", mq.ACLRead, mq.ACLTopic, "mail")
+			s.Allow("alice", mq.ACLAll, mq.ACLGroup, "mail")
+		},
+	}
+	for name, allow := range rights {
+		t.Run(name, func(t *testing.T) {
+			harness.WithSecured(t, 1, mq.SASLConfig{}, func(ctx context.Context, t *testing.T, s *harness.Secured) {
+				admin := &keepTest{T: t, ctx: ctx, client: s.Admin}
+				mail := mq.JobQueue("mail")
+				admin.send(mail, &mq.Message{})
+				s.Allow("alice", mq.ACLWrite, mq.ACLTopic, "mail")
+				s.Allow("alice", mq.ACLDescribeConfigs, mq.ACLTopic, "mail")
+				allow(s)
+				sender := harness.Must(s.As("alice").NewQueue(mail))
+				require.NoError(t, sender.Send(ctx, &mq.Message{}))
+				admin.declare(mq.EventQueue("audit", "mail"))
+
+				for range 2 {
+					admin.declare(mail)
+					harness.Must(admin.queue(mail).Delete(ctx))
+					require.NoError(t, sender.Send(ctx, &mq.Message{}))
+					group := harness.ByName(harness.Must(admin.client.DescribeGroupConfigs(ctx, "mail")))
+					isHeld := group["queue.topics"].Value == "mail" || admin.setting("mail", "retention.ms") == "-1"
+					require.True(t, isHeld)
+				}
+			})
+		})
+	}
+}
+
+func TestBusySenderNeitherFailsNorGarblesADeletion(t *testing.T) {
+	for latency := range 12 {
+		withTwoClients(t, briefRetention, func(cluster *mqtest.Cluster, admin, service *keepTest) {
+			mailers := renamedJobQueue("mailers", "mail")
+			admin.declare(mailers)
+			admin.declare(mq.EventQueue("audit", "mail"))
+			sender := service.queue(mailers)
+			require.NoError(t, sender.Send(service.ctx, &mq.Message{}))
+			cluster.Network.Delay("zk-1", "mq-1", time.Millisecond)
+			cluster.Network.Delay("", "mq-1", time.Duration(latency)*200*time.Microsecond)
+
+			untilDeleted, stop := context.WithCancel(service.ctx)
+			var sending errgroup.Group
+			sending.Go(func() error {
+				for retry.Sleep(untilDeleted, time.Millisecond) == nil {
+					if err := sender.Send(service.ctx, &mq.Message{}); err != nil {
+						return err
+					}
+				}
+				return sender.Send(service.ctx, &mq.Message{})
+			})
+			_, err := admin.queue(mailers).Delete(admin.ctx)
+			stop()
+			require.NoError(t, errors.Join(err, sending.Wait()))
+
+			group := harness.ByName(harness.Must(admin.client.DescribeGroupConfigs(admin.ctx, "mailers")))
+			require.Equal(t, "mail", group["queue.topics"].Value)
+			require.Equal(t, "earliest", group["share.auto.offset.reset"].Value)
+		})
+	}
+}
+
+func TestNoDeclarationOutlastsItsSend(t *testing.T) {
+	withTwoClients(t, briefRetention, func(cluster *mqtest.Cluster, admin, service *keepTest) {
 		mailers := renamedJobQueue("mailers", "mail")
 		admin.create("mail")
-		admin.declare(mailers)
-		s.Allow("alice", mq.ACLWrite, mq.ACLTopic, "mail")
-		s.Allow("alice", mq.ACLDescribeConfigs, mq.ACLTopic, "mail")
-		s.Allow("alice", mq.ACLDescribeConfigs, mq.ACLGroup, "mailers")
-		sender := harness.Must(s.As("alice").NewQueue(mailers))
-		require.NoError(t, sender.Send(ctx, &mq.Message{}))
-		harness.Must(admin.queue(mailers).Delete(ctx))
+		sender := service.queue(mailers)
+		require.NoError(t, sender.Send(service.ctx, &mq.Message{}))
 
-		require.NoError(t, sender.Send(ctx, &mq.Message{}))
-		require.Equal(t, 2, admin.work(mailers))
+		// A leader whose metadata lags refuses a batch once.
+		cluster.Inject(kmsg.Produce, mqtest.Fault{Topic: "mail", Err: mq.ErrGroupIDNotFound})
+		cluster.Inject(kmsg.DescribeConfigs, mqtest.Fault{Topic: "mail", Delay: time.Second})
+		require.NoError(t, sender.Send(service.ctx, &mq.Message{}))
+		harness.Must(admin.queue(mailers).Delete(admin.ctx))
+		admin.pass(time.Minute)
+		require.Empty(t, harness.ByName(harness.Must(admin.client.DescribeGroupConfigs(admin.ctx, "mailers")))["queue.topics"].Value)
+	})
+}
+
+func TestJobSenderOutlivesTheDeletionBesideAnEventSenderOfItsName(t *testing.T) {
+	withTwoClients(t, briefRetention, func(_ *mqtest.Cluster, admin, service *keepTest) {
+		audit, events, jobs := mq.EventQueue("audit", "mail"), mq.EventQueue("mailers", "mail"), renamedJobQueue("mailers", "mail")
+		admin.declare(audit)
+		sender := service.queue(jobs)
+		require.NoError(t, sender.Send(service.ctx, &mq.Message{}))
+		harness.Must(admin.queue(jobs).Delete(admin.ctx))
+		events.DuplicateWindow = time.Minute
+		admin.send(events, &mq.Message{})
+
+		require.NoError(t, sender.Send(service.ctx, &mq.Message{}))
+		require.Equal(t, 3, admin.work(audit))
+		admin.pass(time.Hour)
+		require.Equal(t, 3, admin.work(jobs))
+	})
+}
+
+func TestDeletedQueueThatHasOnlySentDoesNotFillTheHeap(t *testing.T) {
+	withService(t, "mem:", "", func(t *keepTest) {
+		mail, audit := mq.JobQueue("mail"), mq.EventQueue("audit", "mail")
+		t.send(mail, &mq.Message{})
+		t.declare(audit)
+		harness.Must(t.queue(mail).Delete(t.ctx))
+
+		for range 40 {
+			t.send(audit, &mq.Message{Key: []byte("ann"), Value: harness.Noise(100_000)})
+		}
+		require.Equal(t, 41, t.work(audit))
+		require.Less(t, t.left("mail"), 21)
 	})
 }

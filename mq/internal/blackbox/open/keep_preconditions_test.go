@@ -28,6 +28,7 @@ func TestLeaderChecksThePreconditionsOfABatch(t *testing.T) {
 		for preconditions, want := range map[string]error{
 			"0/mail/audit":                   nil,
 			"0/mail/audit,1/archive/archive": nil,
+			"e/mail/audit":                   nil,
 			"0/secret/audit":                 nil,
 			"0/mail/mailers":                 mq.ErrGroupIDNotFound,
 			"1/mail/mailers":                 mq.ErrGroupIDNotFound,

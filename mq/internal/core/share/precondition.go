@@ -13,6 +13,8 @@ import (
 // Precondition is what a sender relies on: that its queue is declared on Topic.
 type Precondition struct {
 	Queue, Topic string
+	// Jobs says that the queue must hold the records, which the declaration of an event queue's sender does not do.
+	Jobs bool
 	// Levels is 0 if the sender has seen the declaration. Otherwise it is enough that the topics of that many
 	// priorities keep all their records.
 	Levels int
@@ -21,22 +23,31 @@ type Precondition struct {
 // PreconditionSeparator stands between the preconditions of one batch.
 const PreconditionSeparator = ","
 
+// eventsMark replaces the Levels of a precondition without Jobs.
+const eventsMark = "e"
+
 // String returns the precondition as it travels: Levels, Topic and the escaped Queue, with slashes between them.
-func (c Precondition) String() string {
-	return strconv.Itoa(c.Levels) + "/" + c.Topic + "/" + url.PathEscape(c.Queue)
+func (p Precondition) String() string {
+	levels := eventsMark
+	if p.Jobs {
+		levels = strconv.Itoa(p.Levels)
+	}
+	return levels + "/" + p.Topic + "/" + url.PathEscape(p.Queue)
 }
 
 // ParsePrecondition is the inverse of Precondition.String.
 func ParsePrecondition(text string) (Precondition, error) {
-	number, names, _ := strings.Cut(text, "/")
+	levels, names, _ := strings.Cut(text, "/")
 	topic, escaped, _ := strings.Cut(names, "/")
-	levels, levelsErr := strconv.Atoi(number)
-	queue, queueErr := url.PathUnescape(escaped)
-	hasLevels := levelsErr == nil && levels >= 0 && levels <= PrioritiesMax
-	if !hasLevels || queueErr != nil || topic == "" || queue == "" {
+	queue, err := url.PathUnescape(escaped)
+	p := Precondition{Queue: queue, Topic: topic, Jobs: levels != eventsMark}
+	if err == nil && p.Jobs {
+		p.Levels, err = strconv.Atoi(levels)
+	}
+	if err != nil || p.Levels < 0 || p.Levels > PrioritiesMax || topic == "" || queue == "" {
 		return Precondition{}, fmt.Errorf("a sender's precondition is %.100q, want LEVELS/TOPIC/QUEUE", text)
 	}
-	return Precondition{Queue: queue, Topic: topic, Levels: levels}, nil
+	return p, nil
 }
 
 // KeepsAll reports whether a topic's own settings keep every job for a queue that is not declared yet.

@@ -8,7 +8,8 @@ import (
 )
 
 func TestPreconditionHasItsWireFormat(t *testing.T) {
-	require.Equal(t, "2/prod.mail/a%2Cb%2Fc%20100%25", Precondition{Queue: "a,b/c 100%", Topic: "prod.mail", Levels: 2}.String())
+	require.Equal(t, "2/prod.mail/a%2Cb%2Fc%20100%25", Precondition{Queue: "a,b/c 100%", Topic: "prod.mail", Jobs: true, Levels: 2}.String())
+	require.Equal(t, "e/mail/audit", Precondition{Queue: "audit", Topic: "mail"}.String())
 }
 
 func TestPreconditionKeepsAnyNameOfAQueue(t *testing.T) {
@@ -18,7 +19,10 @@ func TestPreconditionKeepsAnyNameOfAQueue(t *testing.T) {
 		for i := range name {
 			name[i] = byte(rng.Uint32())
 		}
-		want := Precondition{Queue: string(name), Topic: "mail", Levels: rng.IntN(PrioritiesMax + 1)}
+		want := Precondition{Queue: string(name), Topic: "mail", Jobs: rng.IntN(2) == 0}
+		if want.Jobs {
+			want.Levels = rng.IntN(PrioritiesMax + 1)
+		}
 		require.NotContains(t, want.String(), PreconditionSeparator)
 
 		got, err := ParsePrecondition(want.String())
