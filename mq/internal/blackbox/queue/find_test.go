@@ -397,6 +397,22 @@ func TestCancelSparesTheHandlerThatCallsIt(t *testing.T) {
 	})
 }
 
+func TestCancelSparesAHandlerThatCleansUpAfterItsTimeLimit(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		q := t.Queue(mq.QueueConfig{HandlerTimeout: time.Second})
+		require.NoError(t, q.Send(t.Ctx, keyedJob("id", "a")))
+		got := t.Receive(q, 10*time.Second, func(ctx context.Context, m *mq.Message) error {
+			if m.Deliveries > 1 {
+				return nil
+			}
+			<-ctx.Done()
+			t.Changed(0)(q.Cancel(context.WithoutCancel(ctx), m.ID))
+			return ctx.Err()
+		})
+		require.Equal(t, []string{"id/1", "id/2"}, got)
+	})
+}
+
 func TestCancelOrPurgeBeforeTheFirstReceiverLosesNoJob(t *testing.T) {
 	deduplicating := harness.Only("sms")
 	deduplicating.DuplicateWindow = time.Hour
