@@ -49,7 +49,8 @@ func (r *runner) description() string { return r.schedule.text + ", " + r.jobDes
 
 // jobOf returns a text that tells the jobs of two schedules apart: the topic, and a hash of the message.
 func jobOf(topic string, m *mq.Message) string {
-	content, _ := json.Marshal([]any{m.Key, m.Value, m.Headers, m.Subject, m.Priority}) // these types cannot fail
+	fields := []any{m.Key, m.Value, m.Headers, m.Subject, m.Priority, m.ID, m.Delay, m.TTL, m.Coalesce, m.Replace}
+	content, _ := json.Marshal(fields) // these types cannot fail
 	hash := fnv.New32a()
 	_, _ = hash.Write(content)
 	return fmt.Sprintf("message %08x to %s", hash.Sum32(), topic)

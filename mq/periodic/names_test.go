@@ -39,8 +39,10 @@ func TestSecondScheduleOfAClientIsRefused(t *testing.T) {
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		other := Config{Name: "report", Every: time.Second, Message: mq.Message{Subject: "other"}}
-		require.ErrorContains(t, Run(ctx, client, jobs(t, client), other), "a different schedule already runs")
+		other := Config{Name: "report", Every: time.Second}
+		for _, other.Message = range []mq.Message{{ID: "tenant-b"}, {Delay: time.Minute}, {TTL: time.Minute}, {Subject: "other"}} {
+			require.ErrorContains(t, Run(ctx, client, jobs(t, client), other), "a different schedule already runs")
+		}
 		running.Wait()
 		runFor(t, client, "jobs", other, time.Second, &log)
 	})

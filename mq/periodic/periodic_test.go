@@ -221,11 +221,12 @@ func TestChangedScheduleCatchesUpFromTheFormerOnesNextTick(t *testing.T) {
 		former, changed Config
 		ticks           int
 	}{
-		"both have the tick":          {Config{Cron: "10 0 * * *"}, Config{Cron: "10 0 * * SAT"}, 1},
-		"the former is an interval":   {Config{Every: 10 * time.Minute}, Config{Cron: "10 0 * * *"}, 1},
-		"the former has another zone": {Config{Cron: "10 1 * * *", Location: time.FixedZone("CET", 3600)}, Config{Cron: "10 0 * * *"}, 1},
-		"the time is new":             {Config{Cron: "30 0 * * *"}, Config{Cron: "10 0 * * *"}, 0},
-		"the new time is earlier":     {Config{Cron: "10 0 * * *"}, Config{Cron: "30 9 0 * * *"}, 0},
+		"both have the tick":           {Config{Cron: "10 0 * * *"}, Config{Cron: "10 0 * * SAT"}, 1},
+		"the former is an interval":    {Config{Every: 10 * time.Minute}, Config{Cron: "10 0 * * *"}, 1},
+		"the former has another zone":  {Config{Cron: "10 1 * * *", Location: time.FixedZone("CET", 3600)}, Config{Cron: "10 0 * * *"}, 1},
+		"the time is new":              {Config{Cron: "30 0 * * *"}, Config{Cron: "10 0 * * *"}, 0},
+		"the new time has just passed": {Config{Cron: "30 0 * * *"}, Config{Cron: "50 10 0 * * *"}, 0},
+		"the new time is earlier":      {Config{Cron: "10 0 * * *"}, Config{Cron: "30 9 0 * * *"}, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			midnight := time.Now()

@@ -237,18 +237,15 @@ func (r *runner) refuseDuplicateWindow(ctx context.Context) error {
 // resumeAfter returns the time after which ticks are still to be sent. That is stored.Through, except in two cases in
 // which the ticks since then must not count as missed.
 func (r *runner) resumeAfter(stored *state) time.Time {
-	const lookBack = lateMax / 2 // ticks this recent are sent in both cases
-
 	// 1. The state was dated by a clock that had been reset, as to 1970.
 	now := time.Now()
 	if slowclock.LooksReset(stored.Through.UnixMilli(), now.UnixMilli()) {
-		return now.Add(-lookBack)
+		return now.Add(-lateMax / 2) // a tick this recent is still on time
 	}
 
 	// 2. The schedule has changed. Its ticks begin with this runner, or where the former schedule has missed one.
 	uptime := now.Sub(r.started) // monotonic, so it holds even if the clock was set since
-	startedByCurrentClock := now.Add(-uptime)
-	begin := startedByCurrentClock.Add(-lookBack)
+	begin := now.Add(-uptime)
 	if stored.Schedule == r.schedule.text || !stored.Through.Before(begin) {
 		return stored.Through
 	}
