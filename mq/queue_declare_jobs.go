@@ -234,7 +234,7 @@ func (q *Queue) leaveToSubscribers(ctx context.Context, kept []string, isDeleted
 		configs, _ := q.c.topicConfigs(ctx, topic, deletionKeys...) // a topic that the client may not describe stays as it is
 		isOwnTopic := share.BaseTopic(topic) == q.cfg.Name && configs.wasCreatedForJobs(topic)
 		deletesJobs := (q.cfg.isJobQueue() || isOwnTopic) && configs.isOn(share.KeyDeleteFinished)
-		// A queue that has only sent looks like an operator's wish to keep everything. In memory that would fill the heap.
+		// Outside mem: such a topic stays as it is, since an operator may have set it to keep everything.
 		awaitsWorker := isOwnTopic && share.KeepsAll(configs.valueOnTopic) && !configs.isSetOnTopic(share.KeyDeleteFinished)
 		fillsHeap := awaitsWorker && q.c.inMemory
 		if !deletesJobs && !fillsHeap {

@@ -37,6 +37,37 @@ func TestCommandFailsAfterExpiredJobs(t *testing.T) {
 	}
 }
 
+func TestCommandFailsAfterExpiredJobsOfAReceiverInMain(t *testing.T) {
+	for _, address := range []string{"mem:", "file:"} {
+		for _, ttl := range []time.Duration{time.Second, time.Hour} {
+			withService(t, address, "", func(t *keepTest) {
+				err := t.client.RunUntilIdle(t.ctx, func(ctx context.Context) error {
+					q := t.queue(mq.QueueConfig{Name: "mail"})
+					defer q.Close()
+					require.NoError(t, q.Send(ctx, &mq.Message{}, &mq.Message{TTL: ttl}))
+					ctx, cancel := context.WithTimeout(ctx, time.Minute)
+					defer cancel()
+					return q.Receive(ctx, func(ctx context.Context, _ *mq.Message) error { return retry.Sleep(ctx, 3*time.Second) })
+				})
+				if ttl == time.Hour {
+					require.NoError(t, err)
+					return
+				}
+				require.ErrorContains(t, err, "messages of queue mail have expired")
+			})
+		}
+	}
+}
+
+func TestCommandFailsAfterJobsThatExpiredBeforeTheirWorkerStarted(t *testing.T) {
+	withService(t, "file:", "", func(t *keepTest) {
+		t.declare(mq.JobQueue("mail"))
+		t.send(mq.JobQueue("mail"), &mq.Message{TTL: time.Second})
+		t.pass(time.Hour)
+		require.ErrorContains(t, t.runJobs(mq.JobQueue("mail"), &mq.Message{}), "messages of queue mail have expired")
+	})
+}
+
 func TestCommandDoesNotWaitForALateWorker(t *testing.T) {
 	withService(t, "file:", "", func(t *keepTest) {
 		mails := mq.JobQueue("notices")

@@ -13,9 +13,6 @@ type Tally struct {
 	Repeated int64
 	// Unwanted counts the Ready jobs that no filter matches, and that wait for a worker to start.
 	Unwanted int64
-	// GivenUpAge is 1 more than the milliseconds since the leader last gave a record up without a member's verdict, or
-	// 0 if it never has.
-	GivenUpAge int64
 	// RetryMillis is the time until the first Retrying record is due.
 	RetryMillis int64
 	// First is the offset of the first record that is not given up, or -1. The group has not read from Next on.
@@ -37,9 +34,6 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 	t.Handled = p.stats.handled
 	t.Failed = p.stats.failed
 	t.Dropped = p.stats.dropped
-	if p.stats.hasGivenUp {
-		t.GivenUpAge = max(now-p.stats.givenUpAt, 0) + 1
-	}
 	exclusionsHold := p.selection.settingsHash == p.settings.configsHash
 	for i := range p.entries {
 		e := &p.entries[i]

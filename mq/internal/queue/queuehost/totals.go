@@ -3,6 +3,7 @@ package queuehost
 import (
 	"maps"
 	"sync/atomic"
+	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
@@ -12,7 +13,11 @@ import (
 // running partition here nor a configuration, as after the queue was deleted.
 
 // queueTotals is the sum of a group's outcomes on this broker.
-type queueTotals struct{ handled, failed, dropped, duplicates, coalesced atomic.Int64 }
+type queueTotals struct {
+	handled, failed, dropped, duplicates, coalesced atomic.Int64
+	// givenUpAt is when the broker last gave a record up without a member's verdict, or nil.
+	givenUpAt atomic.Pointer[time.Time]
+}
 
 // totalsTable has the totals by group. Service.mu guards it.
 type totalsTable struct {
@@ -61,6 +66,17 @@ func (s *Service) Outcomes() map[string]share.Outcomes {
 		}
 	}
 	return all
+}
+
+// givenUpAge returns queueadmin.Counts.GivenUpAge for a group.
+func (s *Service) givenUpAge(group string) int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	totals := s.mu.totals.byGroup[group]
+	if totals == nil || totals.givenUpAt.Load() == nil {
+		return 0
+	}
+	return time.Since(*totals.givenUpAt.Load()).Milliseconds() + 1
 }
 
 // countOutcomesLocked adds the core's new outcomes to the totals. Every outcome leads to a change, which calls it.
