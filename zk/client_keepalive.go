@@ -62,7 +62,7 @@ func (cn *clientConn) keepAlive(ctx context.Context) {
 		case <-timer.C:
 		}
 		now := cn.age()
-		if stretched || grace.Holds() {
+		if stretched || pace.Idle() || grace.Holds() { // a server's timers may be stretched although this one is not
 			l.resumedAt = now
 		}
 
