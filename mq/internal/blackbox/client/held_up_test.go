@@ -13,12 +13,15 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -181,6 +184,28 @@ func TestUnexpandedDirectoryIsRefusedUnlessItExists(t *testing.T) {
 }
 
 func errorOf[T any](_ T, err error) error { return err }
+
+func TestBusyReceiverTakesSeparateFailuresForNoStall(t *testing.T) {
+	log := new(testlog.Buffer)
+	harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		client := harness.Must(cluster.ConnectWith(ctx, mq.ClientConfig{Logger: log.Logger()}))
+		defer client.Close()
+		cluster.CreateTopic("mail", 1)
+		jobs := harness.Must(client.NewQueue(mq.JobQueue("mail")))
+		require.NoError(t, jobs.Send(ctx, harness.Numbered(100)...))
+		client.Go(func(ctx context.Context) error {
+			return jobs.Receive(ctx, func(ctx context.Context, _ *mq.Message) error { return retry.Sleep(ctx, time.Second) })
+		})
+
+		for range 2 {
+			testwait.Sleep(10 * time.Second)
+			cluster.Inject(kmsg.ShareFetch, mqtest.Fault{Topic: "mail", Err: mq.ErrNotLeaderOrFollower}).Wait(1)
+		}
+		testwait.Sleep(time.Second)
+		require.Zero(t, log.Count("a receiver is stalled"))
+	})
+}
 
 // With syncs of 60 ms, a returning follower needs longer to empty its logs than their leaders to delete again.
 func TestRollingRestartIsSilent(t *testing.T) {
