@@ -5,18 +5,18 @@ import "slices"
 // An event that no filter selects is skipped, but a job must not vanish (R44). So a job queue admits every record,
 // and makes dead letters of those that no receiver wants.
 //
-// A service's workers start one after the other. When one with a filter starts, the registry therefore also lists the
+// A service's workers start one after the other. When a new filter appears, the registry therefore also lists the
 // workers that have yet to start: as an absent receiver without a filter, whose grace period runs by the clock. An
 // unwanted job waits for that time, unless it would block other jobs.
 
-// awaitOtherWorkers begins the wait for late workers if a job queue's receiver starts with a filter.
+// awaitOtherWorkers begins the wait for late workers if a job queue's receiver brings a new filter.
 func (r *Registry) awaitOtherWorkers(now int64, own *ReceiverConfig) {
 	isFiltered := len(own.Filter.Subjects)+len(own.Filter.Headers) > 0
 	if !own.Jobs || !isFiltered || own.Declares || r.overflow() != nil {
 		return
 	}
 	hasFilter := func(l Listed) bool { return l.Topic == own.Topic && l.Jobs && l.Filter.equal(&own.Filter) }
-	if own.Joins || !slices.ContainsFunc(r.ReceiverConfigs, hasFilter) {
+	if !slices.ContainsFunc(r.ReceiverConfigs, hasFilter) {
 		r.add(Listed{ReceiverConfig: ReceiverConfig{Topic: own.Topic, Jobs: true}, LateWorkers: true, Away: justLeft, CountedAt: now})
 	}
 }
