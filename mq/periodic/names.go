@@ -49,7 +49,10 @@ func (r *runner) description() string { return r.schedule.text + ", " + r.jobDes
 
 // jobOf returns a text that tells the jobs of two schedules apart: the topic, and a hash of the message.
 func jobOf(topic string, m *mq.Message) string {
-	fields := []any{m.Key, m.Value, m.Headers, m.Subject, m.Priority, m.ID, m.Delay, m.TTL, m.Coalesce, m.Replace}
+	fields := []any{m.Key, m.Value, m.Headers, m.Subject, m.Priority}
+	if m.ID != "" || m.Delay != 0 { // the hash is stored, and stays the same for a message without these
+		fields = append(fields, m.ID, m.Delay)
+	}
 	content, _ := json.Marshal(fields) // these types cannot fail
 	hash := fnv.New32a()
 	_, _ = hash.Write(content)

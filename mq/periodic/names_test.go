@@ -40,7 +40,7 @@ func TestSecondScheduleOfAClientIsRefused(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		other := Config{Name: "report", Every: time.Second}
-		for _, other.Message = range []mq.Message{{ID: "tenant-b"}, {Delay: time.Minute}, {TTL: time.Minute}, {Subject: "other"}} {
+		for _, other.Message = range []mq.Message{{ID: "tenant-b"}, {Delay: time.Minute}, {Subject: "other"}} {
 			require.ErrorContains(t, Run(ctx, client, jobs(t, client), other), "a different schedule already runs")
 		}
 		running.Wait()

@@ -243,6 +243,26 @@ func TestChangedScheduleCatchesUpFromTheFormerOnesNextTick(t *testing.T) {
 	}
 }
 
+func TestReplicaThatStartsJustAfterATickOfAChangedScheduleLosesNone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		midnight := time.Now()
+		waitUntil := func(d time.Duration) { testwait.Sleep(time.Until(midnight.Add(d))) }
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		former, changed := Config{Cron: "0 1 0 * * *"}, Config{Cron: "30 1 0 * * *"}
+		killFormer := start(t, c, former)
+		waitUntil(30 * time.Second)
+		defer start(t, c, changed)()
+		waitUntil(80 * time.Second)
+		killFormer()
+
+		waitUntil(90500 * time.Millisecond) // the other replica still stands by
+		defer start(t, c, changed)()
+		waitUntil(3 * time.Minute)
+		ticks, _ := sent(t, c, mq.ReadCommitted)
+		require.Len(t, ticks, 2)
+	})
+}
+
 func TestStateIsCheckedBeforeTheCommit(t *testing.T) {
 	now := time.Now()
 	require.NoError(t, checkWritten(&mq.Record{Offset: 8, Timestamp: now}, 7, now.Add(time.Second)))

@@ -245,7 +245,8 @@ func (r *runner) resumeAfter(stored *state) time.Time {
 
 	// 2. The schedule has changed. Its ticks begin with this runner, or where the former schedule has missed one.
 	uptime := now.Sub(r.started) // monotonic, so it holds even if the clock was set since
-	begin := now.Add(-uptime)
+	started := now.Add(-uptime)
+	begin := started.Add(-4 * standbyDelay) // another replica may run it already, and be about to send such a tick
 	if stored.Schedule == r.schedule.text || !stored.Through.Before(begin) {
 		return stored.Through
 	}
