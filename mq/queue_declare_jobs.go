@@ -234,9 +234,9 @@ func (q *Queue) leaveToSubscribers(ctx context.Context, kept []string, isDeleted
 		configs, _ := q.c.topicConfigs(ctx, topic, deletionKeys...) // a topic that the client may not describe stays as it is
 		isOwnTopic := share.BaseTopic(topic) == q.cfg.Name && configs.wasCreatedForJobs(topic)
 		deletesJobs := (q.cfg.isJobQueue() || isOwnTopic) && configs.isOn(share.KeyDeleteFinished)
-		// Outside mem: such a topic stays as it is, since an operator may have set it to keep everything.
+		// The topic of a queue that has only sent looks like one that an operator has set to keep everything.
 		awaitsWorker := isOwnTopic && share.KeepsAll(configs.valueOnTopic) && !configs.isSetOnTopic(share.KeyDeleteFinished)
-		fillsHeap := awaitsWorker && q.c.inMemory
+		fillsHeap := awaitsWorker && q.c.inMemory // elsewhere it stays as it is
 		if !deletesJobs && !fillsHeap {
 			continue
 		}
