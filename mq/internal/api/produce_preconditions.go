@@ -24,7 +24,8 @@ func (s *Server) checkPreconditions(cl *call, preconditions []byte) backend.Appe
 		}
 		// A client learns nothing about a topic that it may not write to.
 		if !preconditionHolds(img, precondition) && cl.CanWrite(precondition.Topic) {
-			return backend.AppendResult{Code: kerr.GroupIDNotFound, Message: fmt.Sprintf("queue %.250q is not declared on topic %.250q", precondition.Queue, precondition.Topic)}
+			why := fmt.Sprintf("queue %.250q is not declared on topic %.250q", precondition.Queue, precondition.Topic)
+			return backend.AppendResult{Code: kerr.GroupIDNotFound, Message: why}
 		}
 	}
 	return backend.AppendResult{}

@@ -54,7 +54,7 @@ func HoldsNothing(config map[string]string, topic string) bool {
 	return err == nil && r.HoldsNothing(topic)
 }
 
-// HoldsNothing is like the function of that name. r may be nil.
+// HoldsNothing reports whether the registry lists only event queues' placeholders for a topic. r may be nil.
 func (r *Registry) HoldsNothing(topic string) bool {
 	if r == nil || r.Plain || r.overflow() != nil {
 		return false
