@@ -32,6 +32,10 @@ func (s *Settings) Interest(member *Filter) (in Interest, selective bool) {
 		return Interest{KeyPattern: s.KeyPattern}, true
 	}
 
+	if s.keepsUnwanted { // a job that no filter matches must be read too
+		return in, false
+	}
+
 	if member == nil {
 		member = &s.Filter
 	}
