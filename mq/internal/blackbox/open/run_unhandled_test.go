@@ -73,7 +73,8 @@ func TestCommandDoesNotWaitForALateWorker(t *testing.T) {
 		mails := mq.JobQueue("notices")
 		mails.Filter.Subjects = []string{"mail"}
 		began := time.Now()
-		require.NoError(t, t.runJobs(mails, &mq.Message{Subject: "sms"}, &mq.Message{Subject: "mail"}))
+		err := t.runJobs(mails, &mq.Message{Subject: "sms"}, &mq.Message{Subject: "mail"})
+		require.ErrorContains(t, err, "queue notices has jobs that match no worker's filter")
 		require.Less(t, time.Since(began), time.Minute)
 
 		t.client, t.log = harness.OpenBus(t.ctx, t.T, t.address)

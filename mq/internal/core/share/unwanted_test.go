@@ -6,19 +6,95 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestUnwantedJobsLeaveHalfOfTheEntriesToOthers(t *testing.T) {
-	worker := &ReceiverConfig{Topic: "t", Jobs: true, Filter: Filter{Subjects: []string{"mail"}}}
-	set := &Settings{DeliveriesMax: 5, LockDuration: 1000, LocksMax: 100, EntriesMax: 8, Grace: 1000}
+// unwantedJobs is a partition of a job queue with eight records, of which its only worker wants none.
+type unwantedJobs struct {
+	*Partition
+	filter *Filter
+	page   *Page
+	stored State
+}
+
+func newUnwantedJobs(turns KeyTurns) *unwantedJobs {
+	worker := &ReceiverConfig{Topic: "t", Jobs: true, Filter: Filter{Subjects: []string{"mail"}}, Guarantees: Guarantees{KeyTurns: turns}}
+	set := &Settings{DeliveriesMax: 5, LockDuration: 1000, LocksMax: 100, Grace: 1000, DeadLetters: "dlq.g"}
 	var plain ReceiverConfig
 	set.Registry, plain, _ = set.UpdateRegistry(1, worker, Membership{ReceiverConfigs: []uint64{worker.ID()}})
 	set.Filter = plain.Filter
-	page := &Page{To: 8, Records: make([]Record, 8)}
-	for i := range page.Records {
-		page.Records[i].Offset = int64(i)
-	}
+	set.KeyTurns = plain.KeyTurns
 
-	p := NewPartition(0, "g", set.For("t"), State{})
-	p.Acquire(0, &Fetch{Holder: 1, Records: 1, Bytes: 1, Filter: &worker.Filter}, page)
-	require.Equal(t, []int64{0, 1, 2, 3}, p.freeOffsets)
-	require.Equal(t, ReasonUnwanted, p.reasons[4])
+	u := &unwantedJobs{filter: &worker.Filter, page: &Page{To: 8, Records: make([]Record, 8)}}
+	for i := range u.page.Records {
+		u.page.Records[i].Offset = int64(i)
+	}
+	u.lead(0, set.For("t"))
+	return u
+}
+
+// lead continues from the stored state, as a new leader does.
+func (u *unwantedJobs) lead(now int64, set *Settings) {
+	u.Partition = NewPartition(now, "g", set, u.stored)
+	u.Host = u
+}
+
+func (u *unwantedJobs) StableEnd() int64   { return u.page.To }
+func (u *unwantedJobs) ReserveCover() bool { return false }
+
+// fetch repeats the worker's fetch for as long as that leaves something to save.
+func (u *unwantedJobs) fetch(now int64) {
+	for {
+		InTurn.Passes(func(prefers Preference) (got, retriesLeft bool) {
+			f := &Fetch{Holder: 1, Records: 1, Bytes: 1, Filter: u.filter, Now: now, Prefers: prefers}
+			for offset, ok := u.NextReadOffset(f); ok && offset < u.page.To; offset, ok = u.NextReadOffset(f) {
+				u.Acquire(now, f, u.page)
+			}
+			return false, f.RetriesLeft
+		})
+		if !u.Unsaved() {
+			return
+		}
+		change, _ := u.Change()
+		u.stored = u.stored.withChange(&change)
+		u.Saved(now)
+	}
+}
+
+func (u *unwantedJobs) require(t *testing.T, now, waiting, dying int64) {
+	t.Helper()
+	tally := u.Tally(now, 0)
+	require.Equal(t, Tally{Ready: waiting, Unwanted: waiting, Dying: dying},
+		Tally{Ready: tally.Ready, Unwanted: tally.Unwanted, Dying: tally.Dying, Repeated: tally.Repeated})
+}
+
+func TestUnwantedJobsWaitFromTheirFirstFetch(t *testing.T) {
+	for _, turns := range []KeyTurns{{}, {Turns: true}} {
+		u := newUnwantedJobs(turns)
+		u.fetch(5000)
+		u.require(t, 5000, 8, 0)
+		require.EqualValues(t, 6000, u.WakeAt())
+
+		u.Tick(6000)
+		u.fetch(6000)
+		u.require(t, 6000, 0, 8)
+	}
+}
+
+func TestWaitOfUnwantedJobsOutlastsTheLeader(t *testing.T) {
+	for _, turns := range []KeyTurns{{}, {Turns: true}} {
+		u := newUnwantedJobs(turns)
+		u.fetch(5000)
+		u.lead(5999, u.settings)
+		u.fetch(5999)
+		u.require(t, 5999, 8, 0)
+
+		u.lead(6000, u.settings)
+		u.fetch(6000)
+		u.require(t, 6000, 0, 8)
+	}
+}
+
+func TestUnwantedJobsLeaveHalfOfTheEntriesToOthers(t *testing.T) {
+	u := newUnwantedJobs(KeyTurns{})
+	u.settings.EntriesMax = 8
+	u.fetch(5000)
+	u.require(t, 5000, 4, 4)
 }
