@@ -397,6 +397,54 @@ func TestCancelSparesTheHandlerThatCallsIt(t *testing.T) {
 	})
 }
 
+func TestCancelSparesACallerThatPassesAnotherContext(t *testing.T) {
+	for _, loop := range []string{"Receive", "Messages"} {
+		harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+			q := t.Queue(mq.QueueConfig{})
+			require.NoError(t, q.Send(t.Ctx, keyedJob("id", "a")))
+			ctx, cancel := context.WithTimeout(t.Ctx, 10*time.Second)
+			defer cancel()
+			var deliveries []int
+			handle := func(_ context.Context, m *mq.Message) error {
+				deliveries = append(deliveries, m.Deliveries)
+				if m.Deliveries > 1 {
+					return nil
+				}
+				t.Changed(0)(q.Cancel(ctx, m.ID))
+				return errors.New("the next step has failed")
+			}
+
+			if loop == "Receive" {
+				require.NoError(t, q.Receive(ctx, handle))
+			} else {
+				for m, err := range q.Messages(ctx) {
+					require.NoError(t, err)
+					require.NoError(t, m.Settle(ctx, handle(ctx, m)))
+				}
+			}
+			require.Equal(t, []int{1, 2}, deliveries, loop)
+		})
+	}
+}
+
+func TestLoopCancelsAJobThatItHasPassedOn(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		q := t.Queue(mq.QueueConfig{Credit: 2})
+		require.NoError(t, q.Send(t.Ctx, keyedJob("export", "a"), keyedJob("abort", "a")))
+		var export *mq.Message
+		for m, err := range q.Messages(t.Ctx) {
+			require.NoError(t, err)
+			if m.ID == "export" {
+				export = m
+				continue
+			}
+			t.Changed(1)(q.Cancel(t.Ctx, "export"))
+			require.ErrorIs(t, context.Cause(export.Context()), mq.ErrCancelled)
+			break
+		}
+	})
+}
+
 func TestCancelSparesAHandlerThatCleansUpAfterItsTimeLimit(t *testing.T) {
 	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
 		q := t.Queue(mq.QueueConfig{HandlerTimeout: time.Second})
