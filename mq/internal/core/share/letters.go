@@ -51,7 +51,7 @@ func countGivenUp(counts []GivenUp, e *entry) []GivenUp {
 // would pile up there, and no program reads them.
 func (s *Settings) dropsExpired() bool {
 	isDefault := slices.ContainsFunc(s.receiverConfigs, func(l Listed) bool { return l.DefaultLetters == s.DeadLetters })
-	return isDefault && !slices.ContainsFunc(s.receiverConfigs, func(l Listed) bool { return l.DeadLetters != "" })
+	return isDefault && !s.Registry.NamedLetters
 }
 
 // ReasonExpired is what a log says of a record with the fate Expired.
