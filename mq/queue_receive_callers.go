@@ -2,13 +2,20 @@ package mq
 
 import (
 	"context"
+	"slices"
 	"sync"
+	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/goid"
 )
 
 // Cancel spares the handler that calls it (R44). The message's context identifies that handler on any goroutine. But
 // the body of a loop over Messages naturally passes the loop's context, so the handler's own goroutine counts too.
+//
+// Such a body may also call Cancel instead of Settle. Its cancellation therefore waits for the end of the body.
+
+// deferredCancelTimeout bounds that cancellation, which must not depend on the loop's context.
+const deferredCancelTimeout = 10 * time.Second
 
 // handlerSet finds the message that a goroutine is handling. The zero value is ready for use.
 type handlerSet struct {
@@ -22,8 +29,12 @@ type handlerKey struct {
 	queue     string
 }
 
-// handlerSlot has the message that a goroutine was last handed, or nil. Only that goroutine uses the slot.
-type handlerSlot struct{ lease *lease }
+// handlerSlot is used only by its goroutine.
+type handlerSlot struct {
+	lease     *lease // the message that the goroutine was last handed, or nil
+	isBody    bool   // the goroutine runs a loop over Messages
+	cancelled bool   // that loop's body has cancelled the message
+}
 
 // join adds the calling goroutine, which is about to handle a queue's messages.
 func (s *handlerSet) join(queue string) (_ *handlerSlot, leave func()) {
@@ -42,25 +53,64 @@ func (s *handlerSet) join(queue string) (_ *handlerSlot, leave func()) {
 	}
 }
 
-// latest returns the message of a queue that the calling goroutine was last handed, or nil.
-func (s *handlerSet) latest(queue string) *lease {
+// current returns the slot of the calling goroutine for a queue, or nil.
+func (s *handlerSet) current(queue string) *handlerSlot {
 	key := handlerKey{goid.Current(), queue}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if slot := s.slots[key]; slot != nil {
-		return slot.lease
-	}
-	return nil
+	return s.slots[key]
 }
 
-// handling returns the message of this queue whose running handler is the caller, or nil. A handler may still run after
-// a time limit or a stop has ended its context.
-func (q *Queue) handling(ctx context.Context) *lease {
-	ofContext, _ := ctx.Value(leaseContextKey{}).(*lease)
-	for _, l := range []*lease{ofContext, q.c.handlers.latest(q.cfg.Name)} {
-		if l != nil && l.session.r.q.cfg.Name == q.cfg.Name && !l.ctx.isOver.Load() {
-			return l
+// spareCaller returns refs without the message of the handler that calls Cancel. deferred is 1 if a loop's body has
+// thereby cancelled its message, and otherwise 0.
+func (q *Queue) spareCaller(ctx context.Context, refs []string) (others []string, deferred int) {
+	others = slices.Clone(refs)
+	remove := func(l *lease) bool {
+		// A handler may still run after a time limit or a stop has ended its context.
+		if l == nil || l.session.r.q.cfg.Name != q.cfg.Name || l.ctx.isOver.Load() {
+			return false
 		}
+		ref, before := l.ref(), len(others)
+		others = slices.DeleteFunc(others, func(other string) bool { return other == ref })
+		return len(others) < before
 	}
-	return nil
+
+	ofContext, _ := ctx.Value(leaseContextKey{}).(*lease)
+	remove(ofContext)
+	slot := q.c.handlers.current(q.cfg.Name)
+	if slot == nil {
+		return others, 0
+	}
+	removed := remove(slot.lease)
+	if !removed || !slot.isBody || slot.cancelled {
+		return others, 0
+	}
+	slot.cancelled = true
+	return others, 1
+}
+
+func (l *lease) ref() string { return l.session.member.topic + ":" + refOf(l.Index, l.Offset) }
+
+// endBody is called after each body of a loop over Messages. It carries out the body's cancellation of its message,
+// unless the body has settled that message since.
+func (s *handlerSlot) endBody() {
+	l, cancelled := s.lease, s.cancelled
+	s.lease = nil
+	s.cancelled = false
+	if !cancelled {
+		return
+	}
+
+	r := l.session.r
+	r.lock()
+	unsettled := l.HandedOut()
+	r.unlock()
+	if !unsettled {
+		return
+	}
+	ctx, cancel := context.WithTimeout(r.netCtx, deferredCancelTimeout)
+	defer cancel()
+	if _, err := r.q.CancelListed(ctx, l.ref()); err != nil {
+		r.q.c.cfg.Logger.Warn("a message that its loop has cancelled may be redelivered", l.attrs("err", err)...)
+	}
 }

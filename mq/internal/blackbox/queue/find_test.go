@@ -398,7 +398,7 @@ func TestCancelSparesTheHandlerThatCallsIt(t *testing.T) {
 }
 
 func TestCancelSparesACallerThatPassesAnotherContext(t *testing.T) {
-	for _, loop := range []string{"Receive", "Messages"} {
+	for counted, loop := range []string{"Receive", "Messages"} {
 		harness.WithQueues(t, 1, func(t *harness.QueueTest) {
 			q := t.Queue(mq.QueueConfig{})
 			require.NoError(t, q.Send(t.Ctx, keyedJob("id", "a")))
@@ -410,6 +410,7 @@ func TestCancelSparesACallerThatPassesAnotherContext(t *testing.T) {
 				if m.Deliveries > 1 {
 					return nil
 				}
+				t.Changed(counted)(q.Cancel(ctx, m.ID))
 				t.Changed(0)(q.Cancel(ctx, m.ID))
 				return errors.New("the next step has failed")
 			}
@@ -423,6 +424,27 @@ func TestCancelSparesACallerThatPassesAnotherContext(t *testing.T) {
 				}
 			}
 			require.Equal(t, []int{1, 2}, deliveries, loop)
+		})
+	}
+}
+
+func TestLoopThatCancelsItsMessageAndEndsLeavesNothing(t *testing.T) {
+	for _, end := range []string{"break", "context"} {
+		harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+			q := t.Queue(mq.QueueConfig{})
+			require.NoError(t, q.Send(t.Ctx, keyedJob("id", "a")))
+			ctx, cancel := context.WithCancel(t.Ctx)
+			defer cancel()
+			for m, err := range q.Messages(ctx) {
+				require.NoError(t, err)
+				t.Changed(1)(q.Cancel(ctx, m.ID))
+				if end == "break" {
+					break
+				}
+				cancel()
+			}
+			require.Empty(t, t.Receive(q, time.Minute, nil), end)
+			require.Empty(t, t.Counts(q), end)
 		})
 	}
 }
