@@ -44,12 +44,16 @@ func (s *handlerSet) join(queue string) (_ *handlerSlot, leave func()) {
 	if s.slots == nil {
 		s.slots = map[handlerKey]*handlerSlot{}
 	}
+	outer := s.slots[key] // of a handler that runs this loop
 	s.slots[key] = slot
 
 	return slot, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		delete(s.slots, key)
+		if outer != nil {
+			s.slots[key] = outer
+		}
 	}
 }
 

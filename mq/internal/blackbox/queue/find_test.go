@@ -428,6 +428,22 @@ func TestCancelSparesACallerThatPassesAnotherContext(t *testing.T) {
 	}
 }
 
+func TestCancelSparesAHandlerThatHasRunALoop(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		q := t.Queue(mq.QueueConfig{})
+		other := t.Queue(mq.QueueConfig{Topic: "other", WaitMax: time.Second})
+		require.NoError(t, q.Send(t.Ctx, keyedJob("id", "a")))
+		require.Len(t, t.Receive(q, 10*time.Second, func(_ context.Context, m *mq.Message) error {
+			for _, err := range other.Messages(t.Ctx) {
+				require.ErrorIs(t, err, mq.ErrNoMessage)
+				break
+			}
+			t.Changed(0)(q.Cancel(t.Ctx, m.ID))
+			return nil
+		}), 1)
+	})
+}
+
 func TestLoopThatCancelsItsMessageAndEndsLeavesNothing(t *testing.T) {
 	for _, end := range []string{"break", "context"} {
 		harness.WithQueues(t, 1, func(t *harness.QueueTest) {

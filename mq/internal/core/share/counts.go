@@ -34,6 +34,7 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 	t.Handled = p.stats.handled
 	t.Failed = p.stats.failed
 	t.Dropped = p.stats.dropped
+	exclusionsHold := p.selection.settingsHash == p.settings.configsHash
 	for i := range p.entries {
 		e := &p.entries[i]
 		active := t.Ready + t.Locked
@@ -59,11 +60,11 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 			}
 		default:
 			t.Ready++
+			if e.awaitsWorker && exclusionsHold {
+				t.Unwanted++
+			}
 		}
-		isActive := t.Ready+t.Locked > active
-		if isActive && p.isUnwanted(e) {
-			t.Unwanted++
-		} else if isActive && e.wasTried() {
+		if t.Ready+t.Locked > active && e.wasTried() {
 			t.Repeated++
 		}
 		if t.First < 0 && e.offset >= logStart {
