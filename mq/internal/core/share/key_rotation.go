@@ -315,6 +315,16 @@ func (r *rotation) placeAll() {
 	}
 }
 
+// prune removes the entries that are no longer queued from the lanes.
+func (r *rotation) prune(isQueued func(offset int64) bool) {
+	for _, k := range r.keys {
+		for _, l := range k.lanes {
+			l.offsets = slices.DeleteFunc(l.offsets, func(offset int64) bool { return !isQueued(offset) })
+		}
+		r.place(k)
+	}
+}
+
 // mergeLanes is called when no entry is known to be excluded any more.
 func (r *rotation) mergeLanes() {
 	if !slices.ContainsFunc(r.ready, func(h *readyLanes) bool { return h.excluding != 0 }) {

@@ -1,61 +1,94 @@
 package share
 
+import "cmp"
+
 // An event that no filter selects is skipped, but a job must not vanish (R44). So a job queue admits every record,
 // and makes dead letters of those that no receiver wants.
 //
 // A service's workers start one after the other, so each such job first waits for Settings.Grace:
 //
-//  1. The first fetch that finds the job unwanted saves it like a retry that is due now, with ReasonUnwanted as its
-//     last error. The wait thus outlasts a restart, and a worker that wants the job gets it at once.
-//  2. The next fetch leaves the job to other members, and sets entry.awaitsWorker.
-//  3. Tick, or the first fetch of a later Partition, gives the job up when the grace period has passed.
+//  1. The first fetch that passes over a job dates it (entry.graceFrom). The date is saved, so that workers which run
+//     only briefly still end the wait.
+//  2. While the period runs, the job stays free, and fetches exclude it as they do another worker's job.
+//  3. When the oldest job's period is over, Tick gives up all jobs that are due. A later Partition does so at a fetch.
 
-// mayAwaitWorker reports whether an unwanted job gets a grace period. Such jobs block no key, and leave half of the
-// partition's entries to the others.
-func (p *Partition) mayAwaitWorker(e *entry) bool {
-	blocksOthers := e.isChained() || p.entryIndex(e.offset) >= p.settings.PendingLimit()/2
-	return p.settings.keepsUnwanted && !e.hadWorker && !blocksOthers
-}
-
-// awaitWorker takes steps 1 and 2. It reports whether the entry stays free.
-func (p *Partition) awaitWorker(now int64, f *Fetch, e *entry) (staysFree bool) {
-	if p.stats.lastError(e.offset) != ReasonUnwanted {
-		p.stats.setLastError(e.offset, ReasonUnwanted)
-		p.setFate(e, Open, now)
+// beginGrace dates a job that has no date yet, or one from before the clock was set back. It reports whether it has.
+// Dates are rounded up, so that neighbours share a Run, and step 3 is rare.
+func (p *Partition) beginGrace(now int64, e *entry) bool {
+	step := max(min(p.settings.Grace, waitMax)/graceSteps, 1)
+	from := max((now+step-1)/step*step, 1)
+	if !p.settings.keepsUnwanted || (e.graceFrom != 0 && e.graceFrom <= from) {
 		return false
 	}
+	e.graceFrom = from
+	return true
+}
+
+// awaitWorker leaves an unwanted job for a worker that has yet to start. It returns false if the grace period is over,
+// or if the job would block its key or take one of the entries that are kept for wanted jobs.
+func (p *Partition) awaitWorker(now int64, f *Fetch, e *entry) bool {
+	isFarBack := p.entryIndex(e.offset)-p.goneCount >= p.settings.PendingLimit()/2
+	if !p.settings.keepsUnwanted || e.isChained() || isFarBack {
+		return false
+	}
+	if p.beginGrace(now, e) {
+		p.saveEntry(e)
+	}
+	if p.graceEnd(e.graceFrom) <= now {
+		return false
+	}
+
 	p.exclude(f, e)
 	e.awaitsWorker = true
-	return !p.endGraceIfDue(now, e)
-}
-
-// endWaitForWorker removes the traces of step 1 from a record that is being delivered.
-func (p *Partition) endWaitForWorker(e *entry) {
-	if e.due != noDue && p.stats.lastError(e.offset) == ReasonUnwanted {
-		delete(p.stats.lastErrors, e.offset)
-		e.awaitsWorker = false
-	}
-}
-
-// isUnwanted reports whether an entry could be delivered, and is known to match none of the present filters.
-func (p *Partition) isUnwanted(e *entry) bool {
-	deliverable := e.phase == free || e.phase == retryable || e.phase == queued
-	return e.awaitsWorker && deliverable && p.selection.settingsHash == p.settings.configsHash
-}
-
-// endGraceIfDue is step 3. It reports whether the job is given up, and otherwise schedules a Tick for that.
-func (p *Partition) endGraceIfDue(now int64, e *entry) (ended bool) {
-	if waited := now - p.dueOf(e); waited < p.settings.Grace {
-		p.wakeForWait(now + min(p.settings.Grace-waited, waitMax))
-		return false
-	}
-	p.rejectUnwanted(e)
+	p.selection.noteGrace(e.graceFrom)
 	return true
+}
+
+func (s *selection) noteGrace(from int64) {
+	s.oldestGraceFrom = min(cmp.Or(s.oldestGraceFrom, from), from)
+}
+
+// endGracePeriods is step 3. If the filters have changed or the queue is paused, it leaves the jobs to the next fetch.
+func (p *Partition) endGracePeriods(now int64) {
+	if p.selection.settingsHash != p.settings.configsHash || p.settings.Paused {
+		p.forgetExclusions()
+		return
+	}
+
+	p.selection.oldestGraceFrom = 0
+	for i := range p.entries {
+		e := &p.entries[i]
+		deliverable := e.phase == free || e.phase == retryable || e.phase == queued
+		if !e.awaitsWorker || !deliverable {
+			continue
+		}
+		if p.graceEnd(e.graceFrom) <= now {
+			p.rejectUnwanted(e)
+		} else {
+			p.selection.noteGrace(e.graceFrom)
+		}
+	}
+
+	p.pruneFree()
+	if p.rotation != nil { // no fetch takes from the lanes of unwanted jobs
+		p.rotation.prune(func(offset int64) bool {
+			e := p.findEntry(offset)
+			return e != nil && e.phase == queued
+		})
+	}
 }
 
 func (p *Partition) rejectUnwanted(e *entry) {
 	p.reasons[e.offset] = ReasonUnwanted
 	p.setFate(e, Rejected, noDue)
+}
+
+// graceEnd returns the end of the grace period with a date, or Never for the date 0.
+func (p *Partition) graceEnd(from int64) int64 {
+	if from == 0 {
+		return Never
+	}
+	return p.Date.Correct(from) + min(p.settings.Grace, waitMax)
 }
 
 // admits is anyReceiverWants, but also admits the unwanted records of a job queue.

@@ -25,6 +25,7 @@ func newUnwantedJobs(turns KeyTurns) *unwantedJobs {
 	u := &unwantedJobs{filter: &worker.Filter, page: &Page{To: 8, Records: make([]Record, 8)}}
 	for i := range u.page.Records {
 		u.page.Records[i].Offset = int64(i)
+		u.page.Records[i].Key = []byte{byte(i)}
 	}
 	u.lead(0, set.For("t"))
 	return u
@@ -53,7 +54,8 @@ func (u *unwantedJobs) fetch(now int64) {
 			return
 		}
 		change, _ := u.Change()
-		u.stored = u.stored.withChange(&change)
+		value, _ := parseValue(encodeValue(&recordValue{state: change}))
+		u.stored = u.stored.withChange(&value.state)
 		u.Saved(now)
 	}
 }
@@ -90,6 +92,41 @@ func TestWaitOfUnwantedJobsOutlastsTheLeader(t *testing.T) {
 		u.fetch(6000)
 		u.require(t, 6000, 0, 8)
 	}
+}
+
+func TestWaitOfUnwantedJobsFollowsTheClockAndTheSetting(t *testing.T) {
+	u := newUnwantedJobs(KeyTurns{})
+	u.fetch(1_000_000)
+	u.lead(4950, u.settings) // the clock was set back
+	u.fetch(4950)
+	require.EqualValues(t, 6000, u.WakeAt())
+
+	shorter := *u.settings
+	shorter.Grace = 500
+	u.Configure(&shorter)
+	require.EqualValues(t, 5500, u.WakeAt())
+}
+
+func TestUnwantedJobsStayForAWorkerThatHasNotFetchedYet(t *testing.T) {
+	u := newUnwantedJobs(KeyTurns{})
+	u.fetch(5000)
+	set := *u.settings
+	set.receiverConfigs = nil
+	set.Registry.add(Listed{ReceiverConfig: ReceiverConfig{Topic: "t", Jobs: true}})
+	u.Configure(set.For("t"))
+	u.Tick(6000)
+	require.EqualValues(t, 8, u.Tally(6000, 0).Ready)
+	require.EqualValues(t, Never, u.WakeAt())
+}
+
+func TestUnwantedJobsLeaveNoKeysBehind(t *testing.T) {
+	u := newUnwantedJobs(KeyTurns{Turns: true})
+	u.settings.DeadLetters = "" // so that the jobs end without a writer of letters
+	u.fetch(5000)
+	require.Len(t, u.rotation.keys, 8)
+	u.Tick(6000)
+	u.fetch(6000)
+	require.Empty(t, u.rotation.keys)
 }
 
 func TestUnwantedJobsLeaveHalfOfTheEntriesToOthers(t *testing.T) {
