@@ -2,6 +2,7 @@ package mq
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -17,56 +18,52 @@ import (
 // deferredCancelTimeout bounds that cancellation, which must not depend on the loop's context.
 const deferredCancelTimeout = 10 * time.Second
 
-// handlerSet finds the message that a goroutine is handling. The zero value is ready for use.
+// handlerSet finds the messages that a goroutine is handling. The zero value is ready for use.
 type handlerSet struct {
 	mu    sync.Mutex
-	slots map[handlerKey]*handlerSlot
-}
-
-// handlerKey includes the queue's name, since a handler may run a loop over another queue.
-type handlerKey struct {
-	goroutine uint64
-	queue     string
+	slots map[uint64]*handlerSlot // by goroutine
 }
 
 // handlerSlot is used only by its goroutine.
 type handlerSlot struct {
-	lease     *lease // the message that the goroutine was last handed, or nil
-	isBody    bool   // the goroutine runs a loop over Messages
-	cancelled bool   // that loop's body has cancelled the message
+	outer     *handlerSlot // of the handler or body within which this loop runs, or nil
+	lease     *lease       // the message that is being handled, or nil
+	isBody    bool         // the slot is that of a loop over Messages
+	cancelled bool         // that loop's body has cancelled the message
 }
 
-// join adds the calling goroutine, which is about to handle a queue's messages.
-func (s *handlerSet) join(queue string) (_ *handlerSlot, leave func()) {
-	key, slot := handlerKey{goid.Current(), queue}, new(handlerSlot)
+// join adds a slot for the calling goroutine, which is about to handle messages.
+func (s *handlerSet) join() (_ *handlerSlot, leave func()) {
+	id := goid.Current()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.slots == nil {
-		s.slots = map[handlerKey]*handlerSlot{}
+		s.slots = map[uint64]*handlerSlot{}
 	}
-	outer := s.slots[key] // of a handler that runs this loop
-	s.slots[key] = slot
+	slot := &handlerSlot{outer: s.slots[id]}
+	s.slots[id] = slot
 
 	return slot, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		delete(s.slots, key)
-		if outer != nil {
-			s.slots[key] = outer
+		if slot.outer == nil {
+			delete(s.slots, id)
+		} else {
+			s.slots[id] = slot.outer
 		}
 	}
 }
 
-// current returns the slot of the calling goroutine for a queue, or nil.
-func (s *handlerSet) current(queue string) *handlerSlot {
-	key := handlerKey{goid.Current(), queue}
+// current returns the innermost slot of the calling goroutine, or nil.
+func (s *handlerSet) current() *handlerSlot {
+	id := goid.Current()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.slots[key]
+	return s.slots[id]
 }
 
-// spareCaller returns refs without the message of the handler that calls Cancel. deferred is 1 if a loop's body has
-// thereby cancelled its message, and otherwise 0.
+// spareCaller returns refs without the messages that the caller of Cancel is handling. deferred counts those of them
+// that a loop's body has thereby cancelled.
 func (q *Queue) spareCaller(ctx context.Context, refs []string) (others []string, deferred int) {
 	others = slices.Clone(refs)
 	remove := func(l *lease) bool {
@@ -81,37 +78,37 @@ func (q *Queue) spareCaller(ctx context.Context, refs []string) (others []string
 
 	ofContext, _ := ctx.Value(leaseContextKey{}).(*lease)
 	remove(ofContext)
-	slot := q.c.handlers.current(q.cfg.Name)
-	if slot == nil {
-		return others, 0
+	for slot := q.c.handlers.current(); slot != nil; slot = slot.outer {
+		removed := remove(slot.lease)
+		if removed && slot.isBody && slot.deferCancel() {
+			deferred++
+		}
 	}
-	removed := remove(slot.lease)
-	if !removed || !slot.isBody || slot.cancelled {
-		return others, 0
-	}
-	slot.cancelled = true
-	return others, 1
+	return others, deferred
 }
 
 func (l *lease) ref() string { return l.session.member.topic + ":" + refOf(l.Index, l.Offset) }
 
-// endBody is called after each body of a loop over Messages. It carries out the body's cancellation of its message,
-// unless the body has settled that message since.
+// deferCancel ends the message's context, and leaves the rest to endBody. It returns false if the message was cancelled
+// before.
+func (s *handlerSlot) deferCancel() bool {
+	if s.cancelled || errors.Is(context.Cause(&s.lease.ctx), ErrCancelled) {
+		return false
+	}
+	s.cancelled = true
+	s.lease.ctx.interrupt(ErrCancelled)
+	return true
+}
+
+// endBody carries out a body's cancellation of its message, unless the message has got a verdict.
 func (s *handlerSlot) endBody() {
 	l, cancelled := s.lease, s.cancelled
 	s.lease = nil
 	s.cancelled = false
-	if !cancelled {
+	if !cancelled || l.hasVerdict.Load() {
 		return
 	}
-
 	r := l.session.r
-	r.lock()
-	unsettled := l.HandedOut()
-	r.unlock()
-	if !unsettled {
-		return
-	}
 	ctx, cancel := context.WithTimeout(r.netCtx, deferredCancelTimeout)
 	defer cancel()
 	if _, err := r.q.CancelListed(ctx, l.ref()); err != nil {

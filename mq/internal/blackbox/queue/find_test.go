@@ -436,6 +436,7 @@ func TestCancelSparesAHandlerThatHasRunALoop(t *testing.T) {
 		require.Len(t, t.Receive(q, 10*time.Second, func(_ context.Context, m *mq.Message) error {
 			for _, err := range other.Messages(t.Ctx) {
 				require.ErrorIs(t, err, mq.ErrNoMessage)
+				t.Changed(0)(q.Cancel(t.Ctx, m.ID))
 				break
 			}
 			t.Changed(0)(q.Cancel(t.Ctx, m.ID))
@@ -445,8 +446,8 @@ func TestCancelSparesAHandlerThatHasRunALoop(t *testing.T) {
 }
 
 func TestLoopThatCancelsItsMessageAndEndsLeavesNothing(t *testing.T) {
-	for _, end := range []string{"break", "context"} {
-		harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+	for _, end := range []string{"break", "context", "lost lock"} {
+		harness.WithLoggedQueues(t, 1, func(t *harness.QueueTest, _ *harness.Lines) {
 			q := t.Queue(mq.QueueConfig{})
 			require.NoError(t, q.Send(t.Ctx, keyedJob("id", "a")))
 			ctx, cancel := context.WithCancel(t.Ctx)
@@ -454,7 +455,14 @@ func TestLoopThatCancelsItsMessageAndEndsLeavesNothing(t *testing.T) {
 			for m, err := range q.Messages(ctx) {
 				require.NoError(t, err)
 				t.Changed(1)(q.Cancel(ctx, m.ID))
-				if end == "break" {
+				require.ErrorIs(t, context.Cause(m.Context()), mq.ErrCancelled)
+				if end == "lost lock" {
+					require.NoError(t, t.Cluster.Kill(1))
+					t.Pass(20 * time.Second)
+					require.NoError(t, t.Cluster.Restart(t.Ctx, 1))
+					t.Pass(10 * time.Second)
+				}
+				if end != "context" {
 					break
 				}
 				cancel()
