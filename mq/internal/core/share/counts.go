@@ -9,7 +9,7 @@ type Tally struct {
 	// Ready records could be delivered now, Retrying ones wait for their next delivery, and Blocked ones wait behind a
 	// record of the same key. Dying ones are given up, but their dead letter is not written yet.
 	Ready, Locked, Retrying, Blocked, Dying int64
-	// Repeated counts the Ready and Locked records that a handler has had before.
+	// Repeated counts the Ready and Locked records that a handler has had before, except the Unwanted ones.
 	Repeated int64
 	// Unwanted counts the Ready jobs that no filter matches, and that wait for a worker to start.
 	Unwanted int64
@@ -38,6 +38,7 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 	for i := range p.entries {
 		e := &p.entries[i]
 		active := t.Ready + t.Locked
+		isUnwanted := false
 		switch {
 		case e.phase == gone, e.cancelled && e.phase != locked: // finished, or not held and never to be delivered again
 			continue
@@ -60,11 +61,11 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 			}
 		default:
 			t.Ready++
-			if e.awaitsWorker && exclusionsHold {
-				t.Unwanted++
-			}
+			isUnwanted = e.awaitsWorker && exclusionsHold
 		}
-		if t.Ready+t.Locked > active && e.wasTried() {
+		if isUnwanted {
+			t.Unwanted++
+		} else if t.Ready+t.Locked > active && e.wasTried() {
 			t.Repeated++
 		}
 		if t.First < 0 && e.offset >= logStart {

@@ -12,12 +12,15 @@ import "cmp"
 //  2. While the period runs, the job stays free, and fetches exclude it as they do another worker's job.
 //  3. When the oldest job's period is over, Tick gives up all jobs that are due. A later Partition does so at a fetch.
 
+// isJob reports whether an entry belongs to a job queue, or has waited in one before an event queue took the name.
+func (p *Partition) isJob(e *entry) bool { return p.settings.keepsUnwanted || e.graceFrom != 0 }
+
 // beginGrace dates a job that has no date yet, or one from before the clock was set back. It reports whether it has.
 // Dates are rounded up, so that neighbours share a Run, and step 3 is rare.
 func (p *Partition) beginGrace(now int64, e *entry) bool {
 	step := max(min(p.settings.Grace, waitMax)/graceSteps, 1)
 	from := max((now+step-1)/step*step, 1)
-	if !p.settings.keepsUnwanted || (e.graceFrom != 0 && e.graceFrom <= from) {
+	if !p.isJob(e) || (e.graceFrom != 0 && e.graceFrom <= from) {
 		return false
 	}
 	e.graceFrom = from
@@ -28,7 +31,7 @@ func (p *Partition) beginGrace(now int64, e *entry) bool {
 // or if the job would block its key or take one of the entries that are kept for wanted jobs.
 func (p *Partition) awaitWorker(now int64, f *Fetch, e *entry) bool {
 	isFarBack := p.entryIndex(e.offset)-p.goneCount >= p.settings.PendingLimit()/2
-	if !p.settings.keepsUnwanted || e.isChained() || isFarBack {
+	if !p.isJob(e) || e.isChained() || isFarBack {
 		return false
 	}
 	if p.beginGrace(now, e) {
@@ -46,6 +49,13 @@ func (p *Partition) awaitWorker(now int64, f *Fetch, e *entry) bool {
 
 func (s *selection) noteGrace(from int64) {
 	s.oldestGraceFrom = min(cmp.Or(s.oldestGraceFrom, from), from)
+}
+
+// reviewGraceDates makes the next fetch look at the waiting jobs again, since their dates may now lie too far ahead.
+func (p *Partition) reviewGraceDates() {
+	if p.selection.oldestGraceFrom != 0 {
+		p.forgetExclusions()
+	}
 }
 
 // endGracePeriods is step 3. If the filters have changed or the queue is paused, it leaves the jobs to the next fetch.

@@ -97,14 +97,39 @@ func TestWaitOfUnwantedJobsOutlastsTheLeader(t *testing.T) {
 func TestWaitOfUnwantedJobsFollowsTheClockAndTheSetting(t *testing.T) {
 	u := newUnwantedJobs(KeyTurns{})
 	u.fetch(1_000_000)
-	u.lead(4950, u.settings) // the clock was set back
-	u.fetch(4950)
+	u.lead(500_000, u.settings) // with a clock that is behind
+	u.fetch(500_000)
+	require.EqualValues(t, 501_000, u.WakeAt())
+	u.Step(4910 - 500_000)
+	u.fetch(4910)
 	require.EqualValues(t, 6000, u.WakeAt())
 
-	shorter := *u.settings
-	shorter.Grace = 500
-	u.Configure(&shorter)
-	require.EqualValues(t, 5500, u.WakeAt())
+	none := *u.settings
+	none.Grace = 0
+	u.Configure(&none)
+	u.fetch(4910)
+	u.require(t, 4910, 0, 8)
+}
+
+func TestUnwantedRetryIsNotCountedAsRepeated(t *testing.T) {
+	u := newUnwantedJobs(KeyTurns{})
+	u.stored = State{Next: 8, Recall: 8, Runs: []Run{{Last: 7, Count: 1, Due: 4000}}}
+	u.lead(5000, u.settings)
+	u.fetch(5000)
+	u.require(t, 5000, 8, 0)
+}
+
+func TestWaitingJobIsNotSkippedByAnEventQueue(t *testing.T) {
+	u := newUnwantedJobs(KeyTurns{})
+	u.fetch(5000)
+	events := *u.settings
+	events.keepsUnwanted = false
+	u.lead(5500, &events)
+	u.fetch(5500)
+	u.require(t, 5500, 8, 0)
+	u.lead(6000, &events)
+	u.fetch(6000)
+	u.require(t, 6000, 0, 8)
 }
 
 func TestUnwantedJobsStayForAWorkerThatHasNotFetchedYet(t *testing.T) {
