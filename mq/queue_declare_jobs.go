@@ -81,7 +81,7 @@ func (d *declaration) roleOf(ctx context.Context, topic string) (topicRole, erro
 		return idleJobTopic, nil
 	case current.wasCreatedForJobs(topic):
 		return newJobTopic, nil
-	case current.isSetOnTopic(keyRetentionMillis), current.hasOwnLimit(keyRetentionBytes):
+	case current.isSetOnTopic(keyRetentionMillis):
 		return sharedTopic, nil
 	}
 
