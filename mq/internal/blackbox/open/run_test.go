@@ -238,6 +238,18 @@ func TestMainStopsWithItsOwnLimit(t *testing.T) {
 	})
 }
 
+func TestShutdownInMemoryHandlesJobsThatWereFetchedAhead(t *testing.T) {
+	inMemory(t, "mem:", func(t *idleTest) {
+		t.worker(func(ctx context.Context, _ *mq.Message) error {
+			t.handled.Add(1)
+			return retry.Sleep(ctx, time.Millisecond)
+		}, harness.Numbered(200)...)
+		testwait.Sleep(50 * time.Millisecond)
+		require.NoError(t, t.client.Shutdown(t.ctx))
+		require.EqualValues(t, 200, t.handled.Load())
+	})
+}
+
 func TestRunsAwaitALateTableAndStopASchedule(t *testing.T) {
 	eachRun(t, func(t *runTest) {
 		jobs := t.worker(t.job)
