@@ -2,8 +2,9 @@
 // clients against other people's servers, and the same flows against both.
 //
 // It is a module of its own, so that nobody who imports zk or mq downloads what
-// it compares them with. A flow whose counterpart is not installed is skipped,
-// and says what is missing:
+// it compares them with. A flow whose tool or Debian package is missing is skipped,
+// and says so. If a tool fails to install a client or a server, the flow fails.
+// The flows run on Java 25, Maven 3.10, Python 3.15 and Node 26, and need:
 //
 //	Apache ZooKeeper 3.8   Debian package zookeeper (server and zkCli)
 //	Apache ZooKeeper 3.9   maven and a JVM: what decides in TestDiff

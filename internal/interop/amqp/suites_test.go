@@ -125,7 +125,7 @@ func TestCeleryOnQuorumQueues(t *testing.T) {
 
 const jmsPOM = `<project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0</modelVersion>
 <groupId>interop</groupId><artifactId>jms</artifactId><version>1</version><packaging>pom</packaging><dependencies>
-<dependency><groupId>com.rabbitmq.jms</groupId><artifactId>rabbitmq-jms</artifactId><version>3.4.0</version></dependency>
+<dependency><groupId>com.rabbitmq.jms</groupId><artifactId>rabbitmq-jms</artifactId><version>3.7.0</version></dependency>
 </dependencies></project>`
 
 // TestJMS runs testdata/Jms.java on RabbitMQ's JMS client. The reference lacks the plugin for delays.
@@ -133,6 +133,6 @@ func TestJMS(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it needs Java")
 	}
-	jars := harness.MavenJars(t, "rabbitmq-jms-3.4.0", jmsPOM)
+	jars := harness.MavenJars(t, "rabbitmq-jms-3.7.0", jmsPOM)
 	harness.RunToDone(t, "java", "-cp", filepath.Join(jars, "*"), "testdata/Jms.java", url(startGateway(t))+"%2F")
 }

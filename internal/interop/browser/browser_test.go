@@ -23,7 +23,7 @@ func TestStompJSAndMQTTJSInChromium(t *testing.T) {
 		t.Skip("chromium is not installed: apt-get install chromium")
 	}
 	dir := t.TempDir()
-	harness.Fetch(t, dir, "npm", "install", "--prefix", dir, "--no-audit", "--no-fund", "--ignore-scripts", "@stomp/stompjs@7.2.1", "mqtt@5.14.1")
+	harness.Fetch(t, dir, "npm", "install", "--prefix", dir, "--no-audit", "--no-fund", "--ignore-scripts", "@stomp/stompjs@7.5.0", "mqtt@5.18.1")
 
 	ports := harness.FreePorts(t, 2)
 	up := harness.StartProgram(t, filepath.Join(dir, "log"), harness.BuildCommand(t, harness.Root),

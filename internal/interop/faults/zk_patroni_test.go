@@ -34,17 +34,11 @@ func patroniProgram(t *testing.T) (patroni, postgres string) {
 	if os.Getuid() == 0 {
 		cache = "/var/cache" // PostgreSQL does not run as root, and whoever it runs as reads this
 	}
-	dir := filepath.Join(cache, "vivarium-interop", "patroni-4.1.5")
+	dir := filepath.Join(cache, "vivarium-interop", "patroni-4.1.6")
 	patroni = filepath.Join(dir, "bin", "patroni")
 	if exec.Command(patroni, "--version").Run() != nil {
-		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
-		defer cancel()
-		if out, err := exec.CommandContext(ctx, "/usr/bin/python3", "-m", "venv", dir).CombinedOutput(); err != nil {
-			t.Skipf("no venv for Patroni: %v: %.300s", err, out)
-		}
-		if out, err := exec.CommandContext(ctx, filepath.Join(dir, "bin", "python"), "-m", "pip", "install", "-q", "patroni[zookeeper]==4.1.5", "psycopg[binary]==3.3.10").CombinedOutput(); err != nil {
-			t.Skipf("Patroni cannot be fetched: %v: %.300s", err, out)
-		}
+		harness.Fetch(t, "", "/usr/bin/python3", "-m", "venv", dir) // that user may be unable to read the default Python
+		harness.Fetch(t, "", filepath.Join(dir, "bin", "python"), "-m", "pip", "install", "-q", "patroni[zookeeper]==4.1.6", "psycopg[binary]==3.3.11")
 	}
 	return patroni, filepath.Dir(slices.Max(found))
 }

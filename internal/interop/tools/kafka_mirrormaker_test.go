@@ -17,10 +17,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// mirrorRelease is the release of MirrorMaker itself. It copies whatever settings the source's broker lists, so those
-// are newKafka's.
-const mirrorRelease = "4.3.1"
-
 // mirroredTopics have two partitions each, and between them settings that came after Kafka 2.8.
 var mirroredTopics = map[string]map[string]string{
 	"permanent": {
@@ -127,7 +123,7 @@ func TestKafkaMirrorMaker(t *testing.T) {
 	}
 	const mirror = `<dependency><groupId>org.apache.kafka</groupId><artifactId>connect-mirror</artifactId><version>2.7.1</version></dependency>
 <dependency><groupId>org.apache.kafka</groupId><artifactId>connect-runtime</artifactId><version>2.7.1</version></dependency></dependencies>`
-	jars := harness.MavenJars(t, "kafka-mirror-"+mirrorRelease, strings.ReplaceAll(strings.Replace(harness.KafkaPOM, "</dependencies>", mirror, 1), "2.7.1", mirrorRelease))
+	jars := harness.MavenJars(t, "kafka-mirror-"+newKafka, strings.ReplaceAll(strings.Replace(harness.KafkaPOM, "</dependencies>", mirror, 1), "2.7.1", newKafka))
 	apache := copySideAt(t, harness.StartKraftKafka(t, newKafka))
 	ours := copySideAt(t, harness.StartOurKafka(t, 3, false, func(c *mq.ClusterConfig) {
 		c.Broker.AutoCreateTopicsEnable, c.Broker.ZookeeperSessionTimeout = true, harness.KafkaSession(1)

@@ -47,7 +47,7 @@ func TestCuratorRaces(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes minutes")
 	}
-	jars := harness.MavenJars(t, "curator-tests-5.7.1-junit-1.13.4", curatorTestsPOM)
+	jars := harness.MavenJars(t, "curator-tests-5.9.0-junit-1.13.4", curatorTestsPOM)
 	ours := newJUnit(t, jars, "testdata/curator/org/apache/curator/test/*.java")
 	apache := &harness.JUnit{Classpath: filepath.Join(jars, "*")} // Curator starts Apache's server in the test's JVM
 

@@ -30,7 +30,7 @@ func TestCurator(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts JVMs")
 	}
-	jars := filepath.Join(harness.MavenJars(t, "curator-5.7.1", curatorPom), "*")
+	jars := filepath.Join(harness.MavenJars(t, "curator-5.9.0", curatorPom), "*")
 	t.Run("flows", func(t *testing.T) {
 		harness.RunToDone(t, "java", "-cp", jars, "testdata/Curator.java", strings.Join(harness.StartOurZK(t, 3, false).Servers, ","))
 	})
@@ -45,7 +45,7 @@ func TestCuratorTests(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes minutes")
 	}
-	u := newJUnit(t, harness.MavenJars(t, "curator-tests-5.7.1-junit-1.13.4", curatorTestsPOM), "testdata/curator/org/apache/curator/test/*.java")
+	u := newJUnit(t, harness.MavenJars(t, "curator-tests-5.9.0-junit-1.13.4", curatorTestsPOM), "testdata/curator/org/apache/curator/test/*.java")
 	u.Without = curatorRacesPattern()
 	for _, classes := range []string{
 		"imps.TestEnsureContainers imps.TestTransactionsNew imps.TestWatchesBuilder imps.TestWithCluster",
@@ -69,10 +69,10 @@ var curatorTestsFail = map[string]string{}
 
 const curatorTestsPOM = `<project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0</modelVersion>
 <groupId>interop</groupId><artifactId>curator-tests</artifactId><version>1</version><packaging>pom</packaging><dependencies>
-<dependency><groupId>org.apache.curator</groupId><artifactId>curator-recipes</artifactId><version>5.7.1</version></dependency>
-<dependency><groupId>org.apache.curator</groupId><artifactId>curator-recipes</artifactId><version>5.7.1</version><classifier>tests</classifier><type>test-jar</type></dependency>
-<dependency><groupId>org.apache.curator</groupId><artifactId>curator-framework</artifactId><version>5.7.1</version><classifier>tests</classifier><type>test-jar</type></dependency>
-<dependency><groupId>org.apache.curator</groupId><artifactId>curator-test</artifactId><version>5.7.1</version><exclusions><exclusion><groupId>org.junit.jupiter</groupId><artifactId>*</artifactId></exclusion></exclusions></dependency>
+<dependency><groupId>org.apache.curator</groupId><artifactId>curator-recipes</artifactId><version>5.9.0</version></dependency>
+<dependency><groupId>org.apache.curator</groupId><artifactId>curator-recipes</artifactId><version>5.9.0</version><classifier>tests</classifier><type>test-jar</type></dependency>
+<dependency><groupId>org.apache.curator</groupId><artifactId>curator-framework</artifactId><version>5.9.0</version><classifier>tests</classifier><type>test-jar</type></dependency>
+<dependency><groupId>org.apache.curator</groupId><artifactId>curator-test</artifactId><version>5.9.0</version><exclusions><exclusion><groupId>org.junit.jupiter</groupId><artifactId>*</artifactId></exclusion></exclusions></dependency>
 <dependency><groupId>org.junit.platform</groupId><artifactId>junit-platform-console-standalone</artifactId><version>1.13.4</version></dependency>
 <dependency><groupId>org.mockito</groupId><artifactId>mockito-core</artifactId><version>4.9.0</version></dependency>
 <dependency><groupId>org.assertj</groupId><artifactId>assertj-core</artifactId><version>3.23.1</version></dependency>
@@ -83,7 +83,8 @@ const curatorTestsPOM = `<project xmlns="http://maven.apache.org/POM/4.0.0"><mod
 
 const curatorPom = `<project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0</modelVersion>
 <groupId>interop</groupId><artifactId>curator</artifactId><version>1</version><packaging>pom</packaging><dependencies>
-<dependency><groupId>org.apache.curator</groupId><artifactId>curator-x-discovery</artifactId><version>5.7.1</version></dependency>
+<dependency><groupId>org.apache.curator</groupId><artifactId>curator-x-discovery</artifactId><version>5.9.0</version></dependency>
+<dependency><groupId>org.apache.zookeeper</groupId><artifactId>zookeeper</artifactId><version>3.10.0</version></dependency>
 <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-nop</artifactId><version>1.7.36</version></dependency>
 </dependencies></project>`
 

@@ -22,7 +22,7 @@ import (
 var discoveryPOM = strings.Replace(curatorPom, "</dependencies>", springDependency("zookeeper-discovery")+springDependency("commons")+"</dependencies>", 1)
 
 func springDependency(name string) string {
-	return "<dependency><groupId>org.springframework.cloud</groupId><artifactId>spring-cloud-" + name + "</artifactId><version>4.1.0</version>" +
+	return "<dependency><groupId>org.springframework.cloud</groupId><artifactId>spring-cloud-" + name + "</artifactId><version>5.1.1</version>" +
 		"<exclusions><exclusion><groupId>*</groupId><artifactId>*</artifactId></exclusion></exclusions></dependency>\n"
 }
 
@@ -32,7 +32,7 @@ func TestDiscovery(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a JVM")
 	}
-	jars := filepath.Join(harness.MavenJars(t, "discovery-4.1.0", discoveryPOM), "*")
+	jars := filepath.Join(harness.MavenJars(t, "discovery-5.1.1", discoveryPOM), "*")
 	ctx := harness.Context(t)
 	tg := harness.StartOurZK(t, 1, false)
 	c, err := zk.Connect(ctx, zk.ClientConfig{Servers: tg.Servers})

@@ -23,7 +23,7 @@ func TestCuratorTracksEveryEnsemble(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts JVMs and builds a release")
 	}
-	jars := filepath.Join(harness.MavenJars(t, "curator-5.7.1", curatorPom), "*")
+	jars := filepath.Join(harness.MavenJars(t, "curator-5.9.0", curatorPom), "*")
 	vivarium := harness.BuildCommand(t, harness.Root)
 	track := func(t *testing.T, servers string) {
 		harness.RunToDone(t, "java", "-cp", jars, "testdata/Tracker.java", servers)

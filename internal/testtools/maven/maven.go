@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// ErrUnavailable is returned when this machine lacks Java or Maven, or Maven cannot fetch the jars.
+// ErrUnavailable is returned when this machine lacks Java or Maven. A failed fetch is another error.
 var ErrUnavailable = errors.New("unavailable")
 
 // fetchTimeout bounds one run of Maven.
@@ -54,6 +54,10 @@ func Jars(ctx context.Context, name, pom string) (string, error) {
 		return "", err
 	}
 
+	if _, err := exec.LookPath("mvn"); err != nil {
+		return "", fmt.Errorf("%s is %w: %w", name, ErrUnavailable, err)
+	}
+
 	jars := filepath.Join(dir, "jars")
 	file := filepath.Join(dir, "pom.xml")
 	complete := filepath.Join(dir, "complete")
@@ -68,7 +72,7 @@ func Jars(ctx context.Context, name, pom string) (string, error) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "mvn", "-q", "-B", "-f", file, "dependency:copy-dependencies", "-DoutputDirectory="+jars)
 	if out, err := cmd.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("%s is %w: maven: %w: %.500s", name, ErrUnavailable, err, out)
+		return "", fmt.Errorf("maven cannot fetch %s: %w: %.500s", name, err, out)
 	}
 	return jars, os.WriteFile(complete, nil, 0o644)
 }

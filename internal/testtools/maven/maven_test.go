@@ -28,6 +28,7 @@ func TestJars(t *testing.T) {
 	require.ErrorIs(t, fetch(), ErrUnavailable)
 	install("mvn", "echo no repository; exit 1")
 	require.ErrorContains(t, fetch(), "no repository")
+	require.NotErrorIs(t, fetch(), ErrUnavailable, "a test would be skipped")
 	install("mvn", "")
 	require.NoError(t, fetch())
 	install("mvn", "exit 1")

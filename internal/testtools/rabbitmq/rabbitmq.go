@@ -20,7 +20,7 @@ const installTimeout = 5 * time.Minute
 // cookie is the secret with which the nodes of this process admit one another.
 var cookie = rand.Text()
 
-// ErrUnavailable is returned when this machine lacks micromamba, or micromamba cannot fetch RabbitMQ.
+// ErrUnavailable is returned when this machine lacks micromamba. A failed installation is another error.
 var ErrUnavailable = errors.New("unavailable")
 
 // An Installation is the directory that holds RabbitMQ and Erlang.
@@ -38,6 +38,9 @@ func Install(ctx context.Context) (Installation, error) {
 		return Installation(dir), nil
 	}
 
+	if _, err := exec.LookPath("micromamba"); err != nil {
+		return "", fmt.Errorf("RabbitMQ %s is %w: %w", release, ErrUnavailable, err)
+	}
 	if err := os.RemoveAll(dir); err != nil { // what an interrupted run has left
 		return "", err
 	}
@@ -46,7 +49,7 @@ func Install(ctx context.Context) (Installation, error) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "micromamba", "create", "-q", "-y", "-p", dir, "-c", "conda-forge", "rabbitmq-server="+release)
 	if out, err := cmd.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("RabbitMQ %s is %w: it needs micromamba and conda-forge: %w: %.500s", release, ErrUnavailable, err, out)
+		return "", fmt.Errorf("micromamba cannot install RabbitMQ %s from conda-forge: %w: %.500s", release, err, out)
 	}
 	return Installation(dir), os.WriteFile(complete, nil, 0o644)
 }

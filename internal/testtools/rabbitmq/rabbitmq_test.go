@@ -24,6 +24,7 @@ func TestInstall(t *testing.T) {
 	_, err := Install(t.Context())
 	require.ErrorIs(t, err, ErrUnavailable)
 	require.ErrorContains(t, installWith("echo no channel; exit 1"), "no channel")
+	require.NotErrorIs(t, installWith("exit 1"), ErrUnavailable, "a test would be skipped")
 	require.NoError(t, installWith(`/bin/mkdir -p "$5"`))
 	require.NoError(t, installWith("exit 1"))
 }
