@@ -18,6 +18,7 @@ import (
 var nodeArchives = []string{
 	"node-7e23e7a3.zip", "node-732397c3.zip", "node-8a06a971.zip", "node-9f500910.zip",
 	"node-1c5f01bd.zip", "node-d6db5714.zip", "node-342e7990.zip", "node-e1aba2bd.zip",
+	"node-8f3778ef.zip",
 }
 
 // archiveNode needs real time and the default ports, since a node of the release listens only on TCP.
@@ -43,7 +44,7 @@ func checkNodeArchive(t *testing.T, archive string) {
 	require.NoError(t, os.WriteFile(secretCopy, must(os.ReadFile(filepath.Join(data, "secret")))(t), 0o600))
 
 	synctest.Test(t, func(t *testing.T) {
-		time.Sleep(time.Until(time.Date(2027, time.January, 5, 0, 0, 0, 0, time.UTC))) // after the latest was written
+		time.Sleep(time.Until(time.Date(2027, time.January, 9, 0, 0, 0, 0, time.UTC))) // after the latest was written
 		cfg := mq.ClientConfig{Network: zk.NewMemoryNetwork()}
 		bus := must(mq.OpenWith(t.Context(), "node:"+data+"?network=custom", cfg))(t)
 		defer bus.Close()

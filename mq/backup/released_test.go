@@ -59,6 +59,10 @@ var archives = map[string][]storedState{
 		gatewaysVersion1, amqpVersion2, mqttVersion2, offsetTrailer, jobsInEveryState, thinnedLog, queueTrailer, crashCounts,
 		recipeZnodes, processedTable, deadInput, coalescedJobs, redriveMarks, awaitedQueue, rememberedRetention, redrivenEvent,
 	},
+	"bus-8f3778ef.zip": {
+		gatewaysVersion1, amqpVersion2, mqttVersion2, offsetTrailer, jobsInEveryState, thinnedLog, queueTrailer, crashCounts,
+		recipeZnodes, processedTable, deadInput, coalescedJobs, redriveMarks, rememberedRetention, redrivenEvent,
+	},
 }
 
 var writeArchive = flag.String("write-archive", "", "the name of an archive to write, in a checkout of its release")
