@@ -157,7 +157,7 @@ func run(ctx context.Context) error {
 	server := &http.Server{Handler: routes, ReadTimeout: 10 * time.Second, MaxHeaderBytes: 8 << 10}
 
 	// A step that fails five times waits in dlq.steps for `vivarium queues redrive orders.process -all`.
-	fromSteps := table.ProcessConfig{Input: "steps", HandleConfig: mq.HandleConfig{DeliveriesMax: 5, DeadLetters: "dlq.steps"}}
+	fromSteps := table.ProcessConfig{Input: "steps", DeliveriesMax: 5, DeadLetters: "dlq.steps"}
 	bus.Go(func(ctx context.Context) error { return c.orders.Process(ctx, fromSteps, c.apply) })
 	bus.Go(func(ctx context.Context) error { return c.mails.Receive(ctx, c.sendMail) })
 	return bus.Run(ctx, func(ctx context.Context) error { return serveHTTP(ctx, server, listener) })

@@ -72,7 +72,7 @@ func ExampleTable_Process() {
 	stamps := must(table.Open(ctx, client, table.Config[int]{Topic: "stamps"}))
 	vouchers := must(client.NewQueue(mq.JobQueue("vouchers")))
 	client.Go(func(ctx context.Context) error {
-		cfg := table.ProcessConfig{Input: "purchases", HandleConfig: mq.HandleConfig{DeadLetters: "dlq.purchases", DeliveriesMax: 5}}
+		cfg := table.ProcessConfig{Input: "purchases", DeadLetters: "dlq.purchases", DeliveriesMax: 5}
 		return stamps.Process(ctx, cfg, func(tx *mq.Transaction, r *mq.Record, n *int) error {
 			*n++
 			if *n < 3 {
@@ -117,7 +117,7 @@ func ExampleTable_Process_outcome() {
 	producer := must(client.NewProducer(mq.ProducerConfig{}))
 	accounts := must(table.Open(ctx, client, table.Config[account]{Topic: "accounts"}))
 	client.Go(func(ctx context.Context) error {
-		cfg := table.ProcessConfig{Input: "payments", HandleConfig: mq.HandleConfig{DeadLetters: "dlq.payments", DeliveriesMax: 5}}
+		cfg := table.ProcessConfig{Input: "payments", DeadLetters: "dlq.payments", DeliveriesMax: 5}
 		return accounts.Process(ctx, cfg, func(_ *mq.Transaction, r *mq.Record, a *account) error {
 			id := string(r.Value)
 			if find(*a, id) >= 0 {
