@@ -23,7 +23,6 @@ type Barrier struct {
 
 	c    *zk.Client
 	path string
-	gone watches
 }
 
 // NewBarrier returns a Barrier at path.
@@ -49,8 +48,10 @@ func (b *Barrier) Lower(ctx context.Context) error {
 
 // Wait waits until the barrier is down. It may miss a barrier that is lowered and quickly raised again.
 func (b *Barrier) Wait(ctx context.Context) error {
+	var armed watches
+	defer armed.disarm(b.c)
 	for {
-		w := b.gone.forPath(b.path)
+		w := armed.forPath(b.path)
 		_, _, err := b.c.Get(ctx, b.path, w.option)
 		switch {
 		case errors.Is(err, zk.ErrNoNode):
@@ -80,9 +81,6 @@ type DoubleBarrier struct {
 	c       *zk.Client
 	path    string
 	parties int
-	state   watches // of the barrier's data
-	members watches // of its children
-	gone    watches // of parties
 }
 
 const (
@@ -175,8 +173,10 @@ func (b *DoubleBarrier) join(ctx context.Context) (path string, err error) {
 
 // closedVersion waits until the barrier is closed, and returns its version. It creates a missing barrier.
 func (b *DoubleBarrier) closedVersion(ctx context.Context) (int32, error) {
+	var armed watches
+	defer armed.disarm(b.c)
 	for {
-		state := b.state.forPath(b.path)
+		state := armed.forPath(b.path)
 		data, stat, err := b.c.Get(ctx, b.path, state.option)
 		switch {
 		case errors.Is(err, zk.ErrNoNode):
@@ -198,7 +198,9 @@ func (b *DoubleBarrier) closedVersion(ctx context.Context) (int32, error) {
 // waitClosed waits until the last party to leave has closed the barrier. If all parties have gone without doing so,
 // because their sessions ended, waitClosed closes the barrier itself.
 func (b *DoubleBarrier) waitClosed(ctx context.Context, state *oneShotWatch, version int32) error {
-	members := b.members.forPath(b.path)
+	var armed watches
+	defer armed.disarm(b.c)
+	members := armed.forPath(b.path)
 	names, err := members.children(ctx, b.c)
 	if err != nil {
 		return err
@@ -228,11 +230,13 @@ func parties(names []string) []string {
 // waitOpen waits until the barrier is open, and returns the round. The last party to arrive finds the count complete
 // and opens the barrier; the others watch the barrier's data.
 func (b *DoubleBarrier) waitOpen(ctx context.Context, g *Grant) (round int32, err error) {
+	var armed watches
+	defer armed.disarm(b.c)
 	for {
 		if err := g.Err(); err != nil {
 			return 0, err
 		}
-		state := b.state.forPath(b.path)
+		state := armed.forPath(b.path)
 		data, stat, err := b.c.Get(ctx, b.path, state.option)
 		if err != nil {
 			return 0, err
@@ -320,8 +324,10 @@ func (p *Party) leaveAndClose(ctx context.Context) error {
 
 // waitGone waits for the end of a party.
 func (b *DoubleBarrier) waitGone(ctx context.Context, name string) error {
+	var armed watches
+	defer armed.disarm(b.c)
 	path := zk.JoinPath(b.path, name)
-	w := b.gone.forPath(path)
+	w := armed.forPath(path)
 	_, _, err := b.c.Get(ctx, path, w.option)
 	switch {
 	case errors.Is(err, zk.ErrNoNode):

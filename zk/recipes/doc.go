@@ -5,9 +5,9 @@
 // # Common rules
 //
 // A recipe is created by NewX(client, path). It needs a path of its own, and creates that path if it is missing. Keep
-// no data at the path of a lock or an election, which Apache's servers delete when it is unused. Create a recipe once
-// and keep it: an abandoned wait leaves a watch behind until the znode changes, and only the same recipe value reuses
-// that watch. Set exported fields before the first use. All methods are safe for concurrent use.
+// no data at the path of a lock, a semaphore or an election, which Apache's servers delete when it is unused. A wait or
+// a loop removes its watches when it ends. Set exported fields before the first use. All methods are safe for
+// concurrent use.
 //
 // A call returns when its context ends. The recipe then deletes the znodes that the call has created, in the background
 // if necessary, for as long as the client lives.
@@ -35,11 +35,11 @@
 // Unlike the holder of a sync.Mutex, the holder of a distributed lock can lose it, by being disconnected, paused or
 // slow for longer than the session timeout. So every lock, permit, leadership and membership is a [Grant]:
 //
-//   - [Grant.Done] is closed when the grant has ended. [Grant.Err] says whether it was lost with the session, deleted
-//     by another client, or released.
+//   - [Grant.Context] returns the context for the holder's work. It ends in both of the following cases.
 //   - [Grant.Doubt] is closed while the client has no connection. The grant may or may not be lost then, so stop
 //     working, and call [Grant.Confirm] or wait.
-//   - [Grant.Context] returns a context that ends in both cases.
+//   - [Grant.Done] is closed when the grant has ended. [Grant.Err] says whether it was lost with the session, deleted
+//     by another client, or released. A holder that is cut off learns of that only when it reconnects.
 //
 // On vivarium's servers, a grant's context ends before the next holder gets the lock, under any network partition. The
 // guarantee needs clocks that run at about the same rate, and does not hold if another client deletes the znode or

@@ -65,11 +65,16 @@ func ExampleRWMutex() {
 	b.Release(ctx)
 	w, err := m.TryLock(ctx)
 	fmt.Println("a writer alone:", err)
-	w.Release(ctx)
+	defer w.Release(ctx)
+
+	work, stop := w.Context(ctx) // ends when the lock is lost, or may have been lost
+	defer stop()
+	fmt.Println("written:", client.Put(work, "/table", []byte("rows")))
 	// Output:
 	// two readers: <nil>
 	// a writer: recipes: lock /locks/table: recipes: taken
 	// a writer alone: <nil>
+	// written: <nil>
 }
 
 func ExampleSemaphore() {
@@ -83,11 +88,17 @@ func ExampleSemaphore() {
 	_, err := s.TryAcquire(ctx)
 	fmt.Println(err)
 	first.Release(ctx)
-	_, err = s.TryAcquire(ctx)
+	permit, err := s.TryAcquire(ctx)
 	fmt.Println(err)
+	defer permit.Release(ctx)
+
+	work, stop := permit.Context(ctx) // ends when the permit is lost, or may have been lost
+	defer stop()
+	fmt.Println("written:", client.Put(work, "/report", []byte("licensed")))
 	// Output:
 	// recipes: acquire /licences: recipes: taken
 	// <nil>
+	// written: <nil>
 }
 
 // Several candidates, one leader, until it resigns or its session ends.
@@ -108,9 +119,11 @@ func ExampleElection() {
 	}
 	for range 2 {
 		leads := <-candidates
-		name, _ := leads.Data(ctx)
-		leader, _ := recipes.NewElection(client, "/leader").Leader(ctx)
+		leading, stop := leads.Context(ctx) // ends when the leadership is lost, or may have been lost
+		name, _ := leads.Data(leading)
+		leader, _ := recipes.NewElection(client, "/leader").Leader(leading)
 		fmt.Println("one leads:", string(name) == string(leader.Data) && leads.Token() == leader.Token)
+		stop()
 		leads.Release(ctx)
 	}
 	// Output:

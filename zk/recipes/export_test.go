@@ -1,12 +1,5 @@
 package recipes
 
-// Watches is how many znodes the Mutex waits for.
-func (m *Mutex) Watches() int {
-	m.waiters.deletionWatches.mu.Lock()
-	defer m.waiters.deletionWatches.mu.Unlock()
-	return len(m.waiters.deletionWatches.m)
-}
-
 // Remembered is how many names the Membership keeps state for.
 func (m *Membership) Remembered() int {
 	m.ephemerals.mu.Lock()

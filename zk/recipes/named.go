@@ -17,9 +17,8 @@ import (
 //  2. This session has released it, and its deletion is under way: wait too.
 //  3. This session has created it since, as by a request whose response was lost: "adopt" it.
 type namedEphemerals struct {
-	c    *zk.Client
-	log  *slog.Logger // nil: the client's
-	gone watches      // for the deletion of the znodes that are in the way
+	c   *zk.Client
+	log *slog.Logger // nil: the client's
 
 	mu      sync.Mutex
 	paths   map[string]*createAttempts
@@ -155,7 +154,9 @@ func (n *namedEphemerals) createNode(ctx context.Context, own ownZnode, data []b
 // adoptOrWait takes over an existing znode of this session. If the znode belongs to another session or has been
 // released, it waits for the deletion. Unless it has adopted the znode or failed, the caller tries its create again.
 func (n *namedEphemerals) adoptOrWait(ctx context.Context, own ownZnode, data []byte) (czxid int64, adopted bool, err error) {
-	w := n.gone.forPath(own.path)
+	var armed watches
+	defer armed.disarm(n.c)
+	w := armed.forPath(own.path)
 	_, stat, err := n.c.Get(ctx, own.path, w.option)
 	switch {
 	case errors.Is(err, zk.ErrNoNode):
