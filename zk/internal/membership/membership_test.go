@@ -99,3 +99,9 @@ func TestBareClientPortBelongsToItsServersHost(t *testing.T) {
 		require.Equal(t, shared, m.CheckAddresses() != nil, text)
 	}
 }
+
+func TestParseMembershipOfJoinedFiles(t *testing.T) {
+	m, err := ParseMembership("\ufeffserver.1=a:1:2\r\n\ufeffserver.2=b:1:2\r\n")
+	require.NoError(t, err)
+	require.Len(t, m.Servers, 2)
+}
