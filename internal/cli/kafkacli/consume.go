@@ -196,7 +196,8 @@ func (k *consumption) runConsumer() error {
 
 	shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.c.timeout/2)
 	defer cancel()
-	if err := consumer.Shutdown(shutdownCtx); err != nil {
+	if err := consumer.Shutdown(shutdownCtx); err != nil { // the last commit has failed
+		k.c.printedFailure = true
 		k.c.printError(err)
 	}
 
