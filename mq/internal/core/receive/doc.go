@@ -46,15 +46,16 @@
 //
 // # Files
 //
-//	receiver.go   hands out messages, ticks and stops; events.go has what the caller must do
-//	lease.go      the states of a lease, and its timers; verdict.go has its ends
-//	member.go     gives partitions to sessions
-//	session.go    a session's state; request.go chooses its next request, and response.go applies the response
-//	prefetch.go   how many messages to fetch, and when; batching.go says when to send verdicts
-//	fairness.go   whether to fetch retries or new messages
-//	reclaim.go    locks that outlive a leader or a connection
-//	last_try.go   one last try of a suspect at a time
-//	empty.go      finds out that the queue is empty
-//	held.go       what the receiver holds, for brokers that do not report it
-//	encode.go     requests in Kafka's protocol
+//	receiver.go        hands out messages, ticks and stops; events.go has what the caller must do
+//	lease.go           the states of a lease, and its timers; verdict.go has its ends
+//	member.go          gives partitions to sessions
+//	session.go         a session's state; request.go chooses its next request, and response.go applies the response
+//	prefetch.go        how many messages to fetch, and when; batching.go says when to send verdicts
+//	response_limit.go  how many bytes to fetch
+//	fairness.go        whether to fetch retries or new messages
+//	reclaim.go         locks that outlive a leader or a connection
+//	last_try.go        one last try of a suspect at a time
+//	empty.go           finds out that the queue is empty
+//	held.go            what the receiver holds, for brokers that do not report it
+//	encode.go          requests in Kafka's protocol
 package receive
