@@ -30,7 +30,7 @@ func isData(name string) bool {
 }
 
 // isFresh reports whether the node's broker has never run on its directory. Another node's data there is an error: this
-// node would start empty beside it.
+// node would start empty beside it. So are znodes that the node would hide from their program.
 func (c *Config) isFresh() (bool, error) {
 	used, err := logdir.Used(c.FS, c.Broker.DataDir)
 	if err != nil {
@@ -55,7 +55,10 @@ func (c *Config) isFresh() (bool, error) {
 			}
 		}
 	}
-	return !used, nil
+	if used {
+		return false, nil
+	}
+	return true, datadir.RefuseHiddenZnodes(c.FS, c.DataDir)
 }
 
 // mergeServers lets node 1 take over the directory of a Cluster with one broker and several ZooKeeper servers. Any
