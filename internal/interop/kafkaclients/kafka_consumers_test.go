@@ -1,0 +1,134 @@
+package kafkaclients
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/interop/harness"
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// TestConsumersOnApache tries the rules of mq.Consumer that the client keeps by itself, or that depend on the broker.
+func TestConsumersOnApache(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a JVM")
+	}
+	side := harness.StartKraftKafkas(t, "4.4.0", 1)
+	target := &harness.KafkaTarget{Seeds: side.Addrs, Brokers: 1, Replication: 1}
+	for name, story := range map[string]func(*consumerStory){
+		"a stop in mid-record": (*consumerStory).stopInMidRecord,
+		"CommitRecords":        (*consumerStory).commitRecords,
+		"latest is now":        (*consumerStory).latestIsNow,
+		"a static member":      (*consumerStory).staticMember,
+	} {
+		t.Run(name, func(t *testing.T) {
+			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+			defer cancel()
+			client := target.Connect(t)
+			producer, err := client.NewProducer(mq.ProducerConfig{})
+			require.NoError(t, err)
+			s := &consumerStory{t, ctx, target, client, producer, target.Topic(t, client, 1)}
+			for range 5 {
+				s.send(s.topic)
+			}
+			story(s)
+		})
+	}
+}
+
+// consumerStory has a topic with five records, whose name is also that of the group.
+type consumerStory struct {
+	*testing.T
+	ctx      context.Context
+	target   *harness.KafkaTarget
+	client   *mq.Client
+	producer *mq.Producer
+	topic    string
+}
+
+func (s *consumerStory) send(topic string) (offset int64) {
+	r := &mq.Record{Topic: topic}
+	require.NoError(s, s.producer.SendSync(s.ctx, r))
+	return r.Offset
+}
+
+func (s *consumerStory) open(cfg mq.ConsumerConfig) *mq.Consumer {
+	if cfg.Topics == nil {
+		cfg.Topics = []string{s.topic}
+	}
+	c, err := s.client.NewConsumer(cfg)
+	require.NoError(s, err)
+	return c
+}
+
+func (s *consumerStory) committed() int64 {
+	offsets, err := s.client.CommittedOffsets(s.ctx, s.topic)
+	require.NoError(s, err)
+	return offsets[mq.TopicPartition{Topic: s.topic}].Offset
+}
+
+func (s *consumerStory) stopInMidRecord() {
+	for _, protocol := range []mq.GroupProtocol{mq.GroupProtocolClassic, mq.GroupProtocolConsumer} {
+		c := s.open(mq.ConsumerConfig{Group: s.topic, GroupProtocol: protocol})
+		ctx, stop := context.WithCancel(s.ctx)
+		for r, err := range c.Records(ctx) {
+			require.NoError(s, err)
+			if r.Offset >= 2 {
+				stop()
+				break
+			}
+		}
+		stop()
+		require.NoError(s, c.Commit(s.ctx))
+		require.NoError(s, c.Shutdown(s.ctx))
+		require.EqualValues(s, 2, s.committed())
+	}
+}
+
+func (s *consumerStory) commitRecords() {
+	c := s.open(mq.ConsumerConfig{Group: s.topic})
+	var handled []*mq.Record
+	for r, err := range c.Records(s.ctx) {
+		require.NoError(s, err)
+		require.NoError(s, c.CommitRecords(s.ctx, r))
+		require.Equal(s, r.Offset+1, s.committed())
+		handled = append(handled, r)
+		if len(handled) == 3 {
+			break
+		}
+	}
+	require.NoError(s, c.CommitRecords(s.ctx, handled[0]))
+	require.EqualValues(s, 3, s.committed(), "a commit does not move back")
+}
+
+func (s *consumerStory) latestIsNow() {
+	requireNext := func(c *mq.Consumer) {
+		offset := s.send(s.topic)
+		require.Equal(s, offset, harness.ReadN(s, c, 1)[0].Offset)
+	}
+	for _, group := range []string{"", "", "", s.topic} {
+		c := s.open(mq.ConsumerConfig{Group: group, AutoOffsetReset: mq.ResetLatest})
+		requireNext(c)
+		s.send(s.topic)
+		require.NoError(s, c.Seek(mq.TopicPartition{Topic: s.topic}, mq.OffsetLatest))
+		requireNext(c)
+		require.NoError(s, c.Close())
+	}
+}
+
+// The member that restarts with another topic is not the group's leader.
+func (s *consumerStory) staticMember() {
+	leaders, added := s.target.Topic(s.T, s.client, 1), s.target.Topic(s.T, s.client, 1)
+	s.send(leaders)
+	s.send(added)
+	harness.ReadN(s, s.open(mq.ConsumerConfig{Group: s.topic, InstanceID: "leader", Topics: []string{leaders}}), 1)
+
+	for _, topic := range []string{s.topic, added} {
+		c := s.open(mq.ConsumerConfig{Group: s.topic, InstanceID: "restarting", Topics: []string{topic}})
+		require.Equal(s, topic, harness.ReadN(s, c, 1)[0].Topic)
+		require.NoError(s, c.Close())
+	}
+}
