@@ -2,12 +2,15 @@ package kafkaclients
 
 import (
 	"context"
+	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -119,16 +122,26 @@ func (s *consumerStory) latestIsNow() {
 	}
 }
 
-// The member that restarts with another topic is not the group's leader.
+// The member that restarts with other topics is not the group's leader. Apache Kafka keeps its assignment.
 func (s *consumerStory) staticMember() {
 	leaders, added := s.target.Topic(s.T, s.client, 1), s.target.Topic(s.T, s.client, 1)
 	s.send(leaders)
 	s.send(added)
-	harness.ReadN(s, s.open(mq.ConsumerConfig{Group: s.topic, InstanceID: "leader", Topics: []string{leaders}}), 1)
+	var revocations atomic.Int32
+	harness.ReadN(s, s.open(mq.ConsumerConfig{
+		Group: s.topic, InstanceID: "leader", Topics: []string{leaders},
+		OnRevoked: func(context.Context, *mq.Consumer, []mq.TopicPartition) { revocations.Add(1) },
+	}), 1)
 
-	for _, topic := range []string{s.topic, added} {
-		c := s.open(mq.ConsumerConfig{Group: s.topic, InstanceID: "restarting", Topics: []string{topic}})
-		require.Equal(s, topic, harness.ReadN(s, c, 1)[0].Topic)
+	for _, topics := range [][]string{{s.topic}, {s.topic, added}, {added}} {
+		c := s.open(mq.ConsumerConfig{Group: s.topic, InstanceID: "restarting", Topics: topics})
+		testwait.Within(s, 30*time.Second, "the member has its topics", func() bool {
+			return slices.EqualFunc(c.Assignment(), topics, func(tp mq.TopicPartition, topic string) bool { return tp.Topic == topic })
+		})
 		require.NoError(s, c.Close())
 	}
+
+	before := revocations.Load()
+	harness.ReadN(s, s.open(mq.ConsumerConfig{Group: s.topic, InstanceID: "restarting", Topics: []string{added}}), 1)
+	require.Equal(s, before, revocations.Load(), "a restart with the same topics causes no rebalance")
 }
