@@ -16,7 +16,7 @@ import (
 func TestProcessLosesNoChangeWhenPartitionsAreAdded(t *testing.T) {
 	key := ""
 	for i := 0; key == ""; i++ { // it moves from the first member to the second
-		r := &mq.Record{Key: fmt.Append(nil, "k", i)}
+		r := &mq.Record{Key: fmt.Append(nil, "moving", i)}
 		if mq.DefaultPartitioner(r, 2, 0) == 0 && mq.DefaultPartitioner(r, 3, 0) == 1 {
 			key = string(r.Key)
 		}
@@ -34,6 +34,8 @@ func TestProcessLosesNoChangeWhenPartitionsAreAdded(t *testing.T) {
 				process(s, tb, withLetters, increment)
 				testwait.Sleep(10 * time.Second)
 			}
+			s.input(keyIn(0, 2)+"=", keyIn(1, 2)+"=") // a member's first transaction would notice another writer
+			testwait.Sleep(11 * time.Second)
 
 			require.NoError(s, s.client.CreatePartitions(s.ctx, "in", 3))
 			require.NoError(s, s.client.CreatePartitions(s.ctx, "t", 3))
@@ -44,10 +46,11 @@ func TestProcessLosesNoChangeWhenPartitionsAreAdded(t *testing.T) {
 			producer := must(s.client.NewProducer(mq.ProducerConfig{Partitioner: mq.ManualPartitioner}))
 			for range rounds {
 				for partition := range int32(2) { // by the old count and by the new one
-					require.NoError(s, producer.SendSync(s.ctx, &mq.Record{Topic: "in", Partition: partition, Key: []byte(key)}))
+					require.NoError(s, producer.Send(s.ctx, &mq.Record{Topic: "in", Partition: partition, Key: []byte(key)}, nil))
 				}
 				testwait.Sleep(10 * time.Millisecond)
 			}
+			require.NoError(s, producer.Close())
 			counted := s.processed(s.open())[key]
 			require.Equal(s, 2*rounds, counted+len(s.cluster.Records("dead")))
 		})
