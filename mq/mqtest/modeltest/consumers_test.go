@@ -61,7 +61,8 @@ const (
 	neverStopped   consumerStop = "the last record"
 )
 
-type deployment struct {
+// consumerPlan is what a seed chooses for one deployment.
+type consumerPlan struct {
 	loop     consumerLoop
 	protocol mq.GroupProtocol
 	stop     consumerStop
@@ -69,10 +70,10 @@ type deployment struct {
 	finishes bool // the work during which it comes ignores the stop
 }
 
-func generateDeployments(seed uint64) (all []deployment) {
+func generateConsumerPlans(seed uint64) (all []consumerPlan) {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	for range 5 {
-		d := deployment{
+		d := consumerPlan{
 			loop:     consumerLoops[rng.IntN(len(consumerLoops))],
 			protocol: []mq.GroupProtocol{mq.GroupProtocolClassic, mq.GroupProtocolConsumer}[rng.IntN(2)],
 			stop:     []consumerStop{byCancellation, byShutdown, byDeadline}[rng.IntN(3)],
@@ -84,7 +85,7 @@ func generateDeployments(seed uint64) (all []deployment) {
 		}
 		all = append(all, d)
 	}
-	return append(all, deployment{loop: commitsOnExit, stop: neverStopped})
+	return append(all, consumerPlan{loop: commitsOnExit, stop: neverStopped})
 }
 
 // consumerFacts is what the world has seen of one deployment.
@@ -115,9 +116,9 @@ func checkConsumers(all []consumerFacts) error {
 	return nil
 }
 
-// deployed is a running deployment.
-type deployed struct {
-	deployment
+// consumerProcess is a running deployment.
+type consumerProcess struct {
+	consumerPlan
 	client   *mq.Client
 	consumer *mq.Consumer
 	cancel   context.CancelFunc // ends the loop's context
@@ -129,7 +130,7 @@ type deployed struct {
 var errWorkCutShort = errors.New("the work was cut short")
 
 // work is the program's work on a record. During one of them the stop comes.
-func (d *deployed) work(ctx context.Context, r *mq.Record) error {
+func (d *consumerProcess) work(ctx context.Context, r *mq.Record) error {
 	testwait.Sleep(300 * time.Millisecond)
 	if d.stop != neverStopped && len(d.finished) == d.after {
 		d.awaitStop(ctx)
@@ -145,7 +146,7 @@ func (d *deployed) work(ctx context.Context, r *mq.Record) error {
 	return nil
 }
 
-func (d *deployed) awaitStop(ctx context.Context) {
+func (d *consumerProcess) awaitStop(ctx context.Context) {
 	switch d.stop {
 	case byShutdown:
 		close(d.stopping)
@@ -158,7 +159,7 @@ func (d *deployed) awaitStop(ctx context.Context) {
 }
 
 // consume is the program. ctx is that of its loop, and its last commit has another.
-func (d *deployed) consume(ctx context.Context) (err error) {
+func (d *consumerProcess) consume(ctx context.Context) (err error) {
 	c := d.consumer
 	onExit := context.WithoutCancel(ctx)
 	if d.loop == usesHandle {
@@ -202,13 +203,13 @@ func (d *deployed) consume(ctx context.Context) (err error) {
 	return nil
 }
 
-// deploy runs a process from its start to its end. left is how many records have yet to be handled.
-func deploy(t *testing.T, cluster *mqtest.Cluster, plan deployment, left int) consumerFacts {
+// runConsumer runs a process from its start to its end. left is how many records have yet to be handled.
+func runConsumer(t *testing.T, cluster *mqtest.Cluster, plan consumerPlan, left int) consumerFacts {
 	cfg := mq.ConsumerConfig{Group: "g", Topics: []string{"t"}, GroupProtocol: plan.protocol}
 	if plan.loop == commitsOnTimer {
 		cfg.AutoCommitInterval = time.Second
 	}
-	d := &deployed{deployment: plan, client: cluster.Connect(), stopping: make(chan struct{}), left: left}
+	d := &consumerProcess{consumerPlan: plan, client: cluster.Connect(), stopping: make(chan struct{}), left: left}
 	var err error
 	d.consumer, err = d.client.NewConsumer(cfg)
 	require.NoError(t, err)
@@ -240,14 +241,14 @@ func TestStoppedConsumers(t *testing.T) {
 				cluster.CreateTopic("t", consumedPartitions)
 				fillPartitions(t, cluster.Connect())
 
-				deployments := generateDeployments(seed)
+				plans := generateConsumerPlans(seed)
 				left := consumedPartitions * recordsPerPartition
 				var facts []consumerFacts
-				for _, d := range deployments {
-					facts = append(facts, deploy(t, cluster, d, left))
+				for _, d := range plans {
+					facts = append(facts, runConsumer(t, cluster, d, left))
 					left -= len(facts[len(facts)-1].finished)
 				}
-				require.NoError(t, checkConsumers(facts), "%+v", deployments)
+				require.NoError(t, checkConsumers(facts), "%+v", plans)
 			})
 		})
 	}
