@@ -20,8 +20,8 @@ import (
 )
 
 // This file has the model of a consumer group whose members are stopped in mid-record. A seed chooses a series of
-// deployments. Each is a process that reads in one of the manual's ways, until its stop comes during some record's work.
-// The world notes what work has finished, and what the group has committed after each deployment. The model promises:
+// deployments. Each is a process that reads in one of the manual's ways, until its stop comes during some record's
+// work. The world notes what work has finished, and what the group has committed after each one. The model promises:
 //
 //  1. No commit covers a record whose work has not finished. So no record is skipped.
 //  2. No record whose work has finished is repeated, since every stop is orderly.
