@@ -44,11 +44,11 @@ func (c narrowConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// All jobs together take longer than a lock lasts, and each takes far less.
+// All jobs together take longer than a lock lasts. On the slowest link, each takes longer than RequestTimeout.
 func TestLargeJobsCrossASlowLinkOnce(t *testing.T) {
 	const jobs, size = 16, 400_000
-	for _, brokers := range []int{1, 3} {
-		harness.WithLoggedQueues(t, brokers, func(t *harness.QueueTest, _ *harness.Lines) {
+	for _, c := range []struct{ brokers, bytesPerSecond int }{{1, 125_000}, {3, 125_000}, {1, 25_000}} {
+		harness.WithLoggedQueues(t, c.brokers, func(t *harness.QueueTest, _ *harness.Lines) {
 			cfg := mq.JobQueue("photos")
 			cfg.Concurrency = jobs
 			q := t.Queue(cfg)
@@ -56,7 +56,7 @@ func TestLargeJobsCrossASlowLinkOnce(t *testing.T) {
 				require.NoError(t, q.Send(t.Ctx, job))
 			}
 
-			link := &narrowNetwork{t.Cluster.Network(), 1_000_000 / 8, make(chan struct{}, 1)}
+			link := &narrowNetwork{t.Cluster.Network(), c.bytesPerSecond, make(chan struct{}, 1)}
 			worker := harness.Must(t.Cluster.ConnectWith(t.Ctx, mq.ClientConfig{Network: link}))
 			defer worker.Close()
 			var runs atomic.Int32
@@ -67,7 +67,8 @@ func TestLargeJobsCrossASlowLinkOnce(t *testing.T) {
 				})
 			})
 
-			t.Elapse(70 * time.Second) // the link needs 51 s
+			needed := jobs * size * time.Second / time.Duration(c.bytesPerSecond)
+			t.Elapse(needed + 20*time.Second)
 			require.EqualValues(t, jobs, runs.Load())
 			require.Zero(t, t.InfoOf(q).Unfinished())
 		})

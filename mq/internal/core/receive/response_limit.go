@@ -15,6 +15,8 @@ const (
 	// responseBytesMin takes 16 s at 256 kbit/s, about half of a default lock.
 	responseBytesMin = 512 << 10
 	responseBytesMax = 8 << 20
+	// lockCountedMax keeps the responses of a queue with long locks within the default timeout of a request.
+	lockCountedMax = 32 * second
 )
 
 // responseLimit returns the bound on the records of the session's next response.
@@ -24,7 +26,7 @@ func (s *Session) responseLimit() int {
 
 // adjustResponseLimit learns from a response whose records have taken some time to arrive.
 func (s *Session) adjustResponseLimit(bytes int, took int64) {
-	quick := s.lockDuration / 8
+	quick := min(s.lockDuration, lockCountedMax) / 8
 	if took <= quick {
 		s.provenBytes = max(s.provenBytes, 2*bytes)
 		return

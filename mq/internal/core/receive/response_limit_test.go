@@ -9,7 +9,7 @@ import (
 func TestResponseLimitFollowsTheLink(t *testing.T) {
 	const kib = 1 << 10
 	b := newApacheBroker(t)
-	b.s.lockDuration = 32 * second
+	b.s.lockDuration = 300 * second // counts as 32 s
 	for _, step := range []struct {
 		why   string
 		bytes int
