@@ -8,5 +8,5 @@ import (
 
 // TestMutants has the bugs whose situations the simulator mqsim reaches too rarely.
 func TestMutants(t *testing.T) {
-	sim.Mutants{Dir: ".", Tests: "Test(FetchAround|EmptyLog|RankedEpoch|OverruledReplica|Winner|DeletionAwaits).*"}.Test(t)
+	sim.Mutants{Dir: ".", Tests: "Test(FetchAround|EmptyLog|RankedEpoch|OverruledReplica|OnlyAnUnclean|Winner|DeletionAwaits).*"}.Test(t)
 }

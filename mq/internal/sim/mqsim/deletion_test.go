@@ -99,11 +99,16 @@ func (k *checker) noteMissedDeletions(n int32, old, s zklayout.PartitionState) {
 	}
 }
 
-// trimsAtElection checks that a new leader deletes only what an earlier one has deleted.
+// trimsAtElection checks that a new leader deletes only what an earlier one has deleted. A stale leader may also
+// have records that were never committed at the deleted offsets, if the replica that could show that was too late.
 func (k *checker) trimsAtElection(b *broker, p *partition, start int64) {
 	t := k.truth[p.n]
 	for o := p.log.start; o < start; o++ {
-		if r := p.log.at(o); !t.everDeleted[r] {
+		r := p.log.at(o)
+		replaced := o < t.deleted && o < int64(len(t.committed)) && t.committed[o] != r && !t.everGivenUp[r]
+		if replaced && k.twoStaleAndALateThird(b, p) {
+			k.c.engine.Mark("limit.two.stale.trims")
+		} else if !t.everDeleted[r] {
 			k.failf("R39: partition %d: broker %d deletes %v as it begins to lead, which no leader had deleted", p.n, b.id, r)
 		}
 	}
