@@ -7,6 +7,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // A client's request may need several writes, any of which can fail or lose its response. So the controller replies
@@ -237,7 +238,7 @@ func (c *Controller) Rebalance(percent int) {
 // controller keeps retrying its own writes. A client's request to create, extend or delete a topic fails with the
 // reason after refusalsMax attempts.
 func (c *Controller) NoSpace(id uint64) {
-	const why = "cannot be written: the ensemble's disks are full, or its znodes have reached their limit"
+	const why = "cannot be written: " + wire.EnsembleFull
 	if p := c.inFlight[id]; p != nil && p.parts == nil { // a write of a whole topic, not of partitions' states
 		if r := c.creations[p.topic]; r != nil && r.tries >= refusalsMax {
 			c.failCreation(p.topic, kerr.KafkaStorageError, "topic %q %s", p.topic, why)

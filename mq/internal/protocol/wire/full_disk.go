@@ -8,3 +8,6 @@ const (
 	// ReplicasFull says that the partition takes no records until space is freed.
 	ReplicasFull = "the disk is full: set a retention, delete topics or records, or enlarge the disk"
 )
+
+// EnsembleFull ends the message of KAFKA_STORAGE_ERROR if ZooKeeper has no space for a change of a topic.
+const EnsembleFull = "the ensemble's disks are full, or its znodes have reached their limit"

@@ -33,7 +33,7 @@ const (
 	acksAll  = -1
 	// acksOwn is acks=all for the broker's own writes, whose outcome a coordinator has to learn. It keeps waiting when
 	// the ISR becomes too small.
-	acksOwn = -2
+	acksOwn = backend.AcksOwn
 )
 
 // anyEpoch lets an append happen in whichever leader epoch is current.

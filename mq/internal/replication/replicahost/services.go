@@ -24,6 +24,8 @@ type services struct {
 	reportOffline func()                            // wakes the goroutine that records failed replicas in their partitions' states
 	wakeRequests  func()                            // wakes the requests that wait for a replica to lead
 
+	replicasOf func(topic string) []*Replica // returns the broker's replicas of a topic
+
 	toTick         wake.Set[*Replica] // the replicas that need ticks, such as leaders whose followers lag
 	backupPause    appendHold         // stops appends while a backup chooses its offsets
 	leaderThrottle *throttle          // limits the bytes sent to followers outside the ISR (KIP-73)

@@ -87,6 +87,21 @@ func (d *Dir) WatchSpace(ctx context.Context, freeSpace func()) {
 	}
 }
 
+// MakeRoom gives up enough of the reserve for one append of so many bytes to a full disk, and reports whether it may
+// be tried. A small append draws on the reserve by itself. Larger ones share a quarter of it, which leaves at least as
+// much to offset commits and to the progress of queues.
+func (d *Dir) MakeRoom(bytes int) bool {
+	if bytes < reserve.Step {
+		return true
+	}
+	left := d.reserve.Size() - int64(bytes) - reserve.Step // the step covers the index, and a file system's rounding
+	if left < ReserveBytes*3/4 {
+		return false
+	}
+	d.reserve.Shrink(left)
+	return true
+}
+
 // guard returns a view of the reserve's disk whose operations draw on it.
 func (r *dirReserve) guard(disk vfs.FS) vfs.FS { return r.Guard(disk, reserveToLeave) }
 

@@ -1,0 +1,404 @@
+//go:build integration
+
+package queue_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+	"github.com/vivarium-go/vivarium/mq/results"
+	"github.com/vivarium-go/vivarium/mq/table"
+)
+
+// fullDisks is a cluster whose disks a test fills. The topic "ballast" is on all of them.
+type fullDisks struct {
+	*harness.QueueTest
+	brokers *mqtest.Cluster
+}
+
+func withFullDisks(t *testing.T, brokers int, fn func(t *fullDisks)) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: brokers})
+		d := &fullDisks{&harness.QueueTest{T: t, Ctx: t.Context(), Cluster: c.Cluster, Client: c.Connect()}, c}
+		require.NoError(t, d.Client.CreateTopic(d.Ctx, mq.TopicSpec{Name: "ballast", Assignment: [][]int32{c.IDs()}}))
+		fn(d)
+	})
+}
+
+// fill takes the free space of some brokers' disks, and writes until they have noticed.
+func (t *fullDisks) fill(ids ...int32) {
+	for _, id := range ids {
+		t.brokers.FillDisk(id)
+	}
+	producer := harness.Must(t.Client.NewProducer(mq.ProducerConfig{}))
+	defer producer.Close()
+	for _, id := range ids {
+		testwait.Until(t, "the disk is full", func() bool {
+			_ = producer.SendSync(t.Ctx, &mq.Record{Topic: "ballast", Value: harness.Noise(300 << 10)}) // too few replicas may be left
+			return t.Cluster.Broker(id).Health() != nil
+		})
+	}
+}
+
+func (t *fullDisks) heal() {
+	for _, id := range t.brokers.IDs() {
+		t.brokers.HealDisk(id)
+	}
+}
+
+func (t *fullDisks) declared(cfg mq.QueueConfig) *mq.Queue {
+	q := t.Queue(cfg)
+	require.NoError(t, q.Declare(t.Ctx))
+	return q
+}
+
+func TestFullDiskUsesNoLastDelivery(t *testing.T) {
+	receipt := func() *mq.Record { return &mq.Record{Topic: "receipts"} }
+	sendSync := func(ctx context.Context, p *mq.Producer) error { return p.SendSync(ctx, receipt()) }
+	send := func(ctx context.Context, p *mq.Producer) error { return p.Send(ctx, receipt(), nil) }
+	transact := func(ctx context.Context, p *mq.Producer) error {
+		return p.Transact(ctx, func(tx *mq.Transaction) error { return tx.Send(receipt()) })
+	}
+	for name, c := range map[string]struct {
+		write    func(context.Context, *mq.Producer) error
+		producer mq.ProducerConfig
+		timeout  time.Duration
+	}{
+		"SendSync":                      {write: sendSync},
+		"SendSync in a short handler":   {write: sendSync, timeout: time.Second},
+		"Send":                          {write: send},
+		"Send in a short handler":       {write: send, timeout: 20 * time.Second},
+		"a transaction":                 {write: transact, producer: mq.ProducerConfig{TransactionalID: "shop"}},
+		"a transaction, and a deadline": {write: transact, producer: mq.ProducerConfig{TransactionalID: "shop"}, timeout: 20 * time.Second},
+		"an error that is only quoted": {write: func(ctx context.Context, p *mq.Producer) error {
+			if err := sendSync(ctx, p); err != nil {
+				return errors.New("no receipt: " + err.Error())
+			}
+			return nil
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFullDisks(t, 1, func(t *fullDisks) {
+				cfg := mq.JobQueue("orders")
+				cfg.DeliveriesMax = 1
+				cfg.HandlerTimeout = c.timeout
+				q := t.declared(cfg)
+				require.NoError(t, q.Send(t.Ctx, harness.Numbered(1)...))
+				t.brokers.CreateTopic("receipts", 1)
+				producer := harness.Must(t.Client.NewProducer(c.producer))
+				require.NoError(t, c.write(t.Ctx, producer))
+				require.NoError(t, producer.Flush(t.Ctx))
+
+				t.fill(1)
+				time.AfterFunc(3*time.Minute, t.heal)
+				got := t.Receive(q, 5*time.Minute, func(ctx context.Context, _ *mq.Message) error { return c.write(ctx, producer) })
+				require.Greater(t, len(got), 1)
+				require.LessOrEqual(t, len(got), 4, "one delivery a minute")
+				t.brokers.WaitQueueEmpty("orders")
+				require.Zero(t, t.InfoOf(q).Dead)
+			})
+		})
+	}
+}
+
+func TestOtherFailuresCountOnAFullDisk(t *testing.T) {
+	withFullDisks(t, 1, func(t *fullDisks) {
+		cfg := mq.JobQueue("orders")
+		cfg.DeliveriesMax = 2
+		q := t.declared(cfg)
+		require.NoError(t, q.Send(t.Ctx, harness.Numbered(2)...))
+
+		t.fill(1)
+		got := t.Receive(q, 3*time.Minute, func(ctx context.Context, m *mq.Message) error {
+			if err := q.Send(ctx, &mq.Message{}); string(m.Value) == "0" {
+				return mq.Reject(err)
+			}
+			return errors.New("the order is invalid")
+		})
+		require.ElementsMatch(t, []string{"0/1", "1/1", "1/2"}, got)
+	})
+}
+
+func TestHandleOutlastsAFullDisk(t *testing.T) {
+	for name, c := range map[string]struct {
+		deadLetters      string
+		rejects          bool
+		ensembleIsFull   bool
+		written, letters int
+	}{
+		"an output":                      {deadLetters: "dead", written: 2},
+		"an output, and no dead letters": {written: 2},
+		"a dead letter":                  {deadLetters: "dead", rejects: true, letters: 2},
+		"the topic of dead letters":      {deadLetters: "dead", rejects: true, ensembleIsFull: true, letters: 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFullDisks(t, 1, func(t *fullDisks) {
+				t.brokers.Produce("events", "a", "b")
+				t.brokers.CreateTopic("outputs", 1)
+				producer := harness.Must(t.Client.NewProducer(mq.ProducerConfig{}))
+				consumer := harness.Must(t.Client.NewConsumer(mq.ConsumerConfig{Group: "g", Topics: []string{"events"}}))
+				t.fill(1)
+				time.AfterFunc(3*time.Minute, t.heal)
+				if c.ensembleIsFull {
+					t.brokers.Inject(kmsg.CreateTopics, mqtest.Fault{Times: 2, Handle: refuseAsAFullEnsemble})
+				}
+
+				ctx, cancel := context.WithTimeout(t.Ctx, 6*time.Minute)
+				defer cancel()
+				require.NoError(t, consumer.Handle(ctx, mq.HandleConfig{DeliveriesMax: 2, DeadLetters: c.deadLetters}, func(ctx context.Context, r *mq.Record) error {
+					if c.rejects {
+						return mq.Reject(nil)
+					}
+					return producer.SendSync(ctx, &mq.Record{Topic: "outputs", Value: r.Value})
+				}))
+				require.Len(t, t.Records("outputs"), c.written)
+				require.Len(t, t.Records("dead"), c.letters)
+			})
+		})
+	}
+}
+
+func refuseAsAFullEnsemble(r *mqtest.Request) kmsg.Response {
+	resp := r.Body.ResponseKind().(*kmsg.CreateTopicsResponse)
+	for _, topic := range r.Body.(*kmsg.CreateTopicsRequest).Topics {
+		refusal := kmsg.CreateTopicsResponseTopic{Topic: topic.Topic, ErrorCode: int16(mq.ErrKafkaStorageError), ErrorMessage: new(wire.EnsembleFull)}
+		resp.Topics = append(resp.Topics, refusal)
+	}
+	return resp
+}
+
+func TestTransactionNamesTheFullDisk(t *testing.T) {
+	withFullDisks(t, 1, func(t *fullDisks) {
+		producer := harness.TxnProducer(t.T, t.Client)
+		send := func(tx *mq.Transaction) error { return tx.Send(&mq.Record{Topic: "ballast"}) }
+		require.NoError(t, producer.Transact(t.Ctx, send))
+		t.fill(1)
+		require.ErrorContains(t, producer.Transact(t.Ctx, send), "the disk is full")
+	})
+}
+
+func TestProcessOutlastsAFullDisk(t *testing.T) {
+	withFullDisks(t, 1, func(t *fullDisks) {
+		t.brokers.ProduceRecords(&mq.Record{Topic: "events", Key: []byte("k"), Value: []byte("v")})
+		counts := harness.Must(table.Open(t.Ctx, t.Client, table.Config[int]{Topic: "counts"}))
+		defer counts.Close()
+		t.fill(1)
+		time.AfterFunc(2*time.Minute, t.heal)
+
+		ctx, cancel := context.WithTimeout(t.Ctx, 3*time.Minute)
+		defer cancel()
+		cfg := table.ProcessConfig{Input: "events", DeliveriesMax: 1, DeadLetters: "dead"}
+		require.NoError(t, counts.Process(ctx, cfg, func(_ *mq.Transaction, _ *mq.Record, n *int) error {
+			*n++
+			return nil
+		}))
+		require.Equal(t, 1, harness.Must(counts.Get("k")))
+		require.Empty(t, t.Records("dead"))
+	})
+}
+
+// exports returns a queue with one job, and a handler that stores its result and counts its runs.
+func (t *fullDisks) exports(runs *atomic.Int32) (*mq.Queue, func(context.Context, *mq.Message) error) {
+	q := t.declared(mq.JobQueue("exports"))
+	store := harness.Must(results.Open[int, []byte](t.Ctx, t.Client, q, time.Hour))
+	require.NoError(t, q.Send(t.Ctx, &mq.Message{ID: "report"}))
+	return q, store.Handler(func(context.Context, *results.Job[int]) ([]byte, error) {
+		runs.Add(1)
+		return harness.Noise(200 << 10), nil
+	})
+}
+
+func TestResultWaitsForSpace(t *testing.T) {
+	for name, brokers := range map[string]int{"it is refused": 1, "only its leader takes it": 3} {
+		t.Run(name, func(t *testing.T) {
+			withFullDisks(t, brokers, func(t *fullDisks) {
+				var runs atomic.Int32
+				q, export := t.exports(&runs)
+				for _, id := range t.brokers.IDs() {
+					if brokers == 1 || id != t.brokers.WaitLeader("results.exports", 0) {
+						t.brokers.FillDisk(id)
+					}
+				}
+				time.AfterFunc(3*time.Minute, t.heal)
+				require.Len(t, t.Receive(q, 4*time.Minute, export), 1)
+				require.EqualValues(t, 1, runs.Load())
+				t.brokers.WaitQueueEmpty("exports")
+			})
+		})
+	}
+}
+
+func TestWaitingResultDelaysNoStop(t *testing.T) {
+	withFullDisks(t, 1, func(t *fullDisks) {
+		var runs atomic.Int32
+		q, export := t.exports(&runs)
+		t.fill(1)
+		t.Client.Go(func(ctx context.Context) error { return q.Receive(ctx, export) })
+		testwait.Sleep(time.Minute)
+
+		began := time.Now()
+		require.NoError(t, t.Client.Shutdown(t.Ctx))
+		require.Less(t, time.Since(began), 5*time.Second)
+		require.EqualValues(t, 1, runs.Load())
+	})
+}
+
+func TestDueMessagesLeaveTheReserveAlone(t *testing.T) {
+	withFullDisks(t, 1, func(t *fullDisks) {
+		reminders, mail := t.declared(mq.JobQueue("reminders")), t.declared(mq.JobQueue("mail"))
+		for _, m := range harness.JobsOfSize(20, 2000) {
+			m.Delay = 30 * time.Second
+			require.NoError(t, reminders.Send(t.Ctx, m))
+		}
+		require.NoError(t, mail.Send(t.Ctx, harness.Numbered(100)...))
+
+		t.fill(1)
+		testwait.Sleep(5 * time.Minute)
+		require.Len(t, t.Receive(mail, 10*time.Second, nil), 100)
+		t.brokers.WaitQueueEmpty("mail")
+		t.heal()
+		require.Len(t, t.Receive(reminders, time.Minute, nil), 20)
+	})
+}
+
+// The leader of the timer's partition appends it, and cannot replicate it.
+func TestTimerFiresOnceBesideFullFollowers(t *testing.T) {
+	for name, replicas := range map[string][]int32{"the log of delays is full too": {1, 2, 3}, "that log has space": {1, 2}} {
+		t.Run(name, func(t *testing.T) {
+			withFullDisks(t, 3, func(t *fullDisks) {
+				spec := mq.TopicSpec{Name: "timers", Assignment: [][]int32{replicas}, Configs: map[string]string{"min.insync.replicas": "2"}}
+				require.NoError(t, t.Client.CreateTopic(t.Ctx, spec))
+				q := t.declared(mq.JobQueue("timers"))
+				require.NoError(t, q.Send(t.Ctx, &mq.Message{Delay: 2 * time.Minute}))
+
+				t.fill(replicas[1:]...)
+				testwait.Sleep(6 * time.Minute)
+				t.heal()
+				require.Len(t, t.Receive(q, time.Minute, nil), 1)
+			})
+		})
+	}
+}
+
+// withBacklog sends jobs to a queue on a small disk until it refuses them.
+func withBacklog(t *testing.T, partitions int, fn func(t *fullDisks, q *mq.Queue, sent int)) {
+	withFullDisks(t, 1, func(t *fullDisks) {
+		disk := t.brokers.Disk(1)
+		disk.SetCapacity(disk.Used() + 27<<20)
+		require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: "uploads", Partitions: partitions}))
+		q := t.declared(mq.JobQueue("uploads"))
+		for sent := 0; ; sent++ {
+			if err := q.Send(t.Ctx, &mq.Message{Key: fmt.Append(nil, sent), Value: make([]byte, 100<<10)}); err != nil {
+				require.ErrorContains(t, err, "nothing was written, since the disk is full")
+				fn(t, q, sent)
+				return
+			}
+		}
+	})
+}
+
+func TestBacklogLeavesRoomToFinish(t *testing.T) {
+	for _, partitions := range []int{1, 8} {
+		t.Run(fmt.Sprint(partitions, " partitions"), func(t *testing.T) {
+			withBacklog(t, partitions, func(t *fullDisks, q *mq.Queue, sent int) {
+				require.InDelta(t, 24<<20, sent*100<<10, 1<<20, "eight ninths of the space")
+				require.ErrorContains(t, t.Cluster.Health(), "refuses new jobs")
+
+				receipts := t.declared(mq.JobQueue("receipts"))
+				got := t.Receive(q, time.Minute, func(ctx context.Context, m *mq.Message) error {
+					if len(m.Value) == 0 {
+						return receipts.Send(ctx, &mq.Message{})
+					}
+					return q.Send(ctx, &mq.Message{})
+				})
+				require.Len(t, got, 2*sent, "each job and its follow-up run once")
+				require.NoError(t, t.Cluster.Health())
+				require.NoError(t, q.Send(t.Ctx, &mq.Message{}))
+			})
+		})
+	}
+}
+
+func TestHealthNoticesNewRoomWithoutASend(t *testing.T) {
+	withBacklog(t, 1, func(t *fullDisks, _ *mq.Queue, _ int) {
+		testwait.Sleep(time.Minute)
+		require.Error(t, t.Cluster.Health())
+		t.brokers.Disk(1).SetCapacity(1 << 40)
+		_ = t.Cluster.Health() // starts the measurement
+		synctest.Wait()
+		require.NoError(t, t.Cluster.Health())
+	})
+}
+
+// The leader has a record that its full followers have refused. After a restart it serves no reads until they have it.
+func TestTableOpensOnFullDisks(t *testing.T) {
+	for name, size := range map[string]int{"a small record": 20 << 10, "a large record": 700 << 10} {
+		t.Run(name, func(t *testing.T) {
+			withFullDisks(t, 3, func(t *fullDisks) {
+				require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{
+					Name: "prices", Assignment: [][]int32{{1, 2, 3}}, Configs: map[string]string{"cleanup.policy": "compact"},
+				}))
+				cfg := table.Config[[]byte]{Topic: "prices"}
+				prices := harness.Must(table.Open(t.Ctx, t.Client, cfg))
+				require.NoError(t, prices.Put(t.Ctx, "tea", []byte("4")))
+				t.fill(2, 3)
+				require.Error(t, prices.Put(t.Ctx, "picture", harness.Noise(size)))
+				require.NoError(t, prices.Close())
+				for _, id := range t.brokers.IDs() {
+					t.brokers.Kill(id)
+				}
+				for _, id := range t.brokers.IDs() {
+					require.NoError(t, t.Cluster.Restart(t.Ctx, id))
+				}
+
+				ctx, cancel := context.WithTimeout(t.Ctx, time.Minute)
+				defer cancel()
+				prices, err := table.Open(ctx, t.Client, cfg)
+				require.NoError(t, err)
+				defer prices.Close()
+				require.Equal(t, "4", string(harness.Must(prices.Get("tea"))))
+			})
+		})
+	}
+}
+
+func TestFullDiskBlamesWhatFillsIt(t *testing.T) {
+	for name, c := range map[string]struct {
+		topics, recordsEach int
+		want                string
+	}{
+		"other files":       {1, 0, "is full, but its topics take only 0 of"},
+		"a topic":           {1, 80, "is full, and topic t0 has grown"},
+		"many small topics": {40, 1, "is full, and topic "},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFullDisks(t, 1, func(t *fullDisks) {
+				other := harness.Must(t.brokers.Disk(1).OpenFile("other.log", os.O_RDWR|os.O_CREATE, 0o600))
+				defer other.Close()
+				require.NoError(t, other.Truncate(100<<20))
+				for i := range c.topics * c.recordsEach {
+					t.brokers.ProduceRecords(&mq.Record{Topic: fmt.Sprint("t", i%c.topics), Value: harness.Noise(50 << 10)})
+				}
+
+				t.fill(1)
+				testwait.Sleep(time.Minute)
+				require.Contains(t, strings.Join(t.Cluster.HealthDetails(), "\n"), c.want)
+			})
+		})
+	}
+}
