@@ -17,6 +17,7 @@ var upgradeBrokerStories = []upgradeStory{
 	{name: "mq/one by one", from: inWindow, run: upgradeBrokers},
 	{name: "mq/under a load of jobs", from: inWindow, run: upgradeUnderJobs},
 	{name: "mq/both versions and kill -9", from: inWindow, long: true, run: upgradeBrokersWithKills},
+	{name: "mq/stops of all brokers", from: inWindow, long: true, run: upgradeBrokersThroughOutages},
 	{name: "mq/all at once", run: upgradeBrokersAtOnce},
 	{name: "mq/refused", from: beforeWindow, run: brokerRefusesToJoin},
 }

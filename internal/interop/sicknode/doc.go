@@ -29,6 +29,9 @@
 //
 // TestFullVolume lets an embedded cluster fill a small file system, and repairs that.
 //
+// TestDisksFillOneAfterAnother fills all three disks, and then kills and deploys the nodes. Besides TestSickNode's
+// checkers it has a service with a ledger: no job may be dead-lettered or succeed twice, and a table must open.
+//
 // TestStatefulSet uses the same namespaces to run the arguments and probes of the manual's StatefulSet. The tests
 // named TestReplicas run the examples that embed a node: by the tutorial's commands, and under three host names.
 package sicknode
