@@ -125,7 +125,8 @@ func TestOtherFailuresCountOnAFullDisk(t *testing.T) {
 
 		t.fill(1)
 		got := t.Receive(q, 3*time.Minute, func(ctx context.Context, m *mq.Message) error {
-			if err := q.Send(ctx, &mq.Message{}); string(m.Value) == "0" {
+			err := q.Send(ctx, &mq.Message{})
+			if string(m.Value) == "0" {
 				return mq.Reject(err)
 			}
 			return errors.New("the order is invalid")

@@ -21,14 +21,14 @@ const (
 	doubtBytesMax = 4 << 20
 )
 
-// restsForSpace reports whether the mover must begin no round: a target refuses messages, and the mover's own log has no
-// space to take them back.
+// restsForSpace reports whether the mover must begin no round: a target refuses messages, and the mover's own log has
+// no space to take them back.
 func (m *mover) restsForSpace() bool {
 	return m.failing.any() && m.log.WhyFull(backend.AcksOwn) != ""
 }
 
-// keepDoubtForSpace lets batches in doubt keep their ids while a disk is full, unless the log grows too much behind them.
-// The log of a mover that rests takes no messages.
+// keepDoubtForSpace lets batches in doubt keep their ids while a disk is full, unless the log grows too much behind
+// them. The log of a mover that rests takes no messages.
 func (m *mover) keepDoubtForSpace(rests bool) {
 	if !m.outbox.InDoubt() {
 		m.bytesInDoubt = 0
