@@ -19,6 +19,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/mq/results"
@@ -259,6 +260,16 @@ func TestWaitingResultDelaysNoStop(t *testing.T) {
 	})
 }
 
+// delayRecords returns how many records broker 1 has ever appended to the logs of delayed messages.
+func (t *fullDisks) delayRecords() (n int64) {
+	for _, replica := range t.Cluster.Broker(1).Stats().Replicas {
+		if replica.Topic == delay.Topic {
+			n += replica.LogEnd
+		}
+	}
+	return n
+}
+
 func TestDueMessagesLeaveTheReserveAlone(t *testing.T) {
 	withFullDisks(t, 1, func(t *fullDisks) {
 		reminders, mail := t.declared(mq.JobQueue("reminders")), t.declared(mq.JobQueue("mail"))
@@ -269,7 +280,10 @@ func TestDueMessagesLeaveTheReserveAlone(t *testing.T) {
 		require.NoError(t, mail.Send(t.Ctx, harness.Numbered(100)...))
 
 		t.fill(1)
-		testwait.Sleep(5 * time.Minute)
+		testwait.Sleep(time.Minute)
+		before := t.delayRecords()
+		testwait.Sleep(3 * time.Minute)
+		require.Equal(t, before, t.delayRecords(), "refused messages are written again")
 		require.Len(t, t.Receive(mail, 10*time.Second, nil), 100)
 		t.brokers.WaitQueueEmpty("mail")
 		t.heal()
