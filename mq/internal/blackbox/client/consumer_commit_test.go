@@ -271,3 +271,24 @@ func TestCommitRecordsWaitsForNoLaterOutput(t *testing.T) {
 		require.NoError(t, producer.Close())
 	})
 }
+
+// A loop commits its batch at the start of the next body. If the output of the batch's last record has failed, that
+// body is the record's own second delivery, which has not sent anything yet.
+func TestCommitRecordsPassesNoRecordWhoseOutputHasFailed(t *testing.T) {
+	withGroupTest(t, 1, func(t *groupTest) {
+		t.cluster.Inject(kmsg.Produce, mqtest.Fault{Topic: "out", Delay: time.Second, Err: mq.ErrTopicAuthorizationFailed})
+		producer := harness.Must(t.client.NewProducer(mq.ProducerConfig{}))
+		defer producer.Close() // it reports the failure
+		member := t.member()
+		send := func(*mq.Record) { require.NoError(t, producer.Send(t.ctx, &mq.Record{Topic: "out"}, nil)) }
+		batch := t.leaveAt(t.ctx, member, 9, send)
+
+		t.leaveAt(t.ctx, member, 9, func(again *mq.Record) {
+			require.NoError(t, member.CommitRecords(t.ctx, batch...))
+			require.EqualValues(t, 9, t.committed())
+			send(again)
+			require.NoError(t, member.CommitRecords(t.ctx, again))
+			require.EqualValues(t, 10, t.committed())
+		})
+	})
+}
