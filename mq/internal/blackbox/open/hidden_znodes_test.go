@@ -98,3 +98,21 @@ func TestStartClusterAcceptsTheZnodesOfAGivenEnsemble(t *testing.T) {
 		require.NoError(t, closeUnlessFailed(mq.StartCluster(ctx, mq.ClusterConfig{Brokers: 1, Ensemble: ensemble, DataDir: dir})))
 	})
 }
+
+// A node writes these znodes before its broker has a directory, so a first start may end with nothing else.
+func TestNodeStartsAfterAnInterruptedFirstStart(t *testing.T) {
+	harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+		dir := t.TempDir()
+		cfg := mq.NodeConfig{ID: 1, Hosts: []string{"a"}, DataDir: dir, Network: zk.NewMemoryNetwork()}
+		put := func(path string, data []byte) {
+			withZnodes(ctx, t, dir, func(session *zk.Client) { require.NoError(t, session.Put(ctx, path, data)) })
+		}
+
+		put("/cluster", nil)
+		require.NoError(t, cfg.Validate())
+		put("/cluster/nodes", []byte("a program's own list"))
+		require.ErrorContains(t, cfg.Validate(), "such as /cluster/nodes")
+		put("/cluster/nodes", []byte("1"))
+		require.NoError(t, closeUnlessFailed(mq.StartNode(ctx, cfg)))
+	})
+}

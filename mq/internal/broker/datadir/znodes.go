@@ -3,6 +3,7 @@ package datadir
 import (
 	"fmt"
 	"path/filepath"
+	"strconv"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/base/escape"
@@ -49,12 +50,22 @@ type znodeScan struct {
 	hadBrokers bool   // under any chroot, as in a node whose broker's directory is lost
 }
 
-func (s *znodeScan) visit(path string, _ []byte) {
+func (s *znodeScan) visit(path string, data []byte) {
 	s.hadBrokers = s.hadBrokers || strings.HasSuffix(path, zklayout.BrokerIDsPath)
 
 	top, _, _ := strings.Cut(path[1:], "/")
 	isHidden := path != "/" && top != "zookeeper" && "/"+top != ApplicationRoot
-	if isHidden && s.hidden == "" {
+	if isHidden && s.hidden == "" && !isOfStartingNode(path, data) {
 		s.hidden = path
 	}
+}
+
+// isOfStartingNode reports whether a znode is one that a node writes before its broker has a directory: the number of
+// nodes, or its empty parent. A first start that has ended there must be able to continue.
+func isOfStartingNode(path string, data []byte) bool {
+	if path == zklayout.NodesPath {
+		_, err := strconv.Atoi(string(data))
+		return err == nil
+	}
+	return len(data) == 0 && strings.HasPrefix(zklayout.NodesPath, path+"/")
 }
