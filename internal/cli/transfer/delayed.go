@@ -237,10 +237,10 @@ func (c *copier) recordOf(m *mq.DelayedMessage) *mq.Record {
 // isNamed reports whether a delayed message replaces by its id.
 func isNamed(r *mq.Record) bool { return hasHeader(r, headerReplace) && hasHeader(r, headerID) }
 
-// partitionByName sends a named message to the partition in which the target's clients will look for it.
+// partitionByName sends a message to the partition in which a Replace of the target's clients will look for it: that
+// of its id, unless it has a key and no name.
 func partitionByName(r *mq.Record, n, sticky int32) int32 {
-	if isNamed(r) {
-		id, _ := r.Header(headerID)
+	if id, hasID := r.Header(headerID); hasID && (r.Key == nil || isNamed(r)) {
 		r = &mq.Record{Key: id}
 	}
 	return mq.DefaultPartitioner(r, n, sticky)

@@ -2,6 +2,7 @@ package transfer
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"slices"
 
@@ -21,6 +22,9 @@ const unfinishedMax = 250_000
 
 // selectingKeys are the settings by which a queue may skip or hold back a record when it first reads it.
 var selectingKeys = []string{"queue.filter", "queue.key.pattern", "queue.order.by.key", "queue.duplicate.window.ms"}
+
+// selectingHeaders are the headers by which a record asks for the same.
+var selectingHeaders = []string{"vivarium.asks", "vivarium.coalesce", "vivarium.queue"}
 
 // finishedCount returns how many offsets a queue has finished with, which measures its progress.
 func finishedCount(s mq.ShareState) int64 {
@@ -43,7 +47,7 @@ func sameState(a, b mq.ShareState) bool {
 
 // translateState returns a queue's state in the target's offsets. What cannot be carried over is counted in
 // c.leftBehind, with a description and a reason for the user.
-func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.ShareState {
+func (c *copier) translateState(ctx context.Context, q *queue, p *partition, s mq.ShareState) mq.ShareState {
 	if !s.Detailed {
 		start := c.resumeOffset(p, s.Start)
 		if start < p.targetEnd {
@@ -58,9 +62,9 @@ func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.Shar
 	unfinished := translateUnfinished(p, handovers, s.Unfinished)
 	next, unread := translateReadPosition(p, handovers, s.Next)
 
-	// The unread records below next are listed as unfinished. But a listed record bypasses selectingKeys. If that
-	// matters, or the list would be too long, the queue is rewound to the first unread record instead.
-	canList := !q.maySelect() && len(unread)+len(unfinished) <= unfinishedMax
+	// The unread records below next are listed as unfinished. But a listed record bypasses selectingKeys and
+	// selectingHeaders. If that matters, or the list would be too long, the queue is rewound to the first unread record.
+	canList := !q.maySelect() && len(unread)+len(unfinished) <= unfinishedMax && !c.mayAskToSelect(ctx, p, unread)
 	if canList {
 		for _, offset := range unread {
 			unfinished = append(unfinished, mq.ShareRecord{Offset: offset})
@@ -94,6 +98,31 @@ func (c *copier) reportReadTwice(q *queue, next int64, unread []int64) {
 // maySelect reports whether one of selectingKeys is on, or the queue's settings are unknown.
 func (q *queue) maySelect() bool {
 	return q.settings == nil || slices.ContainsFunc(selectingKeys, func(key string) bool { return !isOff(q.settings[key].Value) })
+}
+
+// mayAskToSelect reports whether a record at one of some ascending offsets of the target has one of selectingHeaders,
+// or cannot be read.
+func (c *copier) mayAskToSelect(ctx context.Context, p *partition, offsets []int64) bool {
+	if len(offsets) == 0 {
+		return false
+	}
+	r, err := newReader(c.Target, map[mq.TopicPartition]offsetRange{p.TopicPartition: {offsets[0], offsets[len(offsets)-1] + 1}})
+	if err != nil {
+		return true
+	}
+	defer r.Close()
+
+	asks := func(record *mq.Record) bool {
+		_, isListed := slices.BinarySearch(offsets, record.Offset)
+		return isListed && slices.ContainsFunc(selectingHeaders, func(key string) bool { return hasHeader(record, key) })
+	}
+	for len(r.remaining) > 0 {
+		records, _, err := r.read(ctx)
+		if err != nil || slices.ContainsFunc(records, asks) {
+			return true
+		}
+	}
+	return false
 }
 
 // translateUnfinished gives records their offsets in the target, and leaves out the records that have none. A copied

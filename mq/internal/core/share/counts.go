@@ -7,7 +7,7 @@ package share
 // Tally counts the unfinished records that a group has read in a partition.
 type Tally struct {
 	// Ready records could be delivered now, Retrying ones wait for their next delivery, and Blocked ones wait behind a
-	// record of the same key. Dying ones are given up, but their dead letter is not written yet.
+	// record of the same key, or an older version. Dying ones are given up, but their dead letter is not written yet.
 	Ready, Locked, Retrying, Blocked, Dying int64
 	// Repeated counts the Ready and Locked records that a handler has had before, except the Unwanted ones.
 	Repeated int64
@@ -52,7 +52,7 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 			t.Locked++
 		case e.offset < logStart:
 			continue
-		case e.phase == blocked, e.phase == queued && blocksKey(p.keyWaitReason(now, e.key)):
+		case e.phase == blocked, e.phase == behindVersion, e.phase == queued && blocksKey(p.keyWaitReason(now, e.key)):
 			t.Blocked++
 		case e.phase == waiting && p.dueOf(e) > now, p.waitsForCrashes(e):
 			t.Retrying++
@@ -116,7 +116,7 @@ func (p *Partition) Counts(now int64) (c Counts, oldest Holder) {
 			if left := max(p.waitEnd(e)-now, 0); c.Retrying == 1 || left < c.RetryMillis {
 				c.RetryMillis = left
 			}
-		case e.phase == blocked && !e.cancelled, e.phase == queued && blocksKey(p.keyWaitReason(now, e.key)):
+		case e.phase == blocked && !e.cancelled, e.phase == behindVersion, e.phase == queued && blocksKey(p.keyWaitReason(now, e.key)):
 			c.Blocked++
 		case e.phase == dying:
 			c.Dying++

@@ -35,6 +35,8 @@ func countGivenUp(counts []GivenUp, e *entry) []GivenUp {
 		reason = ReasonExpired
 	case e.fateToReport == Rejected: // the broker rejects a record that no filter wants any more
 		reason = ReasonUnwanted
+	case e.overtaken:
+		reason = ReasonOvertaken
 	case e.suspect():
 		reason = ReasonCrashed
 	}
@@ -75,7 +77,7 @@ func (p *Partition) Letters(n int) (out []Letter, id BatchID) {
 
 func (p *Partition) letterReason(e *entry) string {
 	switch {
-	case e.fate == Exhausted && e.suspect():
+	case e.fate == Exhausted && e.suspect() && !e.overtaken:
 		return ReasonCrashed
 	case e.fate == Expired:
 		return p.stats.lastError(e.offset) // the error of its last failed delivery, if any
