@@ -34,7 +34,7 @@ func TestWaitRightAfterEachReplace(t *testing.T) {
 	}
 }
 
-func TestOlderRunThatStillRunsHidesNoLaterOne(t *testing.T) {
+func TestOlderJobThatStillRunsHidesNoLaterOne(t *testing.T) {
 	withCluster(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start().work(func(ctx context.Context, j *job) (string, error) {
 			switch v := string(j.Message.Value); {
@@ -46,10 +46,35 @@ func TestOlderRunThatStillRunsHidesNoLaterOne(t *testing.T) {
 			return echo(ctx, j)
 		})
 		for _, v := range []string{"slow", "two", "three"} {
-			p.send(named(v, 0))
+			p.send(&mq.Message{ID: "17", Value: []byte(v)})
 			testwait.Sleep(5 * time.Second)
 		}
 		require.Equal(t, done("three"), p.wait("17"))
+	})
+}
+
+func TestWaitRightAfterEachSendOfAnID(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start().work(echo)
+		for i := range 10 {
+			p.send(&mq.Message{ID: "17", Value: fmt.Append(nil, i), Delay: time.Duration(i%2) * time.Second})
+			require.Equal(t, done(fmt.Sprint(i)), p.wait("17"))
+		}
+	})
+}
+
+func TestWaitReturnsNoResultOfADeletedQueuesJob(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		caller := c.start()
+		for _, value := range []string{"old", "new"} { // both have the offset 0
+			caller.send(&mq.Message{ID: "17", Value: []byte(value)})
+			require.Equal(t, mq.StateReady, caller.get("17").State)
+			worker := c.start().work(echo)
+			require.Equal(t, done(value), caller.wait("17"))
+			require.NoError(t, worker.client.Shutdown(t.Context()))
+			must(caller.queue.Delete(t.Context()))
+			testwait.Sleep(time.Second)
+		}
 	})
 }
 

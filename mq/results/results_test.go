@@ -202,7 +202,7 @@ func TestRedeliveryStartsFromTheProgress(t *testing.T) {
 	})
 }
 
-func TestResultPreventsAnotherRun(t *testing.T) {
+func TestResultSparesOnlyARedelivery(t *testing.T) {
 	for _, replace := range []bool{false, true} {
 		withCluster(t, 1, func(t *testing.T, c *cluster) {
 			var runs atomic.Int32
@@ -229,7 +229,7 @@ func TestResultPreventsAnotherRun(t *testing.T) {
 			caller.send(&mq.Message{ID: "e1", Replace: replace})
 			testwait.Sleep(time.Second)
 			require.Zero(t, caller.unfinished())
-			require.Equal(t, done(map[bool]string{false: "run 1", true: "run 2"}[replace]), caller.get("e1"))
+			require.Equal(t, done("run 2"), caller.get("e1"))
 		})
 	}
 }
@@ -477,7 +477,7 @@ func TestWaitReportsTheLatestRunOfAName(t *testing.T) {
 	})
 }
 
-func TestOlderRunOfANameKeepsItsProgressAndLeavesTheNewerResult(t *testing.T) {
+func TestOlderJobKeepsItsProgressAndLeavesTheNewerResult(t *testing.T) {
 	withCluster(t, 1, func(t *testing.T, c *cluster) {
 		resumedAt := make(chan int, 1)
 		p := c.start().work(func(ctx context.Context, j *job) (string, error) {
@@ -490,7 +490,7 @@ func TestOlderRunOfANameKeepsItsProgressAndLeavesTheNewerResult(t *testing.T) {
 			}
 			return value, nil
 		})
-		p.send(named("old", 0))
+		p.send(&mq.Message{ID: "17", Value: []byte("old")})
 		testwait.Sleep(10 * time.Second)
 		p.send(named("new", 0))
 		require.Equal(t, 7, <-resumedAt)
@@ -501,12 +501,40 @@ func TestOlderRunOfANameKeepsItsProgressAndLeavesTheNewerResult(t *testing.T) {
 
 func TestJobWithAnotherTenantsIDIsNotSkipped(t *testing.T) {
 	withCluster(t, 1, func(t *testing.T, c *cluster) {
-		p := c.start().work(returning("ok"))
+		p := c.start().work(func(_ context.Context, j *job) (string, error) { return string(j.Message.Key), nil })
 		for _, tenant := range []string{"a", "b"} {
 			p.send(&mq.Message{ID: "export/1", Key: []byte(tenant)})
-			testwait.Sleep(time.Minute)
+			require.Equal(t, done(tenant), p.wait("export/1"))
 		}
-		require.EqualValues(t, 1, must(p.queue.Info(t.Context())).Dead)
+	})
+}
+
+func TestResultMayBeANilPointer(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start()
+		store := must(results.Open[*int, *string](t.Context(), p.client, p.queue, keep))
+		p.client.Go(func(ctx context.Context) error {
+			return p.queue.Receive(ctx, store.Handler(func(ctx context.Context, j *results.Job[*int]) (*string, error) {
+				return nil, j.Save(ctx, nil)
+			}))
+		})
+		p.send(&mq.Message{ID: "e"})
+		require.Equal(t, results.Record[*int, *string]{State: results.StateDone}, must(store.Wait(t.Context(), "e")))
+	})
+}
+
+func TestResultWaitsForTheHandlersSends(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		c.CreateTopic("mails", 1)
+		c.Inject(kmsg.Produce, mqtest.Fault{Topic: "mails", Delay: time.Second, Err: mq.ErrTopicAuthorizationFailed})
+		p := c.start()
+		mails := must(p.client.NewProducer(mq.ProducerConfig{}))
+		p.work(func(ctx context.Context, j *job) (string, error) {
+			return fmt.Sprint("delivery ", j.Message.Deliveries), mails.Send(ctx, &mq.Record{Topic: "mails"}, nil)
+		})
+		p.send(&mq.Message{ID: "e"})
+		require.Equal(t, done("delivery 2"), p.wait("e"))
+		require.Len(t, c.Records("mails"), 1)
 	})
 }
 

@@ -252,3 +252,28 @@ func TestApacheMoverCommitsWhileItCannotDelete(t *testing.T) {
 		require.Equal(d, 600, len(d.cluster.Records("mail")))
 	})
 }
+
+// Without a waiting topic the sweeper returns a job as Redrive does.
+func TestApacheSweeperReturnsAJobToItsTopicUnlessThatIsCompacted(t *testing.T) {
+	for policy, want := range map[string]int{"delete": 1, "compact": 0} {
+		withDisguisedBroker(t, func(d *disguised) {
+			d.givenUp(&mq.Message{ID: "a", Key: []byte("k")})
+			client, admin := d.open(mq.JobQueue("mail"), true)
+			require.NoError(d, client.AlterTopicConfigs(d.Context(), "mail", mq.ConfigChange{Name: "cleanup.policy", Value: policy}))
+
+			var runs harness.Lines
+			worker, q := d.open(mq.JobQueue("mail"), false)
+			worker.Go(func(ctx context.Context) error {
+				return q.Receive(ctx, func(_ context.Context, m *mq.Message) error {
+					_, err := runs.Write([]byte(m.ID))
+					return err
+				})
+			})
+			testwait.Sleep(10 * time.Minute)
+			require.Len(d, runs.Take(), want)
+			require.Len(d, d.letters(admin), 1-want)
+			require.Equal(d, 1-want, d.log.Count("is compacted"))
+			require.Zero(d, d.log.Count("cannot be sent back"))
+		})
+	}
+}

@@ -220,3 +220,49 @@ func TestQueueCoalescesUnderFaults(t *testing.T) {
 		})
 	}
 }
+
+func TestCoalesceKeepsTheOrderOfDifferentJobs(t *testing.T) {
+	for name, c := range map[string]struct {
+		sender, receiver mq.QueueConfig
+		replace          bool
+		want             []string
+	}{
+		"without order":    {want: []string{"on/1", "off/1"}},
+		"receiver's order": {receiver: mq.QueueConfig{OrderByKey: true}, want: []string{"on/1", "off/1", "on/1"}},
+		"sender's order":   {sender: mq.QueueConfig{OrderByKey: true}, want: []string{"on/1", "off/1", "on/1"}},
+		"Replace":          {replace: true, want: []string{"on/1", "off/1", "on/1"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+				for value := range strings.FieldsSeq("on on off off on on") {
+					m := &mq.Message{ID: "lamp", Key: []byte("lamp"), Value: []byte(value), Coalesce: true, Replace: c.replace}
+					require.NoError(t, t.Queue(c.sender).Send(t.Ctx, m))
+					t.Pass(100 * time.Millisecond)
+				}
+				require.Equal(t, c.want, t.Receive(t.Queue(c.receiver), time.Second, nil))
+			})
+		})
+	}
+}
+
+func TestCopyWithReplaceRunsAfterAnUnorderedJobOfItsKey(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		q := t.Queue(mq.QueueConfig{InFlightMax: 10})
+		on := &mq.Message{ID: "lamp", Key: []byte("lamp"), Value: []byte("on"), Coalesce: true, Replace: true}
+		for _, m := range []*mq.Message{on, jobsOfKey("lamp", "off")[0], on} {
+			require.NoError(t, q.Send(t.Ctx, m))
+			t.Pass(100 * time.Millisecond)
+		}
+		require.Equal(t, []string{"on/1", "off/1", "on/1"}, t.Receive(q, time.Second, nil))
+	})
+}
+
+func TestNoWindowSkipsACopyWithCoalesce(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		q := t.Queue(mq.QueueConfig{DuplicateWindow: time.Hour})
+		for range 2 {
+			require.NoError(t, q.Send(t.Ctx, &mq.Message{ID: "doc", Key: []byte("doc"), Value: []byte("index"), Coalesce: true}))
+			require.Equal(t, []string{"index/1"}, t.Receive(q, time.Second, nil))
+		}
+	})
+}

@@ -6,9 +6,11 @@ import (
 	"context"
 	"log/slog"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
@@ -117,5 +119,79 @@ func TestReceiverReportsWhatLasts(t *testing.T) {
 		require.Positive(t, log.Count("queue first"))
 		require.NoError(t, first.Close())
 		require.ErrorIs(t, <-result, mq.ErrClosed)
+	})
+}
+
+func TestConcurrentRedrivesRunEachJobOnce(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: "orders", Partitions: 3}))
+		cfg := mq.QueueConfig{DeadLetters: "dead"}
+		q := t.Queue(cfg)
+		jobs := append(harness.Numbered(10), version("version"), copiesOf("copy", 1)[0])
+		require.NoError(t, q.Send(t.Ctx, append(jobs, twice("id")...)...))
+		want := t.Receive(q, time.Second, harness.RejectAll)
+		require.Len(t, want, 14)
+
+		// Each round rejects the copies, so that no run covers a second copy of the job with Coalesce.
+		for range 2 {
+			var calls sync.WaitGroup
+			for range 3 {
+				calls.Go(func() {
+					_, err := t.Queue(cfg).Redrive(t.Ctx)
+					assert.NoError(t, err)
+				})
+			}
+			calls.Wait()
+			require.ElementsMatch(t, want, t.Receive(q, time.Second, harness.RejectAll))
+		}
+	})
+}
+
+// consume lets a group handle the topic orders for two seconds, and returns the values.
+func consume(t *harness.QueueTest, group string, verdict error) (values []string) {
+	c := harness.Must(t.Client.NewConsumer(mq.ConsumerConfig{Group: group, Topics: []string{"orders"}}))
+	defer c.Close()
+	ctx, cancel := context.WithTimeout(t.Ctx, 2*time.Second)
+	defer cancel()
+	require.NoError(t, c.Handle(ctx, mq.HandleConfig{DeadLetters: "dead." + group}, func(_ context.Context, r *mq.Record) error {
+		values = append(values, string(r.Value))
+		return verdict
+	}))
+	return values
+}
+
+func TestRedriveReachesOnlyTheGroupThatItNames(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		require.NoError(t, t.Queue(mq.QueueConfig{}).Send(t.Ctx, harness.Numbered(1)...))
+		require.Len(t, consume(t, "audit", nil), 1)
+		for _, group := range []string{"billing", "retired"} {
+			require.Len(t, consume(t, group, mq.Reject(nil)), 1)
+		}
+
+		require.NoError(t, t.Client.DeleteGroups(t.Ctx, "retired"))
+		retired := t.Queue(mq.QueueConfig{Name: "retired", DeadLetters: "dead.retired"})
+		_, err := retired.Redrive(t.Ctx)
+		require.ErrorIs(t, err, mq.ErrGroupIDNotFound)
+		require.Len(t, t.Refs(retired.DeadLetters(t.Ctx)), 1)
+
+		t.Redrive(t.Queue(mq.QueueConfig{Name: "billing", DeadLetters: "dead.billing"}), 1)
+		require.Empty(t, consume(t, "audit", nil))
+		require.Equal(t, []string{"0"}, consume(t, "billing", nil))
+	})
+}
+
+func TestRedriveRefusesACompactedTopic(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: "orders", Configs: map[string]string{"cleanup.policy": "compact"}}))
+		q := t.Queue(mq.QueueConfig{DeadLetters: "dead"})
+		require.NoError(t, q.Send(t.Ctx, jobsOfKey("k", "old")...))
+		t.Receive(q, time.Second, harness.RejectAll)
+		require.NoError(t, q.Send(t.Ctx, jobsOfKey("k", "new")...))
+
+		_, err := q.Redrive(t.Ctx)
+		require.ErrorIs(t, err, mq.ErrInvalidRequest)
+		require.ErrorContains(t, err, "DropLetters")
+		require.Len(t, t.Records("orders"), 2)
+		t.Changed(1)(q.DropLetters(t.Ctx, t.Refs(q.DeadLetters(t.Ctx))["old"]))
 	})
 }

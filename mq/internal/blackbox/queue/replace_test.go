@@ -173,7 +173,7 @@ func TestReplaceByAHandlerThatCrashes(t *testing.T) {
 	})
 }
 
-func TestReplaceLeavesDueAndUnnamedJobsAlone(t *testing.T) {
+func TestReplaceLeavesDueJobsAlone(t *testing.T) {
 	withTimers(t, mq.JobQueue("timers"), func(s *timerService) {
 		s.send(namedJob("a", "a1", time.Second))
 		s.sleepUntil(2 * time.Second)
@@ -184,14 +184,14 @@ func TestReplaceLeavesDueAndUnnamedJobsAlone(t *testing.T) {
 		s.send(&mq.Message{ID: "b", Value: []byte("before"), Delay: 10 * time.Second})
 		s.send(namedJob("b", "b1", 24*time.Hour))
 		s.send(&mq.Message{ID: "b", Value: []byte("between"), Delay: 20 * time.Second})
-		require.Equal(s, 4, s.delayed())
+		require.Equal(s, 3, s.delayed())
 		s.send(namedJob("b", "b2", -time.Hour), namedJob("b", "b3", 30*time.Second)) // the first of these is due
 		s.sleepUntil(40 * time.Second)
 		s.commit(namedJob("c", "c1", 0))
 		s.send(namedJob("c", "c2", 5*time.Second))
 
 		s.sleepUntil(63 * time.Second)
-		require.Equal(s, []string{"a1@2", "b2@3", "before@13", "between@23", "b3@33", "c1@40", "c2@45", "a2@62"}, s.runs.Take())
+		require.Equal(s, []string{"a1@2", "b2@3", "b3@33", "c1@40", "c2@45", "a2@62"}, s.runs.Take())
 		require.Zero(s, s.delayed())
 		require.ErrorIs(s, s.q.Send(s.Context(), namedJob("", "no name", time.Second)), mq.ErrInvalidRecord)
 	})

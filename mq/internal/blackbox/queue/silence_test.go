@@ -163,18 +163,16 @@ func TestSenderDeclaresItsGuarantees(t *testing.T) {
 	})
 }
 
-func TestSenderThatMayNotDeclareItsGuaranteesFails(t *testing.T) {
+func TestSenderNeedsNoRightToDeclareItsGuarantees(t *testing.T) {
 	harness.WithSecured(t, 1, mq.SASLConfig{}, func(ctx context.Context, t *testing.T, s *harness.Secured) {
 		cfg := mq.JobQueue("payments")
 		require.NoError(t, harness.Must(s.Admin.NewQueue(cfg)).Declare(ctx))
 		s.Allow("bob", mq.ACLAll, mq.ACLTopic, "payments")
 		s.Allow("bob", mq.ACLDescribeConfigs, mq.ACLGroup, "payments")
-		cfg.OrderByKey = true
+		cfg.DuplicateWindow = time.Hour
 		sender := harness.Must(s.As("bob").NewQueue(cfg))
-		require.ErrorContains(t, sender.Send(ctx, &mq.Message{}), "grant AlterConfigs")
-
-		require.NoError(t, harness.Must(s.Admin.NewQueue(cfg)).Declare(ctx))
-		require.NoError(t, sender.Send(ctx, &mq.Message{}))
+		require.NoError(t, sender.Send(ctx, twice("a")...))
+		require.Equal(t, []string{"a"}, harness.TakeJobs(ctx, t, s.Admin, "payments"))
 	})
 }
 

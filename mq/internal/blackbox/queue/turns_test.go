@@ -321,7 +321,7 @@ func TestPostponeKeyHoldsBackOnlyThatKey(t *testing.T) {
 
 		s.restart()
 		testwait.Sleep(time.Minute)
-		require.LessOrEqual(s, refusals.Load(), int32(4))
+		require.LessOrEqual(s, refusals.Load(), int32(2))
 		require.Equal(s, 301, s.doneCount())
 	})
 }
@@ -588,5 +588,18 @@ func TestLimitsByKeyAreChecked(t *testing.T) {
 			_, err := s.client.NewQueue(cfg)
 			require.ErrorContains(s, err, field)
 		}
+	})
+}
+
+// A job with Coalesce is in its key's chain, which shows no turns to the next leader.
+func TestPostponeKeyOfACoalescingJobOutlastsARestart(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		q := t.Queue(mq.QueueConfig{})
+		require.NoError(t, q.Send(t.Ctx, copiesOf("index", 1)...))
+		t.Receive(q, time.Second, func(context.Context, *mq.Message) error { return mq.PostponeKey(time.Minute) })
+		t.RestartBroker()
+		require.NoError(t, q.Send(t.Ctx, jobsOfKey("doc", "print")...))
+		require.Empty(t, t.Receive(q, 30*time.Second, nil))
+		require.Len(t, t.Receive(q, time.Minute, nil), 2)
 	})
 }
