@@ -16,7 +16,10 @@
 //	go test ./mq/mqtest/modeltest -run 'TestSequences/memory$' -seeds 1-1000
 //	go test ./mq/mqtest/modeltest -run TestSteps -v -place file -steps 'send job:a/a; kill; look'
 //
-// The model leaves out transactions, Coalesce, DurableLocks, DuplicateWindowFixed, size limits, compaction, the order
-// of priorities and of turns, two receivers at once on one queue and topic, and receivers that differ in OrderByKey or
-// DuplicateWindow.
+// Each seed draws the options of queues and messages independently (options_test.go), and TestSequences fails unless
+// every pair of them has occurred.
+//
+// The model leaves out transactions that stay open, DurableLocks, DuplicateWindowFixed, size limits, compaction, the
+// order of priorities and of turns, two receivers at once on one queue and topic, and receivers that differ in
+// OrderByKey or DuplicateWindow.
 package modeltest_test

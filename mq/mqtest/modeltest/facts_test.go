@@ -19,7 +19,7 @@ type event struct {
 // A fact is something that the world has done or seen. replay checks it against the model, and updates the model.
 type fact interface{ replay(m *model) }
 
-// A recordID tells records apart. Each message has a number of its own as its value, which a redriven copy repeats.
+// A recordID tells records apart. Each message has a number of its own, which a redriven copy repeats.
 type recordID struct {
 	number     int
 	redrivenIn int // the index of the step that has written the copy; 0 for the original
@@ -41,7 +41,13 @@ type message struct {
 	delay  time.Duration
 	mortal bool // it has a TTL
 	named  bool // it has Replace
+	// job is the value of a message with Coalesce, and otherwise "".
+	job string
+	// orderedFor and onceFor name the queue of a sender with OrderByKey or a DuplicateWindow, or are "".
+	orderedFor, onceFor string
 }
+
+func (m message) String() string { return fmt.Sprintf("%d (ID %s)", m.number, m.id) }
 
 // A call is a step that has made a public call, and the result. It precedes the deliveries that it causes.
 type call struct {
@@ -93,6 +99,15 @@ type queueSeen struct {
 	failure    string
 }
 
+// recordSeen is what a look has got from results.Store.Get.
+type recordSeen struct {
+	queue   target
+	id      string
+	state   mq.MessageState // "" for mq.ErrNoMessage
+	result  int             // the number of the message that has stored it
+	failure string
+}
+
 // describe returns a fact as a line for the reader of a failure, or "".
 func describe(f fact) string {
 	switch f := f.(type) {
@@ -105,6 +120,8 @@ func describe(f fact) string {
 		return fmt.Sprintf("%s gets %s %s", f.queue, f.record, f.verdict)
 	case *clusterSeen:
 		return fmt.Sprintf("topics %v, groups %v", f.records, f.groups)
+	case *recordSeen:
+		return fmt.Sprintf("%s: ID %s is %q, result %d %s", f.queue, f.id, f.state, f.result, f.failure)
 	case *queueSeen:
 		i := f.info
 		return fmt.Sprintf("%s: ready %d, locked %d, retrying %d, blocked %d, delayed %d, dropped %d, unfinished %v, letters %v %s",

@@ -12,17 +12,19 @@ type generator struct {
 	queues []target
 	verbs  []verb // a frequent verb is listed several times
 
-	filters, order, duplicates, expiry, kills, limits bool
+	options map[option]bool // those that this seed may use
+
+	filters, kills bool
 }
 
 func generate(seed uint64, p place) (steps sequence) {
 	g := &generator{rng: rand.New(rand.NewPCG(seed, 12))}
 	g.filters = g.oneIn(3)
-	g.order = g.oneIn(3)
-	g.duplicates = g.oneIn(3)
-	g.expiry = g.oneIn(3)
 	g.kills = g.oneIn(3)
-	g.limits = seed%4 == 0
+	g.options = map[option]bool{}
+	for _, o := range options {
+		g.options[o] = g.oneIn(2)
+	}
 	lifeCycles := g.oneIn(5) // queues come and go on one topic
 	g.chooseQueues(lifeCycles)
 	g.chooseVerbs(p, lifeCycles)
@@ -30,10 +32,13 @@ func generate(seed uint64, p place) (steps sequence) {
 	for range 10 + g.rng.IntN(20) {
 		steps = append(steps, g.step())
 	}
-	return append(withNames(seed, steps), g.ending()...)
+	return append(steps, g.ending()...)
 }
 
 func (g *generator) oneIn(n int) bool { return g.rng.IntN(n) == 0 }
+
+// draws decides whether a queue or a message has an option. No other option affects that.
+func (g *generator) draws(o option) bool { return g.options[o] && g.oneIn(2) }
 
 func pick[T any](g *generator, from ...T) T { return from[g.rng.IntN(len(from))] }
 
@@ -42,18 +47,21 @@ func (g *generator) chooseQueues(onOneTopic bool) {
 	if g.oneIn(3) { // what the manual advises against
 		pool = append(pool, "event:x/b", "event:x/b", "job:w/a", "job:w/a", "job:v/a", "event:a/a", "job:a/b")
 	}
-	allHaveLevels := g.oneIn(5)
-	someHaveLevels := g.oneIn(4)
+	allHaveLevels := g.draws(optionPriority)
 
 	for range 2 + g.rng.IntN(2) {
 		q := parseTarget(pick(g, pool...))
 		if onOneTopic {
 			q.topic = "a"
 		}
-		q.levels = allHaveLevels || (someHaveLevels && g.oneIn(2))
-		q.ordered = g.order && !g.oneIn(4)
-		q.limited = g.limits
-		q.once = g.duplicates && !g.oneIn(4)
+		q.levels = allHaveLevels || g.draws(optionPriority)
+		q.ordered = g.draws(optionOrder)
+		q.once = g.draws(optionWindow)
+		q.results = g.draws(optionResults)
+		if g.draws(optionLimits) {
+			q.paced = g.oneIn(4)
+			q.limited = !q.paced
+		}
 		if g.filters {
 			q.filter = pick(g, everything, onlyOdd, onlyOdd, onlyEven)
 		}
@@ -61,6 +69,9 @@ func (g *generator) chooseQueues(onOneTopic bool) {
 			if other.name == q.name { // the model knows no receivers that differ in their guarantees
 				q.ordered = other.ordered
 				q.once = other.once
+				q.limited = other.limited
+				q.paced = other.paced
+				q.results = other.results
 			}
 		}
 		g.queues = append(g.queues, q)
@@ -123,17 +134,53 @@ func (g *generator) step() step {
 }
 
 func (g *generator) sendStep(q target) step {
-	words := []word{pick(g, "", "", "", "", soon, late), g.key(), g.sometimes(4, elsewhere)}
-	if q.levels {
-		words = append(words, g.sometimes(2, urgent))
+	key := g.key()
+	words := []word{g.sometimes(4, elsewhere), g.sometimes(4, apart)}
+	for _, o := range options {
+		if g.draws(o) {
+			words = append(words, g.wordFor(o, q))
+		}
 	}
-	if g.expiry {
-		words = append(words, g.sometimes(2, mortal))
+	if key == "" && (slices.Contains(words, on) || slices.Contains(words, off)) { // Coalesce needs one
+		key = key1
 	}
-	if g.duplicates {
-		words = append(words, g.sometimes(2, again))
+	if (q.ordered || q.once) && g.oneIn(4) {
+		words = append(words, plain)
 	}
-	return newStep(send, q, words...)
+	if g.options[optionWindow] || g.options[optionReplace] || g.options[optionResults] { // those go by IDs
+		words = append(words, pick(g, "", again, shared))
+	}
+	return newStep(send, q, append(words, key)...)
+}
+
+// wordFor returns the word by which a send uses an option, or "" if only receivers have that option.
+func (g *generator) wordFor(o option, q target) word {
+	switch o {
+	case optionDelay:
+		return pick(g, soon, late)
+	case optionTTL:
+		return mortal
+	case optionPriority:
+		if q.levels {
+			return urgent
+		}
+	case optionOrder:
+		return inOrder
+	case optionWindow:
+		return unique
+	case optionCoalesce:
+		return pick(g, on, on, on, off)
+	case optionReplace:
+		return named
+	case optionTransaction:
+		return pick(g, commit, commit, commit, abort)
+	}
+	return ""
+}
+
+// keysMatter reports whether the seed has an option by which a message may wait for another.
+func (g *generator) keysMatter() bool {
+	return g.options[optionOrder] || g.options[optionLimits] || g.options[optionCoalesce] || g.options[optionReplace]
 }
 
 func (g *generator) receiverStep(v verb, q target) step {
@@ -142,14 +189,14 @@ func (g *generator) receiverStep(v verb, q target) step {
 		return newStep(stop, q)
 	case g.kills && !g.oneIn(3):
 		return newStep(v, q, hold, pick(g, elsewhere, elsewhere, ""))
-	case g.order && g.oneIn(3): // only a message that stays unfinished shows the order
+	case g.keysMatter() && g.oneIn(3): // only a message that stays unfinished shows the order
 		return newStep(v, q, pick(g, fail, hold))
 	}
 	return newStep(v, q, pick(g, "", "", reject, reject, fail), g.sometimes(4, elsewhere))
 }
 
 func (g *generator) key() word {
-	if g.order {
+	if g.keysMatter() {
 		return pick(g, "", key1, key1, key1, key2)
 	}
 	return pick(g, "", "", "", key1, key2, key3)

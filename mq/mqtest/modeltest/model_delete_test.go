@@ -80,8 +80,8 @@ func (m *model) deleteTopic(q *queue, name string, c *call) {
 	priorityStays := slices.Contains(c.kept, priorityTopic(name)) && m.excepts(subscribersOwnNothing)
 	hiddenRecordStays := m.excepts(purgeOutlivesDelete) &&
 		slices.ContainsFunc(m.records(name), func(r *record) bool { return !m.hasArrived(r) && !r.isFor(q.name) })
-	if priorityStays || hiddenRecordStays { // the model has no topic of which only a part exists
-		m.gaveUp = true
+	if priorityStays || hiddenRecordStays {
+		m.giveUp("what stays of a topic that is deleted in part")
 	}
 	m.wasWide[name] = m.wasWide[name] || m.topics[name].wide
 	delete(m.topics, name)
@@ -121,7 +121,9 @@ func (m *model) leaveTopic(q *queue, name string, c *call) {
 func (m *model) hasOnlySubscribers(topic string) bool {
 	for _, q := range m.queues {
 		if s := q.subscriptions[topic]; s != nil && s.hasJobQueue {
-			m.gaveUp = m.gaveUp || s.hasSubscriber // an EventQueue may have taken the name over
+			if s.hasSubscriber {
+				m.giveUp("whether an EventQueue has taken a JobQueue's name over")
+			}
 			return false
 		}
 	}

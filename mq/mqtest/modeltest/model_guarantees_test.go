@@ -23,7 +23,7 @@ func (m *model) isUnfinished(q *queue, r *record, caller filter) certainty {
 	if p.wasWanted || r.onlyFor != "" {
 		wanted = max(wanted, perhaps)
 	}
-	if m.isDuplicate(q, r) != no || m.hasExpired(r) != no {
+	if m.isDuplicate(q, r) != no || m.hasExpired(r) != no || p.overtaken {
 		wanted = atMostPerhaps(wanted)
 	}
 	return min(p.open, wanted)
@@ -183,7 +183,7 @@ func (q *queue) finish(r *record) {
 	p.remembered = true
 }
 
-// precedes says whether a record is in the same log as a later one of its topic, and before it.
+// precedes says whether a record is in the same log as a later one of its topic and key, and before it.
 func (m *model) precedes(earlier, later *record) certainty {
 	switch {
 	case earlier.level != later.level || earlier.key != later.key:
@@ -194,13 +194,22 @@ func (m *model) precedes(earlier, later *record) certainty {
 	return surely
 }
 
+// precedesWithID is precedes for two records with one ID. With different keys they may still share a partition.
+func (m *model) precedesWithID(earlier, later *record) certainty {
+	if earlier.id != later.id || earlier.level != later.level {
+		return no
+	}
+	return max(m.precedes(earlier, later), perhaps)
+}
+
 // mayChangePlaces reports whether two records may be in their log in either order: delayed messages whose delays have
 // ended at nearly the same time, and the copies of one redrive. One send keeps the order of a key, unless it has
 // Replace, or its delay ends during an outage.
 func mayChangePlaces(a, b *record) bool {
 	if a.wasDelayed && b.wasDelayed {
 		keepOrder := a.sent.Equal(b.sent) && a.key != "" && !a.overslept && !a.named
-		return !keepOrder && a.arrives.Sub(b.arrives).Abs() < 3*time.Second
+		areSeparateSends := a.sentIn != b.sentIn && a.delay == 0 && b.delay == 0 && !a.overslept && !b.overslept
+		return !keepOrder && !areSeparateSends && a.arrives.Sub(b.arrives).Abs() < 3*time.Second
 	}
 	return a.recordID.redrivenIn != 0 && a.recordID.redrivenIn == b.recordID.redrivenIn
 }
@@ -218,35 +227,50 @@ func (m *model) forEarlier(r *record, f func(earlier *record) certainty) (result
 	return result
 }
 
+// isOrdered reports whether a record is one of those of its key that run one after the other.
+func (q *queue) isOrdered(r *record) bool {
+	return r.key != "" && (q.ordered || r.orderedFor == q.name || r.job != "")
+}
+
 // isBlocked says whether a record waits for an earlier one with its key.
 func (m *model) isBlocked(q *queue, r *record) certainty {
-	if !q.ordered || r.key == "" {
+	mayBeOrdered := certain(q.isOrdered(r))
+	if q.limited && r.key != "" && m.excepts(turnsWaitForOrder) {
+		mayBeOrdered = max(mayBeOrdered, perhaps)
+	}
+	if mayBeOrdered == no {
 		return no
 	}
 	return m.forEarlier(r, func(earlier *record) certainty {
 		precedes := m.precedes(earlier, r)
-		if precedes == no {
+		if precedes == no || !q.isOrdered(earlier) {
 			return no
 		}
-		return min(precedes, m.isPending(q, earlier, everything))
+		return min(mayBeOrdered, precedes, m.isPending(q, earlier, everything))
 	})
 }
 
-// isDuplicate says whether a queue skips a record because of its ID. A redriven copy is no duplicate, and has none.
+// hasWindow reports whether a duplicate window applies to a record's ID: its sender's, or that of the receivers.
+func (q *queue) hasWindow(r *record) bool {
+	isExempt := r.named || r.job != "" || r.onlyFor != ""
+	return !isExempt && (q.once || r.onceFor == q.name)
+}
+
+// isDuplicate says whether a queue skips a record because of its ID.
 func (m *model) isDuplicate(q *queue, r *record) certainty {
-	if !q.once || r.named || r.onlyFor != "" || q.progressOf(r).wasTried {
+	if !q.hasWindow(r) || q.progressOf(r).wasTried {
 		return no
 	}
 	s := q.subscriptions[r.topic]
-	hasWindow := surely
+	hasReceiver := surely
 	if s == nil || s.placeholder {
-		hasWindow = perhaps
+		hasReceiver = perhaps
 	}
 	return m.forEarlier(r, func(earlier *record) certainty {
-		if earlier.id != r.id || earlier.named || earlier.onlyFor != "" || !earlier.isFor(q.name) {
+		if !q.hasWindow(earlier) || !earlier.isFor(q.name) {
 			return no
 		}
-		return min(hasWindow, m.precedes(earlier, r), m.areWithinWindow(earlier, r), m.knowsID(q, earlier))
+		return min(hasReceiver, m.precedesWithID(earlier, r), m.areWithinWindow(earlier, r), m.knowsID(q, earlier))
 	})
 }
 
@@ -270,12 +294,20 @@ func (m *model) knowsID(q *queue, r *record) certainty {
 	return max(perhaps, min(r.exists, p.open))
 }
 
-// needsID says whether a queue holds a record because a message could repeat its ID.
+// redriveWindow is for how long a queue skips a second copy of a dead letter.
+const redriveWindow = 5 * time.Minute
+
+// needsID says whether a queue holds a record because a message could repeat its ID, or a redrive its dead letter.
 func (m *model) needsID(q *queue, r *record) certainty {
-	if !q.once {
+	if !q.once && r.onceFor != q.name && r.onlyFor != q.name {
 		return no
 	}
-	windowEnd := r.sent.Add(m.duplicateWindow())
+	window := m.duplicateWindow()
+	hasRedriven := slices.ContainsFunc(m.topics[r.topic].records, func(other *record) bool { return other.onlyFor == q.name })
+	if hasRedriven && m.excepts(redrivenRecordsWait) {
+		window = redriveWindow
+	}
+	windowEnd := r.sent.Add(window)
 	const margin = 10 * time.Second
 
 	// The queue forgets an ID only after it has read all records that could repeat it.

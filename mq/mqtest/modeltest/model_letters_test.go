@@ -4,8 +4,13 @@ import "slices"
 
 // This file has the calls for dead letters.
 
+const emptyLetter = "which message an empty dead letter stands for"
+
 // checkLetters compares a list with the queue's dead letters. Those that only may exist become sure if it has them.
 func (m *model) checkLetters(q *queue, listed []int) {
+	if q.mayHaveEmptyLetter && slices.Contains(listed, 0) {
+		m.giveUp(emptyLetter)
+	}
 	want := expectation[int]{}
 	for _, l := range q.letters {
 		want.add(l.record.number, l.exists)
@@ -14,8 +19,8 @@ func (m *model) checkLetters(q *queue, listed []int) {
 
 	for number, t := range want {
 		found := len(only(listed, func(n int) bool { return n == number }))
-		if found > t.least && found < t.most { // of a message and its copies, some have become dead letters
-			m.gaveUp = true
+		if found > t.least && found < t.most {
+			m.giveUp("which of a message and its copies have become dead letters")
 		}
 		for _, l := range q.letters {
 			if l.record.number == number && found == t.most && l.exists == perhaps {
@@ -32,8 +37,8 @@ func (m *model) clearLetters(q *queue, c *call) {
 	chosen := only(q.letters, func(l *letter) bool {
 		return l.exists == surely && (c.verb == redrive || l.record.number == c.chosen)
 	})
-	if c.verb != redrive && len(chosen) > 1 { // of a message and its copy, the model cannot tell which was chosen
-		m.gaveUp = true
+	if c.verb != redrive && len(chosen) > 1 {
+		m.giveUp("whether the dead letter of a message or that of its copy was chosen")
 	}
 	m.checkCount("the result of "+string(c.verb), c.count, tally{least: len(chosen), most: len(chosen)})
 
@@ -54,7 +59,7 @@ func (m *model) clearLetters(q *queue, c *call) {
 func (m *model) writeCopy(q *queue, original *record, c *call) {
 	r := &record{
 		message: original.message, recordID: recordID{number: original.number, redrivenIn: m.step}, topic: original.topic,
-		exists: surely, sent: c.began, arrives: c.began, onlyFor: q.name,
+		exists: surely, sent: c.began, sentIn: m.step, arrives: c.began, onlyFor: q.name,
 	}
 	by := c.target
 	lacksTopic := r.topic != by.topic || (r.level > 0 && !by.levels)
@@ -62,7 +67,6 @@ func (m *model) writeCopy(q *queue, original *record, c *call) {
 		r.topic = by.topic
 		r.level = 0
 	}
-	r.skippedByGroup = q.subscriptions[r.topic] != nil
 
 	by.topic = r.topic
 	m.ensureTopic(by).add(r)

@@ -48,8 +48,8 @@ func (m *model) isWithinInterval(q *queue, r *record, receiver target) (within c
 	return within
 }
 
-// isBehindKey is isBlocked for what a queue counts, cancels and expires. With a limit, a record may wait for its key's
-// turn. The records without a key take turns as one.
+// isBehindKey is isBlocked for what a queue counts, cancels and expires. A version may also wait for an older one,
+// and with a limit a record may wait for its key's turn. The records without a key take turns as one.
 func (m *model) isBehindKey(q *queue, r *record) certainty {
-	return max(m.isBlocked(q, r), atMostPerhaps(certain(q.limited)))
+	return max(m.isBlocked(q, r), m.hasOlderVersion(q, r), atMostPerhaps(certain(q.limited)))
 }

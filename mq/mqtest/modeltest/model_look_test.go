@@ -35,6 +35,9 @@ func (m *model) checkLetterTopic(q *queue, found []recordID) {
 	if len(q.subscriptions) == 0 {
 		m.disagree("a topic of dead letters stays", "that of %s", q.name)
 	}
+	if q.mayHaveEmptyLetter && slices.ContainsFunc(found, func(id recordID) bool { return id.number == 0 }) {
+		m.giveUp(emptyLetter)
+	}
 	mustBeEmpty := len(q.letters) == 0 && (q.lettersCleared.IsZero() || m.isOverdue(q.lettersCleared))
 	if mustBeEmpty && len(found) > 0 {
 		m.disagree("dead letters stay", "%s has %v", q.name, found)
@@ -43,7 +46,7 @@ func (m *model) checkLetterTopic(q *queue, found []recordID) {
 
 // checkLog compares the records of one priority with the model's, and learns which of them exist.
 func (m *model) checkLog(topic string, level int, found []recordID) {
-	records := only(m.arrived(topic), func(r *record) bool { return r.level == level })
+	records := only(m.arrived(topic), func(r *record) bool { return r.level == level && !r.aborted })
 	want := expectation[recordID]{}
 	for _, r := range records {
 		want.add(r.recordID, r.exists)

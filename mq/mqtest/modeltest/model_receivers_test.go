@@ -19,7 +19,8 @@ func (m *model) conditions(q *queue, r *record, receiver target) []condition {
 	p := q.progressOf(r)
 	return []condition{
 		{"is deleted", r.exists},
-		{"is finished", p.open},
+		{"is finished", min(p.open, not(atMostPerhaps(certain(p.overtaken))))},
+		{"a run has covered", not(m.isSurelyCovered(q, r))},
 		{"is a duplicate", not(m.isDuplicate(q, r))},
 		{"is not for its queue", certain(r.isFor(q.name))},
 		{"its filter leaves out", certain(receiver.filter.selects(r.number))},
@@ -28,15 +29,19 @@ func (m *model) conditions(q *queue, r *record, receiver target) []condition {
 		{"is running", certain(!p.running)},
 		{"waits for its retry", certain(!p.retryAt.After(m.now))},
 		{"waits for its key", not(m.isBlocked(q, r))},
-		{"exceeds the limit of its key", not(m.lacksSlot(q, r, receiver))},
-		{"is within its key's interval", not(m.isWithinInterval(q, r, receiver))},
 		{"waits after crashes", not(m.waitsAfterCrashes(q, r))},
 		{"waits in a paused queue", certain(!q.paused)},
+		{"exceeds the limit of its key", not(m.lacksSlot(q, r, receiver))},
+		{"is within its key's interval", not(m.isWithinInterval(q, r, receiver))},
+		{"waits for an older version", not(m.awaitsVersion(q, r))},
 	}
 }
 
 // skipConditions is the number of leading conditions that say whether the record is still there for the queue at all.
-const skipConditions = 3
+const skipConditions = 4
+
+// startConditions is the number of trailing conditions that do not keep a version from ending the older ones.
+const startConditions = 3
 
 func weakest(conditions []condition) condition {
 	return slices.MinFunc(conditions, func(a, b condition) int { return int(a.holds - b.holds) })
@@ -51,8 +56,8 @@ func (d *delivery) replay(m *model) {
 		}
 		c := weakest(m.conditions(q, r, d.queue))
 		if c.holds != no {
-			q.progressOf(r).startedAt = m.now
-			q.deliver(r, d)
+			m.endOlderVersions(q, r)
+			m.deliver(q, r, d)
 			return
 		}
 		obstacle = c.otherwise
@@ -60,8 +65,16 @@ func (d *delivery) replay(m *model) {
 	m.disagree("a receiver gets a record that "+obstacle, "%s gets %s", d.queue, d.record)
 }
 
-func (q *queue) deliver(r *record, d *delivery) {
+func (m *model) deliver(q *queue, r *record, d *delivery) {
 	p := q.progressOf(r)
+	if p.letter != nil { // that dead letter was only a possibility
+		p.letter.exists = no
+		p.letter = nil
+	}
+	p.startedAt = m.now
+	p.startedIn = m.step
+	p.deliveries++
+	p.overtaken = false
 	p.open = surely
 	p.wasTried = true
 	p.unwantedJob = false
@@ -73,11 +86,19 @@ func (q *queue) deliver(r *record, d *delivery) {
 		p.retryAt = d.retryAt
 		p.crashes = 0
 	case reject:
-		p.letter = nil // an earlier dead letter was only a possibility
 		q.addLetter(r, surely)
 		q.finish(r)
 	default:
-		q.finish(r)
+		m.succeed(q, r, d.queue)
+	}
+}
+
+// succeed finishes a record whose handler has returned nil.
+func (m *model) succeed(q *queue, r *record, receiver target) {
+	q.finish(r)
+	q.progressOf(r).succeeded = true
+	if receiver.results {
+		m.results[q.name] = append(m.results[q.name], r)
 	}
 }
 
@@ -88,6 +109,7 @@ func (f *idle) replay(m *model) {
 		for _, topic := range slices.Sorted(maps.Keys(q.subscriptions)) {
 			if receiver := q.subscriptions[topic].receiver; receiver != nil {
 				m.checkHeld(q, topic, f.held[receiver.target.subscription()])
+				m.dropWaitingVersions(q, receiver.target)
 				m.checkNothingIsDue(q, receiver.target)
 			}
 		}
@@ -186,8 +208,8 @@ func (m *model) countCrash(q *queue, topic string) {
 	for _, r := range m.records(topic) {
 		p := q.progressOf(r)
 		p.crashes++
-		if p.crashes > 6 && p.open != no { // the seventh crash makes a dead letter
-			m.gaveUp = true
+		if p.crashes > 6 && p.open != no {
+			m.giveUp("whether a seventh crash has made a dead letter")
 		}
 	}
 }
@@ -217,7 +239,7 @@ func (m *model) interruptHandlers(q *queue, topic string) {
 func (m *model) finishHeld(q *queue, topic string) {
 	for r, p := range q.progress {
 		if r.topic == topic && p.running {
-			q.finish(r)
+			m.succeed(q, r, q.subscriptions[topic].receiver.target)
 		}
 	}
 }

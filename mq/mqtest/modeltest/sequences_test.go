@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -18,29 +17,18 @@ var (
 	placeFlag = flag.String("place", inMemory.name, "where TestSteps runs")
 )
 
-// The model checks nothing after it has given up, so it may do that on few sequences. A handful of seeds proves no
-// rate.
-const gaveUpPercentMax, sequencesForRate = 5, 50
-
 func TestSequences(t *testing.T) {
 	t.Parallel()
-	var sequences, gaveUp atomic.Int64
-	t.Cleanup(func() {
-		all, unchecked := sequences.Load(), gaveUp.Load()
-		if all >= sequencesForRate && unchecked*100 > all*gaveUpPercentMax {
-			t.Errorf("the model gave up on %d of %d sequences, which is over %d %%", unchecked, all, gaveUpPercentMax)
-		}
-	})
+	var covered coverage
+	t.Cleanup(func() { covered.check(t) })
 
 	for _, p := range places {
 		t.Run(p.name, func(t *testing.T) {
 			t.Parallel()
 			for _, seed := range sim.Seeds(t, p.wholeSeeds, p.sampleSeeds) {
 				t.Run(fmt.Sprint(seed), func(t *testing.T) {
-					sequences.Add(1)
-					if verify(t, p, generate(seed, p)).gaveUp {
-						gaveUp.Add(1)
-					}
+					steps := generate(seed, p)
+					covered.add(steps, verify(t, p, steps))
 				})
 			}
 		})
@@ -51,7 +39,7 @@ func TestSequences(t *testing.T) {
 func verify(t *testing.T, p place, steps sequence) *model {
 	m := replay(p, run(t, p, steps), "")
 	if m.gaveUp {
-		t.Logf("the model gave up at step %d of %d", m.step, len(steps))
+		t.Logf("the model gave up at step %d of %d: %s", m.step, len(steps), m.gaveUpOn)
 	}
 	if m.disagreement != nil {
 		shortest, d := shrink(t, p, steps, m.disagreement)
@@ -77,6 +65,7 @@ func shrink(t *testing.T, p place, steps sequence, d *disagreement) (sequence, *
 	}
 	for _, part := range []string{
 		" elsewhere", " named", " soon", " late", " urgent", " ttl", " again", " key1", " key2", " key3", " reject", " fail", " hold",
+		" apart", " shared", " on", " off", " commit", " inorder", " unique", " plain", ",results", ",paced",
 		",levels", ",ordered", ",limited", ",once", ",odd", ",even",
 	} {
 		if text := steps.String(); strings.Contains(text, part) {

@@ -74,6 +74,17 @@ const (
 	key1   word = "key1"
 	key2   word = "key2"
 	key3   word = "key3"
+	apart  word = "apart"  // the even message has a key of its own
+	shared word = "shared" // the two IDs that all such sends have; again takes precedence
+	named  word = "named"  // Replace; implies shared
+	on     word = "on"     // Coalesce, and this word as the value
+	off    word = "off"    // likewise
+	commit word = "commit" // SendIn, in a transaction that commits
+	abort  word = "abort"  // SendIn, in a transaction that is aborted
+	// The sender differs from its target, which describes the receivers.
+	inOrder word = "inorder" // it has OrderByKey
+	unique  word = "unique"  // it has a DuplicateWindow
+	plain   word = "plain"   // it has neither
 
 	// For listen and receive: what the handler does with an odd message. It accepts the even ones.
 	reject word = "reject"
@@ -91,8 +102,9 @@ type target struct {
 	levels      bool   // two priorities
 	ordered     bool   // OrderByKey
 	limited     bool   // a KeyConcurrency of 1
-	paced       bool   // a KeyInterval; only scenes use it
+	paced       bool   // a KeyInterval
 	once        bool   // a DuplicateWindow
+	results     bool   // the receivers store results
 	filter      filter // the option odd or even
 }
 
@@ -122,7 +134,7 @@ func parity(number int) filter {
 
 func (f filter) selects(number int) bool { return f == everything || f == parity(number) }
 
-const parityHeader = "parity"
+const parityHeader, numberHeader = "parity", "number"
 
 // config returns the configuration of a target that is a queue.
 func (t target) config(p place) mq.QueueConfig {
@@ -165,6 +177,7 @@ func parseTarget(text string) target {
 		limited: slices.Contains(options, "limited"),
 		paced:   slices.Contains(options, "paced"),
 		once:    slices.Contains(options, "once"),
+		results: slices.Contains(options, "results"),
 	}
 	for _, f := range []filter{onlyOdd, onlyEven} {
 		if slices.Contains(options, string(f)) {
@@ -205,6 +218,9 @@ func (t target) String() string {
 	if t.once {
 		text += ",once"
 	}
+	if t.results {
+		text += ",results"
+	}
 	if t.filter != everything {
 		text += "," + string(t.filter)
 	}
@@ -212,6 +228,14 @@ func (t target) String() string {
 }
 
 func (s step) has(w word) bool { return slices.Contains(s.words, w) }
+
+// caller returns the target whose configuration the step's Queue value has.
+func (s step) caller() target {
+	t := s.target
+	t.ordered = (t.ordered && !s.has(plain)) || s.has(inOrder)
+	t.once = (t.once && !s.has(plain)) || s.has(unique)
+	return t
+}
 
 func (s step) String() string {
 	var text strings.Builder

@@ -64,10 +64,14 @@ func (w *world) queue(p *process, t target) *mq.Queue {
 	if p.queues[t] == nil {
 		p.queues[t] = w.newQueue(p, t.config(w.place))
 	}
+	return p.queues[t]
+}
+
+// noteTarget makes later looks include a queue.
+func (w *world) noteTarget(t target) {
 	if !slices.Contains(w.targets, t) {
 		w.targets = append(w.targets, t)
 	}
-	return p.queues[t]
 }
 
 func (w *world) newQueue(p *process, cfg mq.QueueConfig) *mq.Queue {
@@ -77,7 +81,8 @@ func (w *world) newQueue(p *process, cfg mq.QueueConfig) *mq.Queue {
 }
 
 func (w *world) callQueue(ctx context.Context, c *call) (err error) {
-	q := w.queue(w.processOf(c.step), c.target)
+	w.noteTarget(c.target)
+	q := w.queue(w.processOf(c.step), c.caller())
 	switch c.verb {
 	case send:
 		return w.send(ctx, q, c)
@@ -152,88 +157,6 @@ func (w *world) callClient(ctx context.Context, c *call) (err error) {
 	return err
 }
 
-// compose returns the two messages of a step.
-func (w *world) compose(s step) (messages []message) {
-	for i := range 2 {
-		w.numbered++
-		m := message{number: w.numbered, id: strconv.Itoa(w.numbered), mortal: s.has(mortal)}
-		for _, key := range []word{key1, key2, key3} {
-			if s.has(key) {
-				m.key = string(key)
-			}
-		}
-		if s.has(urgent) && s.target.levels {
-			m.level = 1
-		}
-		if last := w.lastSent[s.target.topic]; s.has(again) && last != nil {
-			m.id = last[i].id
-			m.key = last[i].key
-			if s.target.levels {
-				m.level = last[i].level
-			}
-		}
-		if s.has(named) {
-			m.named = true
-			m.id = fmt.Sprint("name", i)
-		}
-		if s.has(soon) {
-			m.delay = w.shortDelay()
-		} else if s.has(late) {
-			m.delay = w.longDelay()
-		}
-		messages = append(messages, m)
-	}
-	w.lastOddID[s.target.topic] = messages[0].id
-	return messages
-}
-
-// record returns the key, the value and the header that a message has whether it is sent or produced.
-func (m message) record() *mq.Record {
-	r := &mq.Record{Value: []byte(strconv.Itoa(m.number)), Headers: []mq.Header{{Key: parityHeader, Value: []byte(parity(m.number))}}}
-	if m.key != "" {
-		r.Key = []byte(m.key)
-	}
-	return r
-}
-
-func (w *world) send(ctx context.Context, q *mq.Queue, c *call) error {
-	c.messages = w.compose(c.step)
-	w.lastSent[c.target.topic] = c.messages
-	var batch []*mq.Message
-	for _, m := range c.messages {
-		r := m.record()
-		out := &mq.Message{
-			Key: r.Key, Value: r.Value, Headers: r.Headers, ID: m.id, Subject: string(parity(m.number)), Priority: m.level, Delay: m.delay,
-			Replace: m.named,
-		}
-		if m.delay > 0 {
-			w.addDeadline(m.delay)
-		}
-		if m.mortal {
-			out.TTL = w.ttl()
-			w.usesTTL = true
-			w.addDeadline(m.delay + out.TTL)
-		}
-		batch = append(batch, out)
-	}
-	return q.Send(ctx, batch...)
-}
-
-func (w *world) produce(ctx context.Context, c *call) error {
-	c.messages = w.compose(c.step)
-	var batch []*mq.Record
-	for _, m := range c.messages {
-		r := m.record()
-		r.Topic = c.target.topic
-		r.Headers = append(r.Headers,
-			mq.Header{Key: "vivarium.id", Value: []byte(m.id)}, mq.Header{Key: "vivarium.subject", Value: []byte(parity(m.number))})
-		batch = append(batch, r)
-	}
-	producer, err := w.first.client.NewProducer(mq.ProducerConfig{AutoCreateTopics: true})
-	w.must(err)
-	return errors.Join(producer.SendSync(ctx, batch...), producer.Close())
-}
-
 // A period is the time that a step has taken. Its end is zero while it lasts.
 type period struct {
 	step       int
@@ -259,7 +182,7 @@ func (w *world) clearLetters(ctx context.Context, c *call) error {
 		return nil
 	}
 	last := letters[len(letters)-1]
-	c.chosen = numberOf(last.Value)
+	c.chosen = numberIn(last.Headers)
 	if c.verb == resend {
 		c.count, err = q.RedriveLetters(ctx, last.Ref)
 	} else {
@@ -284,10 +207,10 @@ func (w *world) beginRedrive() (end func()) {
 }
 
 // identify tells a redriven copy from its original by the timestamp.
-func (w *world) identify(value []byte, timestamp time.Time) recordID {
+func (w *world) identify(headers []mq.Header, timestamp time.Time) recordID {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	id := recordID{number: numberOf(value)}
+	id := recordID{number: numberIn(headers)}
 	for _, p := range w.redrives {
 		if !timestamp.Before(p.begin) && (p.end.IsZero() || !timestamp.After(p.end)) {
 			id.redrivenIn = p.step
@@ -302,7 +225,7 @@ func cancelLastDelayed(ctx context.Context, q *mq.Queue, c *call) error {
 		return err
 	}
 	last := delayed[len(delayed)-1]
-	c.chosen = numberOf(last.Value)
+	c.chosen = numberIn(last.Headers)
 	c.count, err = q.CancelDelayed(ctx, last.Ref)
 	return err
 }
@@ -332,7 +255,7 @@ func (w *world) consume(group target) (got []recordID, _ error) {
 	err = consumer.Handle(ctx, mq.HandleConfig{}, func(_ context.Context, r *mq.Record) error {
 		mu.Lock()
 		defer mu.Unlock()
-		got = append(got, w.identify(r.Value, r.Timestamp))
+		got = append(got, w.identify(r.Headers, r.Timestamp))
 		return nil
 	})
 	return got, err
@@ -348,19 +271,20 @@ func collect(lists ...iter.Seq2[*mq.ListedMessage, error]) (all []*mq.ListedMess
 			all = append(all, m)
 		}
 	}
-	slices.SortFunc(all, func(a, b *mq.ListedMessage) int { return numberOf(a.Value) - numberOf(b.Value) })
+	slices.SortFunc(all, func(a, b *mq.ListedMessage) int { return numberIn(a.Headers) - numberIn(b.Headers) })
 	return all, nil
 }
 
-// numberOf returns 0, which no message has, for a value that is not a number.
-func numberOf(value []byte) int {
-	number, _ := strconv.Atoi(string(value))
+// numberIn returns a message's number, or 0, which no message has, if its header is missing.
+func numberIn(headers []mq.Header) int {
+	text, _ := (&mq.Record{Headers: headers}).Header(numberHeader)
+	number, _ := strconv.Atoi(string(text))
 	return number
 }
 
 func numbersOf(messages []*mq.ListedMessage) (numbers []int) {
 	for _, m := range messages {
-		numbers = append(numbers, numberOf(m.Value))
+		numbers = append(numbers, numberIn(m.Headers))
 	}
 	return numbers
 }

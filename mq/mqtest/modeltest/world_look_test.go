@@ -1,6 +1,7 @@
 package modeltest_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -18,6 +19,10 @@ func (w *world) look() {
 	w.note(w.lookAtCluster(ctx))
 	for _, t := range w.targets {
 		w.note(w.lookAtQueue(ctx, t))
+		if t.results {
+			w.note(w.lookAtRecord(ctx, t, sharedIDs[0]))
+			w.note(w.lookAtRecord(ctx, t, cmp.Or(w.lastOddID[t.topic], sharedIDs[1])))
+		}
 	}
 	w.pass(time.Millisecond)
 }
@@ -27,7 +32,7 @@ func (w *world) lookAtCluster(ctx context.Context) *clusterSeen {
 	topics, err := w.first.client.Topics(ctx)
 	w.must(err)
 	for _, t := range topics {
-		if !strings.HasPrefix(t.Name, "__") {
+		if !strings.HasPrefix(t.Name, "__") && !strings.HasPrefix(t.Name, "results.") {
 			seen.records[t.Name] = w.readTopic(ctx, t.Name)
 		}
 	}
@@ -55,16 +60,16 @@ func (w *world) readTopic(ctx context.Context, topic string) (records []recordID
 	for partition := range ends {
 		partitions[mq.TopicPartition{Topic: topic, Partition: partition}] = mq.OffsetEarliest
 	}
-	consumer, err := client.NewConsumer(mq.ConsumerConfig{Partitions: partitions})
+	consumer, err := client.NewConsumer(mq.ConsumerConfig{Partitions: partitions, Isolation: mq.ReadCommitted})
 	w.must(err)
 	defer consumer.Close()
-	ctx, end := context.WithTimeout(ctx, 2*time.Second) // the last records may be deleted meanwhile
+	ctx, end := context.WithTimeout(ctx, 300*time.Millisecond) // a transaction's marker or a deleted record may be the last
 	defer end()
 	for r, err := range consumer.Records(ctx) {
 		if err != nil { // the model notices the records that are missing
 			continue
 		}
-		records = append(records, w.identify(r.Value, r.Timestamp))
+		records = append(records, w.identify(r.Headers, r.Timestamp))
 		if r.Offset+1 >= ends[r.Partition].Offset {
 			delete(ends, r.Partition)
 		}
@@ -83,6 +88,15 @@ func (w *world) lookAtQueue(ctx context.Context, t target) *queueSeen {
 
 	seen := &queueSeen{queue: t, info: info, letters: numbersOf(letters), unfinished: numbersOf(unfinished)}
 	if err := errors.Join(infoErr, lettersErr, listErr); err != nil {
+		seen.failure = err.Error()
+	}
+	return seen
+}
+
+func (w *world) lookAtRecord(ctx context.Context, t target, id string) *recordSeen {
+	record, err := w.store(w.first, t).Get(ctx, id)
+	seen := &recordSeen{queue: t, id: id, state: record.State, result: record.Result}
+	if err != nil && !errors.Is(err, mq.ErrNoMessage) {
 		seen.failure = err.Error()
 	}
 	return seen

@@ -10,6 +10,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/results"
 )
 
 // This file has the world's receivers and their handlers.
@@ -34,6 +35,7 @@ func (w *world) listen(s step) {
 		return
 	}
 
+	w.noteTarget(s.target)
 	p := w.processOf(s)
 	q := w.queue(p, s.target)
 	if s.has(hold) { // held messages must never occupy all handlers
@@ -45,10 +47,15 @@ func (w *world) listen(s step) {
 	r := &receiver{step: s, process: p, end: end, result: make(chan error, 1), failed: map[string]bool{}, finished: make(chan struct{})}
 	w.receivers[subscription] = r
 
+	handle := func(ctx context.Context, m *mq.Message) error { return w.handle(ctx, r, m) }
+	if s.target.results {
+		handle = w.store(p, s.target).Handler(func(ctx context.Context, job *results.Job[int]) (int, error) {
+			return numberIn(job.Message.Headers), w.handle(ctx, r, job.Message)
+		})
+	}
+
 	e := w.note(&call{step: step{verb: listen, target: s.target, words: s.words}, began: time.Now()})
-	go func() {
-		r.result <- q.Receive(ctx, func(ctx context.Context, m *mq.Message) error { return w.handle(ctx, r, m) })
-	}()
+	go func() { r.result <- q.Receive(ctx, handle) }()
 	testwait.Sleep(100 * time.Millisecond)
 	w.ended(e)
 
@@ -58,8 +65,21 @@ func (w *world) listen(s step) {
 	}
 }
 
+// A resultStore has the number of a message as its result.
+type resultStore = results.Store[int, int]
+
+// store returns a process's store for a target. No result expires within a sequence.
+func (w *world) store(p *process, t target) *resultStore {
+	if p.stores[t] == nil {
+		store, err := results.Open[int, int](w.ctx, p.client, w.queue(p, t), 10_000*day)
+		w.must(err)
+		p.stores[t] = store
+	}
+	return p.stores[t]
+}
+
 func (w *world) handle(ctx context.Context, r *receiver, m *mq.Message) error {
-	d := &delivery{queue: r.step.target, record: w.identify(m.Value, m.Timestamp)}
+	d := &delivery{queue: r.step.target, record: w.identify(m.Headers, m.Timestamp)}
 	finished := w.decide(r, d, fmt.Sprint(m.Topic, m.Partition, m.Offset))
 	switch d.verdict {
 	case reject:

@@ -60,9 +60,15 @@ type world struct {
 
 // A process is a client with its Queue values, which remember the topics that they have set up.
 type process struct {
-	client *mq.Client
-	host   string
-	queues map[target]*mq.Queue
+	client     *mq.Client
+	host       string
+	queues     map[target]*mq.Queue
+	stores     map[target]*resultStore
+	transactor *mq.Producer // nil until the first transaction
+}
+
+func newProcess(client *mq.Client, host string) *process {
+	return &process{client: client, host: host, queues: map[target]*mq.Queue{}, stores: map[target]*resultStore{}}
 }
 
 // run takes the steps in virtual time, and returns what has happened.
@@ -188,7 +194,7 @@ func (w *world) start() {
 		client, err := mq.OpenWith(w.ctx, strings.Replace(w.address, "DIR", w.dir, 1), mq.ClientConfig{Logger: w.logger()})
 		w.must(err)
 		w.cluster = client.Embedded()
-		w.first = &process{client: client, queues: map[target]*mq.Queue{}}
+		w.first = newProcess(client, "")
 	}
 	w.second = w.startProcess()
 	w.noteBrokerStart()
@@ -199,7 +205,7 @@ func (w *world) startProcess() *process {
 	host := fmt.Sprint("process-", w.processes)
 	client, err := w.cluster.ConnectWith(w.ctx, mq.ClientConfig{Network: w.network().Host(host), Logger: w.logger()})
 	w.must(err)
-	return &process{client: client, host: host, queues: map[target]*mq.Queue{}}
+	return newProcess(client, host)
 }
 
 func (w *world) network() *memnet.Network { return memnet.Of(w.cluster.Network()) }

@@ -1,0 +1,93 @@
+package modeltest_test
+
+import (
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/results"
+)
+
+// This file has the rule for package results: Get describes the newest job of an ID.
+
+// A candidate is a record that Get may describe, and the state that it would report.
+type candidate struct {
+	record *record
+	state  mq.MessageState // results.StateDone, mq.StateDead, or unfinished
+	exists certainty
+}
+
+// unfinished stands for all states of a job that has yet to end.
+const unfinished mq.MessageState = "unfinished"
+
+// applyResults notes that a queue may skip a record whose result a deleted queue of its name has stored.
+func (m *model) applyResults(q *queue, r *record) {
+	if slices.Contains(m.results[q.name], r) && m.excepts(resultsOutliveDelete) {
+		p := q.progressOf(r)
+		p.open = atMostPerhaps(p.open)
+	}
+}
+
+func (f *recordSeen) replay(m *model) {
+	if f.failure != "" {
+		m.disagree("getting a result fails", "%s: %s", f.queue, f.failure)
+	}
+	state := f.state
+	if state == mq.StateCancelled { // it is listed for a while, if it waits behind its key
+		state = ""
+	}
+	if !slices.Contains([]mq.MessageState{"", results.StateDone, mq.StateDead}, state) {
+		state = unfinished
+	}
+
+	candidates := m.candidates(f)
+	isHiddenBy := func(c, other candidate) bool { return other.exists == surely && m.hides(other, c) }
+	for _, c := range candidates {
+		matches := c.state == state && (state != results.StateDone || c.record.number == f.result)
+		if matches && !slices.ContainsFunc(candidates, func(other candidate) bool { return isHiddenBy(c, other) }) {
+			return
+		}
+	}
+	if state != "" || slices.ContainsFunc(candidates, func(c candidate) bool { return c.exists == surely }) {
+		m.disagree("Get does not describe the newest job", "%s: ID %s is %q, result %d", f.queue, f.id, f.state, f.result)
+	}
+}
+
+// candidates returns the results, dead letters and unfinished records that may have an ID.
+func (m *model) candidates(f *recordSeen) (all []candidate) {
+	q := m.queue(f.queue.name)
+	for _, r := range m.results[q.name] {
+		all = append(all, candidate{r, results.StateDone, surely})
+	}
+	for _, l := range q.letters {
+		all = append(all, candidate{l.record, mq.StateDead, l.exists})
+	}
+	for _, r := range m.managed(q, f.queue) {
+		all = append(all, candidate{r, unfinished, min(m.isPending(q, r, f.queue.filter), max(r.exists, perhaps))})
+	}
+	return only(all, func(c candidate) bool { return c.record.id == f.id && c.exists != no })
+}
+
+// hides reports whether Get must prefer one candidate to another. A version counts once it is due. A dead letter's
+// place among the jobs of other partitions is that of its death, which the model does not know.
+func (m *model) hides(newer, older candidate) bool {
+	a, b := newer.record, older.record
+	if isNextRun := b.named && !m.hasArrived(b); isNextRun {
+		return m.hasArrived(a) || !a.named
+	}
+	switch {
+	case !m.hasArrived(b):
+		return false
+	case !m.hasArrived(a):
+		return !a.named
+	}
+
+	sharesLog := a.topic == b.topic && m.topics[a.topic] != nil && m.precedes(b, a) == surely
+	if older.state == mq.StateDead && !sharesLog {
+		return false
+	}
+	if a.wasDelayed || b.wasDelayed {
+		return a.arrives.Sub(b.arrives) > 3*time.Second
+	}
+	return a.sentIn > b.sentIn
+}
