@@ -22,7 +22,8 @@
 // A Cancellation, another record of the log, cancels waiting messages, or hides them from one of the queues that read
 // their topic. The leader writes it between rounds, so a message is either delivered or cancelled.
 //
-// A message with a name replaces the waiting message of that name, by such a Cancellation (Names).
+// A message with a name replaces the waiting message of that name, by such a Cancellation (Names). It also ends
+// the messages of its id that have no name (Ends).
 //
 // # Appending messages again
 //

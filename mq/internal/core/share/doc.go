@@ -41,6 +41,8 @@
 //	reclaim.go      locks that outlive their leader or connection; durable_locks.go has those that a leader waits out
 //	backlog.go      the records of busy keys, which have no entries
 //	coalesce.go     one run for several equal records; covers.go remembers those runs
+//	versions.go     the records with HeaderReplace and one id, which run one at a time
+//	marks.go        the guarantees that a sender asks for on its records
 //	letters.go      dead letters; batch_id.go has them written once; sources.go lists whose letters a topic holds
 //	headers.go      the headers that mean something to a queue; filter.go and duplicates.go go by them
 //	clock.go        the times of sending and of the append; steps.go follows steps of the clock
