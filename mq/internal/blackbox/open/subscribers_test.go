@@ -159,21 +159,18 @@ func TestWhoSeesARedrivenRecord(t *testing.T) {
 	search := mq.EventQueue("search", "prices")
 	tool := queueseam.Bare(mq.QueueConfig{Name: "search", Topic: "prices", DeadLetters: "dlq.search"})
 	for name, test := range map[string]struct {
-		policy     string
 		ofConsumer bool // a consumer group has written the letter
 		redriver   mq.QueueConfig
-		othersSee  int
 	}{
-		"a subscriber":                  {"delete", false, search, 0},
-		"a tool":                        {"delete", false, tool, 0},
-		"compaction":                    {"compact,delete", false, search, 1},
-		"a group's letter":              {"delete", true, tool, 1},
-		"a group's letter, as an event": {"delete", true, search, 1},
+		"a subscriber":                  {false, search},
+		"a tool":                        {false, tool},
+		"a group's letter":              {true, tool},
+		"a group's letter, as an event": {true, search},
 	} {
 		for way := range waysToHandle {
 			t.Run(name+" "+way, func(t *testing.T) {
 				withService(t, "mem:", "?retention=1h", func(t *keepTest) {
-					t.create("prices", "cleanup.policy="+test.policy)
+					t.create("prices", "cleanup.policy=delete")
 					t.publish("prices", 1)
 					require.Equal(t, 1, t.readPrices("model", way))
 					if test.ofConsumer {
@@ -183,7 +180,7 @@ func TestWhoSeesARedrivenRecord(t *testing.T) {
 					}
 
 					require.Equal(t, 1, t.redrive(test.redriver))
-					require.Equal(t, test.othersSee, t.readPrices("model", way))
+					require.Zero(t, t.readPrices("model", way))
 					if test.ofConsumer {
 						require.Equal(t, 1, t.readPrices("search", way))
 					} else {

@@ -182,7 +182,7 @@ func TestRedriveReachesOnlyTheGroupThatItNames(t *testing.T) {
 
 func TestRedriveRefusesACompactedTopic(t *testing.T) {
 	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
-		require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: "orders", Configs: map[string]string{"cleanup.policy": "compact"}}))
+		require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: "orders", Configs: map[string]string{"cleanup.policy": "compact,delete"}}))
 		q := t.Queue(mq.QueueConfig{DeadLetters: "dead"})
 		require.NoError(t, q.Send(t.Ctx, jobsOfKey("k", "old")...))
 		t.Receive(q, time.Second, harness.RejectAll)

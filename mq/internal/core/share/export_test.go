@@ -19,3 +19,17 @@ func FuzzParseState(f *testing.F) {
 		require.LessOrEqual(t, s.Pending(), int64(PendingMax))
 	})
 }
+
+func FuzzParseNamedState(f *testing.F) {
+	seed := &State{Next: 9, Runs: []Run{{First: 1, Last: 1, Cancelled: true}, {First: 3, Last: 3, Name: 5}, {First: 4, Last: 4}}}
+	f.Add(seed.Encode(), seed.EncodeNames())
+	f.Fuzz(func(t *testing.T, state, names []byte) {
+		s, err := ParseNamedState(state, names)
+		if err != nil {
+			return
+		}
+		again, err := ParseNamedState(s.Encode(), s.EncodeNames())
+		require.NoError(t, err)
+		require.Equal(t, s, again)
+	})
+}
