@@ -22,7 +22,8 @@ func (m *model) runsOfCopies(q *queue, r *record) []*record {
 	}
 	return only(m.topics[r.topic].records, func(ran *record) bool {
 		p := q.progressOf(ran)
-		return ran != r && r.isCopyOf(ran) && p.succeeded && !p.startedAt.Before(r.arrives)
+		mayBeAcceptedUnseen := !p.wasTried && slices.Contains(m.results[q.name], ran) // see resultsOutliveDelete
+		return ran != r && r.isCopyOf(ran) && (mayBeAcceptedUnseen || (p.succeeded && !p.startedAt.Before(r.arrives)))
 	})
 }
 

@@ -17,6 +17,34 @@ var scenes = []struct {
 		"send job:a/a,levels late named; send job:a/a,levels soon urgent named; kill; look; wait; send job:a/a,levels late named; month; receive job:a/a,levels",
 	},
 	{
+		"Replace ends the plain jobs that have its key or none", inMemory,
+		"send job:a/a late shared key1; send job:a/a late shared key2; send job:a/a late shared; send job:a/a soon named key1 commit; look; month; receive job:a/a",
+	},
+	{
+		"only the newest version follows a running one, while each broker is killed", onThreeBrokers,
+		"listen job:a/a hold; send job:a/a named; send job:a/a named; bounce; bounce; bounce; send job:a/a named; look; finish job:a/a; look",
+	},
+	{
+		"a version that awaits its retry makes way after a kill", inFiles,
+		"send job:a/a named; receive job:a/a fail; kill; send job:a/a named; receive job:a/a; look; month; receive job:a/a",
+	},
+	{
+		"a sender's window and order hold only for its messages", inMemory,
+		"send job:a/a unique shared; send job:a/a unique shared; send job:a/a shared; send job:a/a inorder key1; send job:a/a key1; receive job:a/a fail; look",
+	},
+	{
+		"in order, only adjacent copies share a run", inMemory,
+		"send job:a/a,ordered on apart; send job:a/a,ordered off apart; send job:a/a,ordered on apart; send job:a/a,ordered on apart; receive job:a/a,ordered",
+	},
+	{
+		"a window skips no copy with Coalesce", inMemory,
+		"listen job:a/a,once; send job:a/a,once on shared; send job:a/a,once on shared",
+	},
+	{
+		"a result skips no later job, and Get describes the newest", inMemory,
+		"listen job:a/a,results; send job:a/a,results shared; send job:a/a,results shared; look; send job:a/a,results late named; look; send job:a/a,results late shared; look",
+	},
+	{
 		"a deploy changes the filter", inMemory,
 		"declare job:a/a,odd; receive job:a/a,even; send job:a/a; receive job:a/a,even; look; receive job:a/a,odd; wait; look",
 	},
