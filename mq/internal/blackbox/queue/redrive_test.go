@@ -7,16 +7,21 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
 func TestRedrivePassesALetterThatIsRefused(t *testing.T) {
@@ -122,28 +127,58 @@ func TestReceiverReportsWhatLasts(t *testing.T) {
 	})
 }
 
-func TestConcurrentRedrivesRunEachJobOnce(t *testing.T) {
-	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
-		require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: "orders", Partitions: 3}))
-		cfg := mq.QueueConfig{DeadLetters: "dead"}
-		q := t.Queue(cfg)
+func TestConcurrentRedrivesSendEachLetterOnce(t *testing.T) {
+	harness.WithQueues(t, 3, func(t *harness.QueueTest) {
+		require.NoError(t, t.Queue(mq.QueueConfig{}).Send(t.Ctx, harness.Numbered(20)...))
+		want := consume(t, "billing", mq.Reject(nil))
+		require.Len(t, want, 20)
+
+		began := time.Now()
+		var calls sync.WaitGroup
+		var resent atomic.Int64
+		for range 3 {
+			calls.Go(func() {
+				n, err := t.Queue(mq.QueueConfig{Name: "billing", DeadLetters: "dead.billing"}).Redrive(t.Ctx)
+				assert.NoError(t, err)
+				resent.Add(int64(n))
+			})
+		}
+		calls.Wait()
+		require.Less(t, time.Since(began), queueadmin.ClaimDuration, "each call releases its claim")
+		require.EqualValues(t, 20, resent.Load())
+		require.Equal(t, want, consume(t, "billing", nil))
+	})
+}
+
+// The first caller is cut off when its copies are written, so it neither saves its marks nor releases its claim.
+func TestQueueSkipsTheCopiesOfAnInterruptedRedrive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		cluster.CreateTopic("orders", 3)
+		qt := &harness.QueueTest{T: t, Ctx: t.Context(), Client: cluster.Connect()}
+		q := qt.Queue(mq.QueueConfig{DeadLetters: "dead"})
 		jobs := append(harness.Numbered(10), version("version"), copiesOf("copy", 1)[0])
-		require.NoError(t, q.Send(t.Ctx, append(jobs, twice("id")...)...))
-		want := t.Receive(q, time.Second, harness.RejectAll)
+		require.NoError(t, q.Send(t.Context(), append(jobs, twice("id")...)...))
+		want := qt.Receive(q, time.Second, harness.RejectAll)
 		require.Len(t, want, 14)
 
-		// Each round rejects the copies, so that no run covers a second copy of the job with Coalesce.
-		for range 2 {
-			var calls sync.WaitGroup
-			for range 3 {
-				calls.Go(func() {
-					_, err := t.Queue(cfg).Redrive(t.Ctx)
-					assert.NoError(t, err)
-				})
-			}
-			calls.Wait()
-			require.ElementsMatch(t, want, t.Receive(q, time.Second, harness.RejectAll))
-		}
+		cluster.Inject(kmsg.Produce, mqtest.Fault{Topic: "orders", Handle: func(r *mqtest.Request) kmsg.Response {
+			r.Serve()
+			cluster.Network.Partition("operator", mqtest.Host(1))
+			cluster.Network.Reset("operator", mqtest.Host(1))
+			return nil
+		}})
+		cutOff := harness.Must(cluster.ConnectWith(t.Context(), mq.ClientConfig{Network: cluster.Network.Host("operator")}))
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, err := harness.Must(cutOff.NewQueue(q.Config())).Redrive(ctx)
+		require.Error(t, err)
+		_ = cutOff.Close() // it has no network
+
+		qt.Redrive(q, 14)
+		require.Greater(t, len(cluster.Records("orders")), 28)
+		// The copies are rejected, so that no run covers the second copy of the job with Coalesce.
+		require.ElementsMatch(t, want, qt.Receive(q, time.Second, harness.RejectAll))
 	})
 }
 
