@@ -63,7 +63,8 @@ func (c *copier) translateState(ctx context.Context, q *queue, p *partition, s m
 	next, unread := translateReadPosition(p, handovers, s.Next)
 
 	// The unread records below next are listed as unfinished. But a listed record bypasses selectingKeys and
-	// selectingHeaders. If that matters, or the list would be too long, the queue is rewound to the first unread record.
+	// selectingHeaders. If that matters, or the list would be too long, the queue is rewound to the first unread
+	// record.
 	canList := !q.maySelect() && len(unread)+len(unfinished) <= unfinishedMax && !c.mayAskToSelect(ctx, p, unread)
 	if canList {
 		for _, offset := range unread {

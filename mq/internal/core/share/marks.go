@@ -48,9 +48,9 @@ func parseMark(mark []byte, group string) Guarantees {
 
 // withMark adds what a record's sender asks of the group. Marks count only from the first receiver on, since a record
 // that no receiver will want must not make a wanted one a duplicate.
-func (p *Partition) withMark(g Guarantees, headers queueHeaders) Guarantees {
-	if headers.asks == nil || p.settings.hasOnlyPlaceholders() {
+func (p *Partition) withMark(g Guarantees, mark []byte) Guarantees {
+	if mark == nil || p.settings.hasOnlyPlaceholders() {
 		return g
 	}
-	return g.with(parseMark(headers.asks, p.group))
+	return g.with(parseMark(mark, p.group))
 }

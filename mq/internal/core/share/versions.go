@@ -22,7 +22,7 @@ const ReasonOvertaken = "a newer version of the job is due"
 const noName = 0
 
 // nameOf returns the hash of a version's id, or noName. A redriven record is no version.
-func nameOf(headers queueHeaders) int64 {
+func nameOf(headers *queueHeaders) int64 {
 	if !headers.replaces || len(headers.id) == 0 || headers.onlyForGroup != nil {
 		return noName
 	}
@@ -53,7 +53,7 @@ func (p *Partition) addVersion(e *entry) {
 
 // learnName gives its name to a version that a leader of release 16 has read, or that a copy has listed as unread. It
 // reports whether the entry has stopped being deliverable, because an older version is unfinished.
-func (p *Partition) learnName(e *entry, headers queueHeaders) (waits bool) {
+func (p *Partition) learnName(e *entry, headers *queueHeaders) (waits bool) {
 	if e.name != noName || !headers.replaces {
 		return false
 	}
