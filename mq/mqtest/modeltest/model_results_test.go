@@ -41,7 +41,9 @@ func (f *recordSeen) replay(m *model) {
 	}
 
 	candidates := m.candidates(f)
-	isHiddenBy := func(c, other candidate) bool { return other.exists == surely && m.hides(other, c) }
+	isHiddenBy := func(c, other candidate) bool {
+		return other.exists == surely && m.hides(other, c) && !m.countsFromDeath(c, candidates)
+	}
 	for _, c := range candidates {
 		matches := c.state == state && (state != results.StateDone || c.record.number == f.result)
 		if matches && !slices.ContainsFunc(candidates, func(other candidate) bool { return isHiddenBy(c, other) }) {
@@ -68,8 +70,17 @@ func (m *model) candidates(f *recordSeen) (all []candidate) {
 	return only(all, func(c candidate) bool { return c.record.id == f.id && c.exists != no })
 }
 
-// hides reports whether Get must prefer one candidate to another. A version counts once it is due. A dead letter's
-// place among the jobs of other partitions is that of its death, which the model does not know.
+// countsFromDeath reports whether a candidate is a dead letter that Get may compare with a job of another partition. It
+// then goes by the time of the death, which the model does not know.
+func (m *model) countsFromDeath(c candidate, all []candidate) bool {
+	r := c.record
+	mayBeElsewhere := func(other candidate) bool {
+		return other.record != r && (other.record.topic != r.topic || m.topics[r.topic] == nil || m.precedes(r, other.record) != surely)
+	}
+	return c.state == mq.StateDead && m.excepts(lettersCountFromDeath) && slices.ContainsFunc(all, mayBeElsewhere)
+}
+
+// hides reports whether Get must prefer one candidate to another. A version counts once it is due.
 func (m *model) hides(newer, older candidate) bool {
 	a, b := newer.record, older.record
 	if isNextRun := b.named && !m.hasArrived(b); isNextRun {
@@ -82,10 +93,6 @@ func (m *model) hides(newer, older candidate) bool {
 		return !a.named
 	}
 
-	sharesLog := a.topic == b.topic && m.topics[a.topic] != nil && m.precedes(b, a) == surely
-	if older.state == mq.StateDead && !sharesLog {
-		return false
-	}
 	if a.wasDelayed || b.wasDelayed {
 		return a.arrives.Sub(b.arrives) > 3*time.Second
 	}
