@@ -41,6 +41,10 @@ var scenes = []struct {
 		"listen job:a/a,once; send job:a/a,once on shared; send job:a/a,once on shared",
 	},
 	{
+		"purged messages go although none has an ID for the window", withRetention,
+		"receive event:x/b,once; send event:x/b,once on; purge event:x/b,once; month; look",
+	},
+	{
 		"a result skips no later job, and Get describes the newest", inMemory,
 		"listen job:a/a,results; send job:a/a,results shared; send job:a/a,results shared; look; send job:a/a,results late named; look; send job:a/a,results late shared; look",
 	},
