@@ -60,9 +60,7 @@ func (m *model) deleteQueue(q *queue, c *call) {
 
 // mayHoldOthersJobs reports whether Delete keeps a topic for a JobQueue that may have only sent to it.
 func (m *model) mayHoldOthersJobs(name string, level int, by target) bool {
-	t := m.topics[name]
-	l := t.logs[level]
-	awaitsWorker := l.forJobs && !l.deletes && (l.lifted || t.retention != 0)
+	awaitsWorker := m.topics[name].mayAwaitWorker(level)
 	return by.name != name && (awaitsWorker || (by.kind == eventQueue && m.excepts(subscribersOwnNothing)))
 }
 
@@ -98,10 +96,12 @@ func (m *model) leaveTopic(q *queue, name string, c *call) {
 	for level := range t.logs {
 		l := &t.logs[level]
 		wasJobQueue := c.target.kind == jobQueue || (q.name == name && l.forJobs)
-		fillsHeap := q.name == name && l.forJobs && t.keepsAll(level) && m.inMemory && !c.has(elsewhere)
-		if ((l.deletes && wasJobQueue) || fillsHeap) && m.hasOnlySubscribers(name) {
+		awaitedQueue := q.name == name && l.awaits && !l.deletes
+		if awaitedQueue || (l.deletes && wasJobQueue && !m.hasJobQueue(name)) {
 			l.deletes = false
 			l.lifted = false
+			l.awaits = false
+			l.released = true
 			if level == 0 {
 				t.retention = max(t.retention, 0)
 			}
@@ -117,15 +117,15 @@ func (m *model) leaveTopic(q *queue, name string, c *call) {
 	}
 }
 
-// hasOnlySubscribers reports whether a topic has queues, and no JobQueue is among them.
-func (m *model) hasOnlySubscribers(topic string) bool {
+// hasJobQueue reports whether a JobQueue is among a topic's queues.
+func (m *model) hasJobQueue(topic string) bool {
 	for _, q := range m.queues {
 		if s := q.subscriptions[topic]; s != nil && s.hasJobQueue {
 			if s.hasSubscriber {
 				m.giveUp("whether an EventQueue has taken a JobQueue's name over")
 			}
-			return false
+			return true
 		}
 	}
-	return m.hasQueue(topic)
+	return false
 }

@@ -73,8 +73,9 @@ func TestHookedAndHeldSendsOutliveTheDeletion(t *testing.T) {
 
 func TestSenderOfAnotherClientOutlivesTheDeletion(t *testing.T) {
 	beginnings := map[string]func(admin *keepTest, mail mq.QueueConfig){
-		"declared": func(admin *keepTest, mail mq.QueueConfig) { admin.declare(mail) },
-		"prepared": func(admin *keepTest, mail mq.QueueConfig) { admin.create("mail") },
+		"only sent to": func(*keepTest, mq.QueueConfig) {},
+		"declared":     func(admin *keepTest, mail mq.QueueConfig) { admin.declare(mail) },
+		"prepared":     func(admin *keepTest, mail mq.QueueConfig) { admin.create("mail") },
 	}
 	for way, send := range waysToSend {
 		for beginning, begin := range beginnings {

@@ -90,6 +90,10 @@ func (p *Plan) judge(index int) Step {
 			return Step{Op: ReadSettings, Topic: t.name, OnDenial: GoOn}
 		case !hasOwnName && s.mayAwaitWorker():
 			t.fate = kept
+		case !hasOwnName && t.exists && !t.hasQueues: // the waiting jobs' queue may have been declared since Users
+			return Step{Op: ReadQueues, Topic: t.name}
+		case t.queues == SomeJobQueue:
+			t.fate = kept
 		case mayHaveHistory && p.ownsEvents == unasked:
 			return Step{Op: ReadRegistry}
 		case mayHaveHistory && p.ownsEvents == no:
@@ -127,30 +131,47 @@ func (p *Plan) rereadKept() {
 	}
 }
 
-// release gives the records of a kept topic of jobs back to their retention, where only subscribers remain.
+// release gives the records of a kept topic of jobs back to their retention, unless another job queue needs the topic.
 func (p *Plan) release(index int) Step {
 	t := &p.topics[index]
-	s := t.settings
-	isOwn := share.BaseTopic(t.name) == p.queue.Name && s.CreatedForJobs()
-	deletesJobs := (p.queue.Kind == Jobs || isOwn) && s.DeleteFinished == On
-	// The topic of a queue that has only sent looks like one that an operator has set to keep everything.
-	fillsHeap := isOwn && s.keepsAll() && s.DeleteFinished == Unset && p.brokers.InMemory
 	switch {
-	case t.fate != kept || !t.exists || t.isHidden || t.isLocked:
+	case t.fate != kept || !t.holdsJobs || !t.exists || t.isHidden || t.isLocked:
 		return Step{}
 	case !t.isRead:
 		return Step{Op: ReadSettings, Topic: t.name, OnDenial: GoOn}
-	case !deletesJobs && !fillsHeap:
+	}
+
+	s := t.settings
+	hasOwnName := share.BaseTopic(t.name) == p.queue.Name
+	// After the first round, only a sender that has outlived the deletion can have set the mark.
+	awaitedQueue := hasOwnName && s.Mark == AwaitsWorker && s.DeleteFinished == Unset && p.passed != DeleteGroup
+	if awaitedQueue {
+		return p.releasing(t)
+	}
+
+	isQueues := p.queue.Kind == Jobs || (hasOwnName && s.CreatedForJobs())
+	switch {
+	case !isQueues || s.DeleteFinished != On:
 		return Step{}
 	case !t.hasQueues:
 		return Step{Op: ReadQueues, Topic: t.name, WithOwnName: p.passed == DeleteGroup}
-	case t.queues != OnlySubscribers:
-		return Step{}
+	case t.queues == OnlySubscribers:
+		return p.releasing(t)
+	case t.queues == NoQueue && p.brokers.KnowRoles: // without the mark, the queue's successor could not resume
+		return p.releasing(t)
 	}
+	return Step{}
+}
 
-	changes := []Change{{Key: share.KeyDeleteFinished}, {share.KeyKeepUnfinished, "true"}}
-	if s.Retention != OwnLimit && !s.HoldsLetters {
+// releasing returns the step that releases a topic. share.KeyKeepUnfinished goes on holding the records of any queue,
+// also of one that is being declared right now.
+func (p *Plan) releasing(t *topic) Step {
+	changes := []Change{{share.KeyKeepUnfinished, "true"}}
+	if t.settings.DeleteFinished == On {
+		changes = append(changes, Change{Key: share.KeyDeleteFinished})
+	}
+	if t.settings.Retention != OwnLimit && !t.settings.HoldsLetters {
 		changes = append(changes, Change{Key: KeyRetention})
 	}
-	return alter(t.name, GoOn, changes...)
+	return alter(t.name, GoOn, p.withMark(changes, share.RoleReleased)...)
 }

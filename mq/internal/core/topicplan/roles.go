@@ -23,7 +23,7 @@ const (
 func (p *Plan) role(level int) role {
 	t := &p.topics[level]
 	s := t.settings
-	hasOwnName := p.queue.Name == p.queue.Topics[0]
+	hasOwnName := p.hasOwnName()
 	switch {
 	case p.act == keepingLetters || p.queue.Kind.isBare():
 		return unfitTopic
@@ -39,9 +39,9 @@ func (p *Plan) role(level int) role {
 		return sharedTopic
 	case !hasOwnName && level == 0 && s.mayAwaitWorker():
 		return sharedTopic
-	case hasOwnName && s.CreatedForJobs() && s.Retention != OwnLimit:
+	case hasOwnName && s.mayAwaitWorker() && s.Retention == OwnNone:
 		return awaitingTopic
-	case s.CreatedForJobs():
+	case s.isForJobs():
 		return idleTopic
 	case s.Retention.isOwn() || t.hadRecords == yes:
 		return sharedTopic
@@ -51,6 +51,9 @@ func (p *Plan) role(level int) role {
 	return undecided
 }
 
+// hasOwnName reports whether the queue's topic has the queue's name.
+func (p *Plan) hasOwnName() bool { return p.queue.Name == p.queue.Topics[0] }
+
 // isSharedAnyway reports whether a topic is shared whatever its settings are.
 func (p *Plan) isSharedAnyway(level int) bool {
 	return p.queue.Kind == Events || (level > 0 && p.role(0) == sharedTopic)
@@ -59,7 +62,7 @@ func (p *Plan) isSharedAnyway(level int) bool {
 // readsOthersLetters reports whether a topic's name says that it holds another queue's dead letters.
 func (p *Plan) readsOthersLetters(level int) bool {
 	unset := func(string) string { return "" }
-	return p.brokers.Vivarium && p.queue.Name != p.queue.Topics[0] && share.HoldsLetters(p.topics[level].name, unset)
+	return p.brokers.Vivarium && !p.hasOwnName() && share.HoldsLetters(p.topics[level].name, unset)
 }
 
 // CreatesShared reports whether the topic of a priority is created as one of events.
@@ -84,11 +87,21 @@ func (p *Plan) InitialSettings(level int) []Change {
 	}
 
 	settings = append(settings, KeepForEver()...)
-	holdsJobs := p.brokers.Vivarium && p.act != keepingLetters
-	if holdsJobs && p.queue.Name != p.queue.Topics[0] { // or the topic would seem to await the queue of its name
-		settings = append(settings, Change{share.KeyDeleteFinished, "true"})
+	switch {
+	case !p.brokers.Vivarium || p.act == keepingLetters:
+		return settings
+	case p.hasOwnName():
+		return p.withMark(settings, share.RoleAwaitsWorker)
 	}
-	return settings
+	return append(settings, Change{share.KeyDeleteFinished, "true"}) // or the topic would seem to await the queue of its name
+}
+
+// withMark adds a value of share.KeyRole to some changes, unless a broker would refuse the key.
+func (p *Plan) withMark(changes []Change, role string) []Change {
+	if !p.brokers.KnowRoles {
+		return changes
+	}
+	return append(changes, Change{share.KeyRole, role})
 }
 
 // sharedSettings returns the settings of a new topic of events. A client that may only create topics gets them too.

@@ -1,6 +1,10 @@
 package topicplan
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+)
 
 // Reliance is what keeps a sender's jobs. The sender makes it the precondition of its batches.
 type Reliance uint8
@@ -26,7 +30,7 @@ func (p *Plan) Reliance() Reliance {
 // relianceWithoutListing returns what keeps the jobs of a queue that is not listed, and whether a listing would keep
 // them better. It would not if a topic only compacts, or hides its settings.
 func (p *Plan) relianceWithoutListing() (_ Reliance, needsListing bool) {
-	if p.queue.Name != p.queue.Topics[0] {
+	if !p.hasOwnName() {
 		return OnNothing, true
 	}
 	for level := range p.topics {
@@ -65,12 +69,19 @@ func (p *Plan) nextOfSender() Step {
 // nothing holds the jobs. Priority 0 comes last, since its new role would make the other topics shared.
 func (p *Plan) keepAll() Step {
 	for level, t := range slices.Backward(p.topics) {
-		if p.role(level) != unusedTopic || t.isLocked {
+		role := p.role(level)
+		awaitsAgain := role == idleTopic && p.hasOwnName() && t.settings.Retention != OwnLimit
+		if t.isLocked || (role != unusedTopic && !awaitsAgain) {
 			continue
 		}
-		if step := p.lift(&t, KeyRetention, KeySize); step.Op != Done {
-			return step
+		step := p.lift(&t, KeyRetention, KeySize)
+		if step.Op == Done {
+			continue
 		}
+		if awaitsAgain {
+			step.Changes = p.withMark(step.Changes, share.RoleAwaitsWorker)
+		}
+		return step
 	}
 	return Step{}
 }

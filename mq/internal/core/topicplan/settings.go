@@ -41,6 +41,29 @@ const (
 	Off
 )
 
+// Mark is the state of a topic's share.KeyRole.
+type Mark uint8
+
+const (
+	// Unmarked is any topic whose other settings show its role.
+	Unmarked Mark = iota
+	// AwaitsWorker says that the queue of the topic's name has turned the retention off, and not an operator.
+	AwaitsWorker
+	// Released says that the topic was one of jobs until their queue was deleted.
+	Released
+)
+
+// MarkOf reads a value of share.KeyRole.
+func MarkOf(value string) Mark {
+	switch value {
+	case share.RoleAwaitsWorker:
+		return AwaitsWorker
+	case share.RoleReleased:
+		return Released
+	}
+	return Unmarked
+}
+
 // Settings are those settings of a topic that decide when its records are deleted, and who may change that.
 type Settings struct {
 	Retention, Size Limit
@@ -48,6 +71,7 @@ type Settings struct {
 	Deletes, Compacts, OwnPolicy bool
 	DeleteFinished, Owned        Switch
 	KeepsUnfinished              bool
+	Mark                         Mark
 	// HoldsLetters is share.HoldsLetters.
 	HoldsLetters bool
 }
@@ -78,6 +102,8 @@ func (s Settings) with(changes []Change) Settings {
 			s.Owned = switchOf(c.Value)
 		case share.KeyKeepUnfinished:
 			s.KeepsUnfinished = switchOf(c.Value) == On
+		case share.KeyRole:
+			s.Mark = MarkOf(c.Value)
 		}
 	}
 	return s
@@ -112,7 +138,21 @@ func (s Settings) keepsAll() bool { return s.DeleteFinished != On && s.Retention
 // mayAwaitWorker reports whether the topic may have the jobs of the queue of its name, which has only sent so far. A
 // job queue of another name declares itself when it sends.
 func (s Settings) mayAwaitWorker() bool {
-	return s.CreatedForJobs() && s.DeleteFinished != On && s.Retention.isOwn()
+	if s.DeleteFinished == On || s.isReleased() {
+		return false
+	}
+	return s.Mark == AwaitsWorker || (s.CreatedForJobs() && s.Retention.isOwn())
+}
+
+// isReleased reports whether the topic is as a deletion has left it. An operator may since have asked for its history.
+func (s Settings) isReleased() bool {
+	keepsHistory := s.DeleteFinished != Unset || (s.Retention == OwnNone && !s.HoldsLetters)
+	return s.Mark == Released && !keepsHistory
+}
+
+// isForJobs reports whether a job queue may make the topic delete, although it has had records.
+func (s Settings) isForJobs() bool {
+	return s.CreatedForJobs() || s.Mark == AwaitsWorker || s.isReleased()
 }
 
 // mayEndCompaction reports whether the topic inherits compaction, and deletes records anyway. On a topic that only

@@ -144,14 +144,40 @@ func LiftLimits(topic string, s Settings, keys ...string) (changes []Change, war
 	return changes, warnings
 }
 
-// rereadBeforeDeleting forgets the settings of the topics that are about to delete finished jobs. A subscriber may have
-// come since they were read.
+// mayDelete reports whether a topic that does not delete finished jobs may begin to. Waiting jobs must be held first,
+// or another queue could finish them.
+func (p *Plan) mayDelete(level int) bool {
+	switch p.role(level) {
+	case unusedTopic, unfitTopic:
+		return true
+	case awaitingTopic, idleTopic:
+		return p.listing == listed
+	}
+	return false
+}
+
+// AwaitsListing reports whether a declaration that is done goes on after Listed, and then makes all topics delete. In
+// any other case the coordinator's agreement leads to a second plan, if one is needed.
+func (p *Plan) AwaitsListing() bool {
+	if p.queue.Kind != Jobs || p.listing == listed {
+		return false
+	}
+	for level, t := range p.topics {
+		if p.role(level) != awaitingTopic || t.settings.KeepsUnfinished {
+			return false
+		}
+	}
+	return true
+}
+
+// rereadBeforeDeleting forgets the settings of the topics that are about to delete finished jobs. Another client may
+// have changed their roles since they were read.
 func (p *Plan) rereadBeforeDeleting() {
 	if p.queue.Kind != Jobs || !p.brokers.Vivarium {
 		return
 	}
 	for level := range p.topics {
-		if role := p.role(level); role != sharedTopic && role != deletingTopic {
+		if p.mayDelete(level) {
 			p.topics[level].isRead = false
 		}
 	}
@@ -160,13 +186,12 @@ func (p *Plan) rereadBeforeDeleting() {
 // startDeleting makes a topic delete finished jobs, if its role allows that.
 func (p *Plan) startDeleting(level int) Step {
 	t := &p.topics[level]
-	role := p.role(level)
 	onDenial := Fail
 	if p.act == sending { // the workers' account may have more rights
 		onDenial = GoOn
 	}
 	switch {
-	case role == sharedTopic || t.settings.DeleteFinished == On:
+	case !p.mayDelete(level) || t.settings.DeleteFinished == On:
 		return Step{}
 	case onDenial == GoOn && (t.isHidden || t.isLocked):
 		return Step{}
@@ -176,9 +201,9 @@ func (p *Plan) startDeleting(level int) Step {
 		return Step{Op: RefuseJobs, Topic: t.name}
 	}
 
-	// Subscribers may have finished the jobs that wait. The coordinator's agreement leads here again.
-	if role != unusedTopic && p.listing != listed && !p.queue.Kind.isBare() && t.settings.KeepsUnfinished {
-		return Step{}
+	changes := []Change{{share.KeyDeleteFinished, "true"}}
+	if t.settings.Mark != Unmarked {
+		changes = append(changes, Change{Key: share.KeyRole})
 	}
-	return alter(t.name, onDenial, Change{share.KeyDeleteFinished, "true"})
+	return alter(t.name, onDenial, changes...)
 }

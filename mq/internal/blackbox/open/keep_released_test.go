@@ -1,0 +1,121 @@
+//go:build integration
+
+package open_test
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+)
+
+// These tests follow a topic of jobs through the deletion of its queue. Package topicplan walks all such cases.
+
+func TestQueueThatIsDeletedAndCreatedAgainDeletesItsFinishedJobs(t *testing.T) {
+	for _, hasSubscriber := range []bool{false, true} {
+		for _, mail := range []mq.QueueConfig{mq.JobQueue("mail"), renamedJobQueue("mailers", "mail")} {
+			withService(t, "mem:", aWeek, func(t *keepTest) {
+				audit := mq.EventQueue("audit", "mail")
+				t.create("mail")
+				for range 2 {
+					t.send(mail, &mq.Message{})
+					if hasSubscriber {
+						require.Equal(t, 1, t.work(audit))
+					}
+					require.Equal(t, 1, t.work(mail))
+					require.Zero(t, t.left("mail"))
+					require.Equal(t, []string{"mail"}, harness.Must(t.queue(mail).Delete(t.ctx)))
+				}
+			})
+		}
+	}
+}
+
+func TestTopicWithoutQueuesObeysItsRetentionAfterADeletion(t *testing.T) {
+	withService(t, "mem:", "?retention=1m", func(t *keepTest) {
+		t.create("mail")
+		t.declare(mq.JobQueue("mail"))
+		harness.Must(t.queue(mq.JobQueue("mail")).Delete(t.ctx))
+		t.publish("mail", 3)
+		t.pass(twoChecks)
+		require.Zero(t, t.left("mail"))
+	})
+}
+
+func TestHistoryThatIsAskedForAfterADeletionStays(t *testing.T) {
+	for _, request := range []mq.ConfigChange{{Name: "retention.ms", Value: "-1"}, {Name: "queue.delete.finished", Value: "false"}} {
+		withService(t, "mem:", aWeek, func(t *keepTest) {
+			mail, audit := mq.JobQueue("mail"), mq.EventQueue("audit", "mail")
+			t.create("mail")
+			t.declare(mail)
+			t.declare(audit)
+			harness.Must(t.queue(mail).Delete(t.ctx))
+			require.NoError(t, t.client.AlterTopicConfigs(t.ctx, "mail", request))
+
+			t.send(mail, &mq.Message{})
+			require.Equal(t, 2, t.work(audit)+t.work(mail))
+			harness.Must(t.queue(mail).Delete(t.ctx))
+			require.Equal(t, 1, t.left("mail"))
+			require.Equal(t, request.Value, t.setting("mail", request.Name))
+		})
+	}
+}
+
+func TestRepeatedDeletionLeavesAnOperatorsRetentionAlone(t *testing.T) {
+	withService(t, "mem:", "?retention=1m", func(t *keepTest) {
+		mail := mq.JobQueue("mail")
+		t.send(mail, &mq.Message{})
+		t.declare(mq.EventQueue("audit", "mail"))
+		harness.Must(t.queue(mail).Delete(t.ctx))
+		require.Equal(t, "60000", t.setting("mail", "retention.ms"))
+
+		require.NoError(t, t.client.AlterTopicConfigs(t.ctx, "mail", mq.ConfigChange{Name: "retention.ms", Value: "-1"}))
+		harness.Must(t.queue(mail).Delete(t.ctx))
+		require.Equal(t, "-1", t.setting("mail", "retention.ms"))
+	})
+}
+
+func TestFailedDeclarationLeavesWaitingJobsToNoSubscriber(t *testing.T) {
+	withTwoClients(t, briefRetention, func(cluster *mqtest.Cluster, admin, service *keepTest) {
+		mail := mq.JobQueue("mail")
+		service.send(mail, &mq.Message{})
+		refusal := cluster.Inject(kmsg.ShareGroupHeartbeat, mqtest.Fault{Err: mq.ErrGroupMaxSizeReached, Times: mqtest.Always})
+		require.ErrorIs(t, admin.queue(mail).Declare(admin.ctx), mq.ErrGroupMaxSizeReached)
+		refusal.Remove()
+
+		require.Equal(t, 1, admin.work(mq.EventQueue("audit", "mail")))
+		require.Equal(t, 1, admin.work(mail))
+	})
+}
+
+func TestDeclarationBesideADeletionReturns(t *testing.T) {
+	withTwoClients(t, mq.ClusterConfig{Brokers: 1}, func(cluster *mqtest.Cluster, admin, service *keepTest) {
+		cluster.Network.Delay("", "mq-1", time.Millisecond)
+		for lag := range 50 {
+			topic := fmt.Sprint("mail", lag)
+			cfg := []mq.QueueConfig{mq.JobQueue(topic), mq.EventQueue("audit."+topic, topic)}[lag%2]
+			admin.declare(mq.JobQueue(topic))
+			var deleting sync.WaitGroup
+			deleting.Go(func() {
+				if _, err := admin.queue(mq.JobQueue(topic)).Delete(admin.ctx); err != nil {
+					assert.ErrorIs(t, err, mq.ErrNonEmptyGroup)
+				}
+			})
+
+			service.pass(time.Duration(lag) * time.Millisecond / 2)
+			ctx, cancel := context.WithTimeout(service.ctx, 10*time.Second)
+			require.NoError(t, service.queue(cfg).Declare(ctx), "after %d half milliseconds", lag)
+			cancel()
+			deleting.Wait()
+		}
+	})
+}
