@@ -60,11 +60,12 @@ func TestHistoryThatIsAskedForAfterADeletionStays(t *testing.T) {
 			t.declare(audit)
 			harness.Must(t.queue(mail).Delete(t.ctx))
 			require.NoError(t, t.client.AlterTopicConfigs(t.ctx, "mail", request))
+			t.publish("mail", 1)
 
 			t.send(mail, &mq.Message{})
-			require.Equal(t, 2, t.work(audit)+t.work(mail))
+			require.Equal(t, 4, t.work(audit)+t.work(mail))
 			harness.Must(t.queue(mail).Delete(t.ctx))
-			require.Equal(t, 1, t.left("mail"))
+			require.Equal(t, 2, t.left("mail"))
 			require.Equal(t, request.Value, t.setting("mail", request.Name))
 		})
 	}
