@@ -101,7 +101,7 @@ func (m *model) leaveTopic(q *queue, name string, c *call) {
 			l.deletes = false
 			l.lifted = false
 			l.awaits = false
-			l.released = true
+			l.releasedBy = q.name
 			if level == 0 {
 				t.retention = max(t.retention, 0)
 			}

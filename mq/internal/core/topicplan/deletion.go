@@ -22,16 +22,26 @@ const (
 type Users struct {
 	// Used are read by another group, or no queue has created them.
 	Used, Unused []string
+	// WithQueues are those of Used that another queue reads. ReadQueues may not show that queue to the client.
+	WithQueues []string
 }
 
 // Delete returns the plan that deletes a queue. q.Topics has all topics that the queue's name reads.
 func Delete(q Queue, b Brokers, users Users) *Plan {
-	p := newPlan(q, b, deleting, slices.Concat(users.Used, users.Unused))
+	var names []string
+	for _, name := range slices.Concat(users.Used, users.Unused) {
+		if !slices.Contains(names, name) { // a queue may read the topic of its own replies
+			names = append(names, name)
+		}
+	}
+
+	p := newPlan(q, b, deleting, names)
 	for i := range p.topics {
 		t := &p.topics[i]
 		t.exists = true
 		t.holdsJobs = slices.Contains(q.Topics, t.name)
-		if i < len(users.Used) {
+		t.isShared = slices.Contains(users.WithQueues, t.name)
+		if slices.Contains(users.Used, t.name) {
 			t.fate = kept
 		} else if !t.holdsJobs {
 			t.fate = doomed
@@ -144,7 +154,7 @@ func (p *Plan) release(index int) Step {
 	s := t.settings
 	hasOwnName := share.BaseTopic(t.name) == p.queue.Name
 	// After the first round, only a sender that has outlived the deletion can have set the mark.
-	awaitedQueue := hasOwnName && s.Mark == AwaitsWorker && s.DeleteFinished == Unset && p.passed != DeleteGroup
+	awaitedQueue := hasOwnName && s.Mark == awaitsWorker && s.DeleteFinished == Unset && p.passed != DeleteGroup
 	if awaitedQueue {
 		return p.releasing(t)
 	}
@@ -157,7 +167,7 @@ func (p *Plan) release(index int) Step {
 		return Step{Op: ReadQueues, Topic: t.name, WithOwnName: p.passed == DeleteGroup}
 	case t.queues == OnlySubscribers:
 		return p.releasing(t)
-	case t.queues == NoQueue && p.brokers.KnowRoles: // without the mark, the queue's successor could not resume
+	case t.queues == NoQueue && !t.isShared && p.brokers.KnowRoles: // without the mark, the queue's successor could not resume
 		return p.releasing(t)
 	}
 	return Step{}
@@ -173,5 +183,5 @@ func (p *Plan) releasing(t *topic) Step {
 	if t.settings.Retention != OwnLimit && !t.settings.HoldsLetters {
 		changes = append(changes, Change{Key: KeyRetention})
 	}
-	return alter(t.name, GoOn, p.withMark(changes, share.RoleReleased)...)
+	return alter(t.name, GoOn, p.withMark(t, changes, releasedBy(p.queue.Name))...)
 }

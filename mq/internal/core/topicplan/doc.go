@@ -19,14 +19,13 @@
 //	awaiting  has the queue's name, is for jobs, and       keep all records; a sender   are deleted once the
 //	          keeps all records                            needs no listing             queue is listed
 //	idle      is for jobs: a job queue has created it,     hold unfinished records      are deleted once the
-//	          or a deletion has released it                                             queue is listed
+//	          or this name's deletion has released it                                   queue is listed
 //	shared    has had a record, or has a retention.ms      hold unfinished records      stay
 //	unused    is any other                                 hold unfinished records      are deleted
 //
 // A missing topic is created first, and its role follows from the settings that it then has. A topic holds unfinished
 // records by share.KeyKeepUnfinished, but only for listed queues. So the sender of a job queue registers, unless all its
-// topics are awaiting. If it lacks that right, it turns the retention off in an unused topic, and in an idle one of its
-// own name.
+// topics are awaiting. If it lacks that right, it turns the retention off in the unused and the idle ones.
 //
 // A deletion judges each topic too:
 //

@@ -73,6 +73,7 @@ type topic struct {
 	// These are for a deletion.
 	fate      fate
 	holdsJobs bool // the topic is one of the queue's priorities, and not for its replies or dead letters
+	isShared  bool // see Users.WithQueues
 	queues    Queues
 	hasQueues bool // queues has been read
 }
@@ -204,7 +205,7 @@ func (p *Plan) reportRegistration(outcome Outcome) {
 func (t *topic) report(step Step, r Result) {
 	switch {
 	case r.Outcome == Missing: // another client has deleted it
-		*t = topic{name: t.name, fate: t.fate, holdsJobs: t.holdsJobs}
+		*t = topic{name: t.name, fate: t.fate, holdsJobs: t.holdsJobs, isShared: t.isShared}
 	case r.Outcome == Interrupted:
 		t.isRead = false
 	case r.Outcome == Denied && step.Op == ReadSettings:

@@ -41,7 +41,7 @@ func (p *Plan) role(level int) role {
 		return sharedTopic
 	case hasOwnName && s.mayAwaitWorker() && s.Retention == OwnNone:
 		return awaitingTopic
-	case s.isForJobs():
+	case s.isForJobsOf(p.queue.Name):
 		return idleTopic
 	case s.Retention.isOwn() || t.hadRecords == yes:
 		return sharedTopic
@@ -91,17 +91,17 @@ func (p *Plan) InitialSettings(level int) []Change {
 	case !p.brokers.Vivarium || p.act == keepingLetters:
 		return settings
 	case p.hasOwnName():
-		return p.withMark(settings, share.RoleAwaitsWorker)
+		return p.withMark(&p.topics[level], settings, awaitsWorker)
 	}
 	return append(settings, Change{share.KeyDeleteFinished, "true"}) // or the topic would seem to await the queue of its name
 }
 
-// withMark adds a value of share.KeyRole to some changes, unless a broker would refuse the key.
-func (p *Plan) withMark(changes []Change, role string) []Change {
-	if !p.brokers.KnowRoles {
+// withMark adds a value of share.KeyRole to some changes, unless the key is new to the topic and a broker may refuse it.
+func (p *Plan) withMark(t *topic, changes []Change, mark Mark) []Change {
+	if !p.brokers.KnowRoles && t.settings.Mark == unmarked {
 		return changes
 	}
-	return append(changes, Change{share.KeyRole, role})
+	return append(changes, Change{share.KeyRole, string(mark)})
 }
 
 // sharedSettings returns the settings of a new topic of events. A client that may only create topics gets them too.

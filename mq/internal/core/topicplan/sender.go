@@ -1,10 +1,6 @@
 package topicplan
 
-import (
-	"slices"
-
-	"github.com/vivarium-go/vivarium/mq/internal/core/share"
-)
+import "slices"
 
 // Reliance is what keeps a sender's jobs. The sender makes it the precondition of its batches.
 type Reliance uint8
@@ -70,16 +66,15 @@ func (p *Plan) nextOfSender() Step {
 func (p *Plan) keepAll() Step {
 	for level, t := range slices.Backward(p.topics) {
 		role := p.role(level)
-		awaitsAgain := role == idleTopic && p.hasOwnName() && t.settings.Retention != OwnLimit
-		if t.isLocked || (role != unusedTopic && !awaitsAgain) {
+		if t.isLocked || (role != unusedTopic && role != idleTopic) {
 			continue
 		}
 		step := p.lift(&t, KeyRetention, KeySize)
 		if step.Op == Done {
 			continue
 		}
-		if awaitsAgain {
-			step.Changes = p.withMark(step.Changes, share.RoleAwaitsWorker)
+		if role == idleTopic && p.hasOwnName() {
+			step.Changes = p.withMark(&t, step.Changes, awaitsWorker)
 		}
 		return step
 	}

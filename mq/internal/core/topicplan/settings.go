@@ -1,6 +1,11 @@
 package topicplan
 
-import "github.com/vivarium-go/vivarium/mq/internal/core/share"
+import (
+	"net/url"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+)
 
 // The keys and values of Kafka's topic settings that decide when records are deleted.
 const (
@@ -41,28 +46,20 @@ const (
 	Off
 )
 
-// Mark is the state of a topic's share.KeyRole.
-type Mark uint8
+// Mark is a value of share.KeyRole.
+type Mark string
 
 const (
-	// Unmarked is any topic whose other settings show its role.
-	Unmarked Mark = iota
-	// AwaitsWorker says that the queue of the topic's name has turned the retention off, and not an operator.
-	AwaitsWorker
-	// Released says that the topic was one of jobs until their queue was deleted.
-	Released
+	// unmarked is any topic whose other settings show its role.
+	unmarked Mark = ""
+	// awaitsWorker says that the queue of the topic's name has turned the retention off, and not an operator.
+	awaitsWorker Mark = "awaits-worker"
 )
 
-// MarkOf reads a value of share.KeyRole.
-func MarkOf(value string) Mark {
-	switch value {
-	case share.RoleAwaitsWorker:
-		return AwaitsWorker
-	case share.RoleReleased:
-		return Released
-	}
-	return Unmarked
-}
+const releasedPrefix = "released-by:"
+
+// releasedBy says that the topic was one of jobs until the queue of that name was deleted.
+func releasedBy(queue string) Mark { return Mark(releasedPrefix + url.PathEscape(queue)) }
 
 // Settings are those settings of a topic that decide when its records are deleted, and who may change that.
 type Settings struct {
@@ -103,7 +100,7 @@ func (s Settings) with(changes []Change) Settings {
 		case share.KeyKeepUnfinished:
 			s.KeepsUnfinished = switchOf(c.Value) == On
 		case share.KeyRole:
-			s.Mark = MarkOf(c.Value)
+			s.Mark = Mark(c.Value)
 		}
 	}
 	return s
@@ -141,18 +138,19 @@ func (s Settings) mayAwaitWorker() bool {
 	if s.DeleteFinished == On || s.isReleased() {
 		return false
 	}
-	return s.Mark == AwaitsWorker || (s.CreatedForJobs() && s.Retention.isOwn())
+	return s.Mark == awaitsWorker || (s.CreatedForJobs() && s.Retention.isOwn())
 }
 
 // isReleased reports whether the topic is as a deletion has left it. An operator may since have asked for its history.
 func (s Settings) isReleased() bool {
 	keepsHistory := s.DeleteFinished != Unset || (s.Retention == OwnNone && !s.HoldsLetters)
-	return s.Mark == Released && !keepsHistory
+	return strings.HasPrefix(string(s.Mark), releasedPrefix) && !keepsHistory
 }
 
-// isForJobs reports whether a job queue may make the topic delete, although it has had records.
-func (s Settings) isForJobs() bool {
-	return s.CreatedForJobs() || s.Mark == AwaitsWorker || s.isReleased()
+// isForJobsOf reports whether a job queue may make the topic delete, although it has had records. A topic that no job
+// queue has created is for the jobs of the queue that has released it, and keeps its history from any other.
+func (s Settings) isForJobsOf(queue string) bool {
+	return s.CreatedForJobs() || s.Mark == awaitsWorker || (s.isReleased() && s.Mark == releasedBy(queue))
 }
 
 // mayEndCompaction reports whether the topic inherits compaction, and deletes records anyway. On a topic that only

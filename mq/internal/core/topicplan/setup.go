@@ -202,7 +202,7 @@ func (p *Plan) startDeleting(level int) Step {
 	}
 
 	changes := []Change{{share.KeyDeleteFinished, "true"}}
-	if t.settings.Mark != Unmarked {
+	if t.settings.Mark != unmarked {
 		changes = append(changes, Change{Key: share.KeyRole})
 	}
 	return alter(t.name, onDenial, changes...)

@@ -70,8 +70,11 @@ func firstStates() (states []world) {
 // isOrdinary selects the states from which two clients are interleaved, since that takes a hundred times as long.
 func isOrdinary(w world) bool {
 	t := w.topics[0]
-	hasOperatorsSettings := t.settings.HoldsLetters || t.settings.Retention == OwnLimit || t.operatorKeeps || w.hasGroup
-	return w.knowRoles && w.levels == 1 && w.defaults == withRetention && !(sim.Sampled() && hasOperatorsSettings)
+	hasOperatorsSettings := t.settings.Retention == OwnLimit || t.operatorKeeps
+	if w.hasGroup || t.settings.HoldsLetters || (hasOperatorsSettings && sim.Sampled()) {
+		return false
+	}
+	return w.knowRoles && w.levels == 1 && w.defaults == withRetention
 }
 
 // withoutPast clears what matters neither to a plan nor to findLoss.
@@ -136,12 +139,16 @@ func (w *walk) operate(from world) {
 		w.reach(state, &way{w.ways[from], what})
 	}
 	do("the brokers are upgraded", func(s *world, _ *storedTopic) { s.knowRoles = true })
+	if from.levels == 1 && from.defaults == withRetention {
+		do("an old broker returns", func(s *world, _ *storedTopic) { s.knowRoles = false })
+	}
 	if !from.topics[0].exists {
 		return
 	}
 	do("a producer writes", func(_ *world, t *storedTopic) {
 		t.hadRecords = true
 		t.hasHistory = t.hasHistory || !t.forJobs
+		t.hasLaterRecords = t.settings.isReleased()
 	})
 	if from.levels > 1 { // the rest concerns priority 0 alone
 		return
@@ -153,7 +160,7 @@ func (w *walk) operate(from world) {
 		t.jobs = [queueCount]bool{} // that limit may take them
 	})
 	do("an operator turns the retention off", func(_ *world, t *storedTopic) {
-		t.operatorKeeps = t.operatorKeeps || (t.settings.DeleteFinished != On && t.settings.Mark != AwaitsWorker)
+		t.operatorKeeps = t.operatorKeeps || (t.settings.DeleteFinished != On && t.settings.Mark != awaitsWorker)
 		t.settings.Retention = OwnNone
 	})
 	if from.topics[0].settings.DeleteFinished == On && from.topics[0].settings.Retention == OwnNone {
@@ -208,7 +215,10 @@ func findLoss(before, after world, c client) string {
 		}
 
 		s := t.settings
-		if t.hasHistory && s.DeleteFinished == On {
+		beginsToDelete := s.DeleteFinished == On && old.settings.DeleteFinished != On
+		isOthersRelease := old.settings.isReleased() && old.settings.Mark != releasedBy(queueNames[c.queue])
+		hasLaterHistory := isOthersRelease && old.hasLaterRecords && old.settings.Owned != On
+		if (t.hasHistory && s.DeleteFinished == On) || (hasLaterHistory && beginsToDelete) {
 			return "a history is deleted"
 		}
 		if old.operatorKeeps && old.settings.Retention == OwnNone && s.Retention != OwnNone {
@@ -251,6 +261,13 @@ func (w *walk) checkCall(from world, call client) {
 	isProtected := c.reliance != OnNothing || !once.topics[0].settings.Deletes || !once.topics[once.levels-1].settings.Deletes
 	if c.call == send && c.queue != audit && c.stage == finished && !isProtected {
 		w.fail(from, once, "%v relies on nothing", c)
+	}
+
+	first := from.topics[0]
+	wasReleased := first.exists && first.settings.isReleased() && first.settings.Mark == releasedBy(queueNames[c.queue])
+	expires := once.topics[0].settings.Retention == InheritedLimit
+	if c.call == sendWithoutRight && wasReleased && expires {
+		w.fail(from, once, "%v leaves its jobs to the retention", c)
 	}
 
 	// The second check: a plan that is repeated changes nothing.
@@ -302,7 +319,7 @@ func (w *walk) checkRelease(from, deleted world, call client) {
 	hasOtherJobQueue := deleted.listed[mail] || deleted.listed[mailers]
 	for _, t := range deleted.topics {
 		s := t.settings
-		awaitsOtherQueue := call.queue != mail && s.Mark == AwaitsWorker
+		awaitsOtherQueue := call.queue != mail && s.Mark == awaitsWorker
 		isExcused := t.operatorKeeps || s.HoldsLetters || hasOtherJobQueue || awaitsOtherQueue || t.heldUnmarked || !s.Deletes
 		if t.exists && !isExcused && (s.Retention == OwnNone || s.DeleteFinished == On) {
 			w.fail(from, deleted, "%v keeps a topic from its retention", call)

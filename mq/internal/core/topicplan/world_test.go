@@ -28,11 +28,12 @@ type storedTopic struct {
 	settings   Settings
 	hadRecords bool
 
-	forJobs       bool             // a job queue has created it, or has made it delete
-	hasHistory    bool             // a producer has written to it before that
-	jobs          [queueCount]bool // whose unfinished jobs it has
-	operatorKeeps bool             // an operator has set it to keep everything
-	heldUnmarked  bool             // a sender has turned its retention off, and could not mark that
+	forJobs         bool             // a job queue has created it, or has made it delete
+	hasHistory      bool             // a producer has written to it before that
+	hasLaterRecords bool             // a producer has written to it since it was released
+	jobs            [queueCount]bool // whose unfinished jobs it has
+	operatorKeeps   bool             // an operator has set it to keep everything
+	heldUnmarked    bool             // a sender has turned its retention off, and could not mark that
 }
 
 type world struct {
@@ -74,6 +75,9 @@ func (w *world) listsOtherThan(q int) bool {
 // users is the coordinator's response to a deletion.
 func (w *world) users(q int) (users Users) {
 	for level, t := range w.topics[:w.levels] {
+		if w.listsOtherThan(q) {
+			users.WithQueues = append(users.WithQueues, topicNames[level])
+		}
 		isForeign := t.exists && t.settings.Owned != On
 		if isForeign || w.listsOtherThan(q) || (w.hasGroup && level == 0) {
 			users.Used = append(users.Used, topicNames[level])
@@ -109,7 +113,7 @@ func (w *world) create(level int, step Step) {
 	}
 	settings = settings.with(step.Changes)
 	forJobs := step.Op == CreateOwned || settings.DeleteFinished == On
-	heldUnmarked := settings.keepsAll() && settings.Mark == Unmarked
+	heldUnmarked := settings.keepsAll() && settings.Mark == unmarked
 	w.topics[level] = storedTopic{exists: true, settings: settings, forJobs: forJobs, heldUnmarked: heldUnmarked}
 }
 
@@ -119,15 +123,16 @@ func (w *world) alter(t *storedTopic, changes []Change) {
 	for _, c := range changes {
 		if c == (Change{Key: KeyRetention}) {
 			t.settings.Retention = w.defaults.Retention
-			t.operatorKeeps = t.operatorKeeps && before.DeleteFinished != On && before.Mark != AwaitsWorker
+			t.operatorKeeps = t.operatorKeeps && before.DeleteFinished != On && before.Mark != awaitsWorker
 		}
 		if c == (Change{share.KeyDeleteFinished, "true"}) {
 			t.forJobs = true
+			t.hasLaterRecords = false
 			t.operatorKeeps = false
 			t.heldUnmarked = false
 		}
 	}
-	if t.settings.keepsAll() && !before.keepsAll() && t.settings.Mark != AwaitsWorker {
+	if t.settings.keepsAll() && !before.keepsAll() && t.settings.Mark != awaitsWorker {
 		t.heldUnmarked = true
 	}
 }
