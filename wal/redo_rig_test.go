@@ -164,8 +164,7 @@ func (o *redoOwner) change(i, which int) {
 
 // passTime lets the watcher of a redo log work.
 func passTime(d time.Duration) {
-	time.Sleep(d) // virtual
-	synctest.Wait()
+	synctest.Sleep(d) // virtual
 }
 
 // live takes the redo log through its whole life, whatever fails. It calls afterStep now and then.

@@ -178,8 +178,7 @@ func TestAnswersHaveALimit(t *testing.T) {
 				e.SlowDisk(1, time.Second) // so that every request is there before the write is done
 				used := allocated(func() {
 					w.raw(of.requests)
-					time.Sleep(5 * time.Second)
-					synctest.Wait()
+					synctest.Sleep(5 * time.Second)
 				})
 				// What is being sent and what waits to be, each a buffer that has at most
 				// one answer above the limit and grew to its size by a quarter at a time.
@@ -399,8 +398,7 @@ func TestWaitingRequestKeepsNoDeadClient(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		require.EqualValues(t, 5, e.Server(1).Stats().Sessions)
 		require.NoError(t, w.Close())
-		time.Sleep(5 * time.Second)
-		synctest.Wait()
+		synctest.Sleep(5 * time.Second)
 		require.EqualValues(t, 4, e.Server(1).Stats().Sessions)
 	})
 }

@@ -30,8 +30,7 @@ func TestStats(t *testing.T) {
 		}
 		_, err = c.Set(t.Context(), "/a", []byte("y"), -1)
 		require.NoError(t, err)
-		time.Sleep(time.Second) // a tick
-		synctest.Wait()
+		synctest.Sleep(time.Second) // a tick
 		require.Len(t, heard, n)
 		after := s.Stats()
 		require.GreaterOrEqual(t, after.PacketsReceived-before.PacketsReceived, int64(n+2))

@@ -63,8 +63,7 @@ func activeInstants(t *testing.T, d time.Duration) (active int) {
 
 	for range d / step {
 		before := wakeUps(t, records)
-		time.Sleep(step)
-		synctest.Wait()
+		synctest.Sleep(step)
 		if wakeUps(t, records) > before {
 			active++
 		}

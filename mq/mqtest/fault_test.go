@@ -159,8 +159,7 @@ func TestRelayIsHit(t *testing.T) {
 			f.Topic = "news"
 			synctest.Wait() // or the fault may hit the last Flush, which can fail before the broker has read it
 			fault := c.Inject(mqtest.Relay, f)
-			time.Sleep(3 * time.Second)
-			synctest.Wait()
+			synctest.Sleep(3 * time.Second)
 			began := time.Now()
 			err := errors.Join(r.Publish(t.Context(), &mq.Message{Value: []byte(value)}), r.Flush(t.Context()))
 			require.Equal(t, "Relay news at broker 1", fault.Requests()[0].String())

@@ -114,7 +114,6 @@ func TestLeadersThatAResigningControllerMovesAreLogged(t *testing.T) {
 
 // takeAfter lets time pass, and takes what was logged since the last call.
 func takeAfter(log *testlog.Buffer, d time.Duration) string {
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 	return log.Take()
 }

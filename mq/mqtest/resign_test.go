@@ -208,8 +208,7 @@ func TestStalledDiskIsShown(t *testing.T) {
 			c.Broker(1).MetricsHandler().ServeHTTP(page, httptest.NewRequest("GET", "/?scope=broker", nil))
 			return page.Body.String()
 		}
-		time.Sleep(pauseMax) // virtual: the last checkpoints are written
-		synctest.Wait()
+		synctest.Sleep(pauseMax) // virtual: the last checkpoints are written
 		c.Disk(1).SetCapacity(1 << 30)
 		disk := c.Broker(1).Stats().Disks[0]
 		require.EqualValues(s, 1<<30, disk.TotalBytes)

@@ -181,8 +181,7 @@ func TestFailuresSayWhatWasThere(t *testing.T) {
 			e := zktest.Start(v, zk.EnsembleConfig{Servers: 1})
 			e.Put("/a/b", "old")
 			go fail(e)
-			time.Sleep(31 * time.Second)
-			synctest.Wait()
+			synctest.Sleep(31 * time.Second)
 			require.Contains(t, v.said, want)
 		})
 	}

@@ -77,8 +77,7 @@ func TestShareConsumerStartsAtTheEnd(t *testing.T) {
 		interrupt := sh.start("console-share-consumer $B --topic a", nil)
 		time.Sleep(3 * time.Second)
 		sh.ok("console-producer $B --topic a", "after")
-		time.Sleep(time.Second)
-		synctest.Wait()
+		synctest.Sleep(time.Second)
 		require.Equal(t, result{interrupted, "after\n", "Processed a total of 1 messages\n"}, interrupt())
 		require.Equal(t, "console-share-consumer\n", sh.ok("share-groups $B --list"))
 	})
@@ -99,8 +98,7 @@ func TestShareConsumerOutlivesBrokers(t *testing.T) {
 			time.Sleep(3 * time.Second)
 			sh.Restart(id + 1)
 		}
-		time.Sleep(3 * time.Second)
-		synctest.Wait()
+		synctest.Sleep(3 * time.Second)
 		// A record whose acknowledgement was lost with its leader may come twice.
 		require.Equal(t, want, slices.Compact(slices.Sorted(strings.FieldsSeq(interrupt().stdout))))
 	})

@@ -167,8 +167,7 @@ func TestFloodLeavesNothing(t *testing.T) {
 		require.NoError(t, err)
 		s := e.Server(e.Leader())
 		settle := func() {
-			time.Sleep(10 * time.Second) // a tick and a deadline
-			synctest.Wait()
+			synctest.Sleep(10 * time.Second) // a tick and a deadline
 		}
 		settle()
 		goroutines := goroutinesInBubble()

@@ -595,8 +595,7 @@ func TestIdleServerFinishesAMend(t *testing.T) {
 		}))
 		w.up(1)
 		<-pruning
-		time.Sleep(ensemble.TickTime)
-		synctest.Wait()
+		synctest.Sleep(ensemble.TickTime)
 		require.EqualValues(t, 1, w.servers[1].Stats().Repairs)
 	})
 }

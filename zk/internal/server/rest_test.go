@@ -182,8 +182,7 @@ func TestSilenceIsNoticedOnTimeAtRest(t *testing.T) {
 		f.memory.Isolate(fmt.Sprintf("zk-%d", old), "zk-1", "zk-2", "zk-3")
 		time.Sleep(beat.Next(0, beat.IdlePeriod) - beat.IdlePeriod + limit - tick) // from the last ping
 		require.Equal(t, 3, loyal())
-		time.Sleep(2 * tick)
-		synctest.Wait()
+		synctest.Sleep(2 * tick)
 		require.Zero(t, loyal())
 	})
 }

@@ -224,8 +224,7 @@ func (t *QueueTest) RestartAll() {
 
 // Elapse lets the time of the test's bubble pass.
 func (t *QueueTest) Elapse(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 }
 
 // Changed returns a check that a call has succeeded, and has changed want messages.

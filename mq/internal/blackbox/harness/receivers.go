@@ -96,8 +96,7 @@ func (t *QueueTest) StartMany(n int) (all []*Receiver) {
 
 // After returns the deliveries that have come when some more time has passed.
 func (l *Receiver) After(d time.Duration) (got []string) {
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 	for len(l.Got) > 0 {
 		got = append(got, <-l.Got)
 	}

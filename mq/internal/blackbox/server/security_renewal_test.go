@@ -181,8 +181,7 @@ func TestBrokerRenewsItsCertificateForZookeeper(t *testing.T) {
 		})
 		require.NoError(t, err)
 		defer b.Close()
-		time.Sleep(20 * time.Second) // virtual
-		synctest.Wait()
+		synctest.Sleep(20 * time.Second) // virtual
 		require.Regexp(t, `certificate_expiry_seconds{use="zookeeper"} -1\d\n`, pageOf(b.MetricsHandler()))
 		ca.NotAfter = time.Time{}
 		ca.Issue("broker")

@@ -60,8 +60,7 @@ func skipIfShort(t *testing.T) {
 
 // pass lets the bubble's time pass.
 func (s *stage) pass(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 }
 
 // eventually waits for a condition, two minutes at most.

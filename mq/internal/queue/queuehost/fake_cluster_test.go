@@ -252,8 +252,7 @@ func (c *fakeCluster) reelect(topic string) {
 
 // elapse moves the virtual time on, and lets the services finish what is due.
 func elapse(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 }
 
 func (c *fakeCluster) part() share.Part { return share.Part{Topic: c.Image().Topics.Get("jobs").ID} }

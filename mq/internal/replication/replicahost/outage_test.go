@@ -27,8 +27,7 @@ func (h testHost) remount() (probes int) {
 	for h.dirs.All()[0].Failure() != nil {
 		probes++
 		require.Less(h.t, probes, 100, "the directory stays offline")
-		time.Sleep(logdir.ProbePeriod) // virtual
-		synctest.Wait()
+		synctest.Sleep(logdir.ProbePeriod) // virtual
 	}
 	return probes
 }
@@ -39,8 +38,7 @@ func TestVanishedDirectoryReturnsWithItsRecords(t *testing.T) {
 		h.unmount()
 		require.Equal(t, []int32{1}, h.view.Image().Partition("t", 0).State.Offline)
 
-		time.Sleep(5 * logdir.ProbePeriod) // virtual
-		synctest.Wait()
+		synctest.Sleep(5 * logdir.ProbePeriod) // virtual
 		require.Empty(t, h.OfTopic("t"), "its replicas are closed")
 		require.ErrorIs(t, h.dirs.All()[0].Failure(), logdir.ErrVanished)
 

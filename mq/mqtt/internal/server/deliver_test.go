@@ -394,8 +394,7 @@ func TestManyStuckSubscribersLeaveSpaceForABurst(t *testing.T) {
 		for i := range messages {
 			publisher.publish(fmt.Sprint("stuck/", i%topics), fmt.Sprint(i/topics+1, padding), 1)
 		}
-		time.Sleep(12 * time.Second)
-		synctest.Wait()
+		synctest.Sleep(12 * time.Second)
 		before := g.metric("fell_behind_total")
 		for range 10 {
 			publisher.publish("burst", padding, 1)

@@ -230,8 +230,7 @@ func underFaults(s *stage, seed uint64) {
 	}
 	stop()
 	running.Wait()
-	time.Sleep(15 * time.Second)
-	synctest.Wait()
+	synctest.Sleep(15 * time.Second)
 	checkDevices(s, f.devices)
 }
 

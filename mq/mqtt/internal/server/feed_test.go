@@ -240,8 +240,7 @@ func TestManyStuckMembersDoNotStopAnother(t *testing.T) {
 			jobs[i] = &mq.Record{Topic: "mqtt.messages", Key: []byte("t"), Value: []byte("job")}
 		}
 		s.cluster.ProduceRecords(jobs...)
-		time.Sleep(2500 * time.Millisecond) // the stuck ones have taken all that they get
-		synctest.Wait()
+		synctest.Sleep(2500 * time.Millisecond) // the stuck ones have taken all that they get
 		quick := g.connect(clean("quick"))
 		quick.subscribe("$share/g/t", 1)
 		for range len(jobs) / 2 {
