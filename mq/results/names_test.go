@@ -13,6 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
+	"github.com/vivarium-go/vivarium/mq/table"
+	"github.com/vivarium-go/vivarium/mq/typed"
 )
 
 func echo(_ context.Context, j *job) (string, error) { return string(j.Message.Value), nil }
@@ -132,4 +134,35 @@ func TestLatestRunsDeathIsReportedBesideAnOlderRetry(t *testing.T) {
 		}
 		require.Equal(t, record{State: mq.StateDead, Reason: "declined"}, p.wait("17"))
 	})
+}
+
+// Release 16 has stored no origin with the result of a job without Replace.
+func TestResultWithoutAnOriginHidesOnlyEarlierDeadLetters(t *testing.T) {
+	for _, replace := range []bool{false, true} {
+		withCluster(t, 1, func(t *testing.T, c *cluster) {
+			p := c.start().work(func(ctx context.Context, j *job) (string, error) {
+				if v := string(j.Message.Value); v != "kept" {
+					return "", mq.Reject(errors.New(v))
+				}
+				return echo(ctx, j)
+			})
+			run := func(value string, replace bool) {
+				p.send(&mq.Message{ID: "17", Value: []byte(value), Replace: replace})
+				testwait.Sleep(5 * time.Second)
+			}
+			run("earlier", replace)
+			run("kept", false)
+
+			rows := must(table.Open(t.Context(), p.client, table.Config[[]byte]{Topic: "results.exports", Codec: typed.Bytes{}}))
+			defer rows.Close()
+			for e, err := range rows.List("") {
+				require.NoError(t, err)
+				require.NoError(t, rows.Put(t.Context(), e.Key, []byte(`{"value":"old"}`)))
+			}
+			require.Equal(t, done("old"), p.get("17"))
+
+			run("later", replace)
+			require.Equal(t, record{State: mq.StateDead, Reason: "later"}, p.wait("17"))
+		})
+	}
 }
