@@ -94,21 +94,26 @@ func TestSendersConfigurationTakesNoSpaceFromItsMessages(t *testing.T) {
 	})
 }
 
-// The broker hides the tag of release.Marks, as it does while an older one is registered.
+// actAsRelease16 has the broker hide the tag of release.Marks, as it does while an older one is registered.
+func actAsRelease16(cluster *mqtest.Cluster) (upgrade func()) {
+	old := cluster.Inject(kmsg.ApiVersions, mqtest.Fault{Times: mqtest.Always, Handle: func(r *mqtest.Request) kmsg.Response {
+		resp := r.Serve().(*kmsg.ApiVersionsResponse)
+		var others kmsg.Tags
+		resp.UnknownTags.Each(func(tag uint32, value []byte) {
+			if tag != wire.MarksTag {
+				others.Set(tag, value)
+			}
+		})
+		resp.UnknownTags = others
+		return resp
+	}})
+	return func() { old.Remove() }
+}
+
 func TestSenderDeclaresItsWindowOnlyBesideAnOldBroker(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
-		old := cluster.Inject(kmsg.ApiVersions, mqtest.Fault{Times: mqtest.Always, Handle: func(r *mqtest.Request) kmsg.Response {
-			resp := r.Serve().(*kmsg.ApiVersionsResponse)
-			var others kmsg.Tags
-			resp.UnknownTags.Each(func(tag uint32, value []byte) {
-				if tag != wire.MarksTag {
-					others.Set(tag, value)
-				}
-			})
-			resp.UnknownTags = others
-			return resp
-		}})
+		upgrade := actAsRelease16(cluster)
 		client := cluster.Connect()
 
 		// use returns how many of two equal jobs of another sender run, and how many jobs wait after a move.
@@ -129,9 +134,48 @@ func TestSenderDeclaresItsWindowOnlyBesideAnOldBroker(t *testing.T) {
 		require.Equal(t, 1, runs)
 		require.EqualValues(t, 2, delayed, "an old broker would take a notice for a job, so none is sent")
 
-		old.Remove()
+		upgrade()
 		runs, delayed = use("after")
 		require.Equal(t, 2, runs)
 		require.EqualValues(t, 1, delayed)
+	})
+}
+
+func TestTwoDeclarationsEndTheGuaranteesThatASenderHasStored(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		upgrade := actAsRelease16(cluster)
+		client := cluster.Connect()
+		cfg := mq.JobQueue("mail")
+		cfg.Concurrency = 1
+		plain := harness.Must(client.NewQueue(cfg))
+		cfg.DuplicateWindow = time.Hour
+		cfg.OrderByKey = true
+		careful := harness.Must(client.NewQueue(cfg))
+
+		// runs sends a repeated job and another of its key, and returns the deliveries. The first one fails.
+		runs := func(id string) (values []string) {
+			jobs := jobsOfKey("k", "first", "repeat", "other")
+			jobs[0].ID = id
+			jobs[1].ID = id
+			require.NoError(t, plain.Send(t.Context(), jobs...))
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			require.NoError(t, plain.Receive(ctx, func(ctx context.Context, m *mq.Message) error {
+				values = append(values, string(m.Value))
+				return failsOnce("first")(ctx, m)
+			}))
+			return values
+		}
+
+		require.NoError(t, careful.Send(t.Context(), &mq.Message{Value: []byte("old")}))
+		require.Equal(t, []string{"old"}, harness.TakeJobs(t.Context(), t, client, "mail"))
+		upgrade()
+		require.NoError(t, plain.Declare(t.Context()))
+		require.Equal(t, []string{"first", "first", "other"}, runs("a"), "a declaration without them leaves them")
+
+		require.NoError(t, careful.Declare(t.Context()))
+		require.NoError(t, plain.Declare(t.Context()))
+		require.Equal(t, []string{"first", "repeat", "other", "first"}, runs("b"))
 	})
 }
