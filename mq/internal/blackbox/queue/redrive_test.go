@@ -230,3 +230,24 @@ func TestRedriveRefusesACompactedTopic(t *testing.T) {
 		t.Changed(1)(q.DropLetters(t.Ctx, t.Refs(q.DeadLetters(t.Ctx))["old"]))
 	})
 }
+
+func TestRedriveOfAKeyFailsIfItCannotSeeTheCleanupPolicy(t *testing.T) {
+	harness.WithSecured(t, 1, mq.SASLConfig{}, func(ctx context.Context, t *testing.T, s *harness.Secured) {
+		jobs := harness.Must(s.Admin.NewQueue(mq.JobQueue("mail")))
+		require.NoError(t, jobs.Send(ctx, jobsOfKey("k", "old")...))
+		brief, cancel := context.WithTimeout(ctx, 5*time.Second)
+		defer cancel()
+		require.NoError(t, jobs.Receive(brief, func(context.Context, *mq.Message) error { return mq.Reject(nil) }))
+
+		s.Allow("alice", mq.ACLRead, mq.ACLTopic, "*")
+		s.Allow("alice", mq.ACLWrite, mq.ACLTopic, "*")
+		s.Allow("alice", mq.ACLAll, mq.ACLGroup, "*")
+		asAlice := harness.Must(s.As("alice").NewQueue(mq.JobQueue("mail")))
+		_, err := asAlice.Redrive(ctx)
+		require.ErrorIs(t, err, mq.ErrTopicAuthorizationFailed)
+		require.ErrorContains(t, err, "DescribeConfigs on topic mail")
+
+		s.Allow("alice", mq.ACLDescribeConfigs, mq.ACLTopic, "mail")
+		require.Equal(t, 1, harness.Must(asAlice.Redrive(ctx)))
+	})
+}
