@@ -30,6 +30,7 @@ func TestCLIAsThere(t *testing.T) {
 	defer cancel()
 	classes := filepath.Join(harness.MavenJars(t, "zookeeper-3.9.5", harness.ZookeeperPOM), "*")
 	cmd := exec.CommandContext(ctx, "java", "-Xmx128m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Duser.timezone=UTC",
+		"--sun-misc-unsafe-memory-access=allow", // or Java warns of Netty on the standard error
 		"-cp", classes, "org.apache.zookeeper.ZooKeeperMain", "-timeout", "30000", "-server", tg.Servers[0])
 	var out, errs bytes.Buffer
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(in), &out, &errs
