@@ -34,6 +34,7 @@ func TestWrongClockBesideAbsentPeersDeletesNothing(t *testing.T) {
 			t.Elapse(20 * time.Second)
 			if len(down) == 2 {
 				require.NoError(t, t.Cluster.Restart(t.Ctx, 2))
+				t.Elapse(10 * time.Second) // the two replicas wait for the third
 			}
 			require.Equal(t, []string{"day/1"}, t.Receive(q, 10*time.Second, nil))
 		})
