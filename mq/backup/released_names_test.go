@@ -14,8 +14,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/results"
 )
 
-// Release 8f3778ef was the first to store names of delayed jobs, results, turns by key, a sender's duplicate window, and
-// the date from which an unwanted job waits for its worker.
+// Release 8f3778ef was the first to store names of delayed jobs, results, turns by key, a sender's duplicate window,
+// and the date from which an unwanted job waits for its worker.
 
 func TestNamesAndResultsOfRelease8f3778ef(t *testing.T) {
 	const name = "names-8f3778ef.zip"
@@ -28,7 +28,8 @@ func TestNamesAndResultsOfRelease8f3778ef(t *testing.T) {
 	checkArchive(t, archive, states)
 }
 
-// A worker has passed over a job. Its wait of ten minutes ends soon after the archive is opened, and does not begin again.
+// A worker has passed over a job. Its wait of ten minutes ends soon after the archive is opened, and does not begin
+// again.
 var unwantedJob = storedState{
 	populate: func(t *testing.T, c gatewayCluster) {
 		q := c.smsQueue(t)

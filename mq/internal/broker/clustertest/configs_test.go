@@ -93,7 +93,7 @@ func TestDescribedConfigs(t *testing.T) {
 	withTopic(t, localcluster.Config{Brokers: 1, Servers: 1, Broker: brokercfg.Config{LogRetention: time.Hour}}, 1, func(ctx context.Context, t *testing.T, c *localcluster.Cluster, r *rawClient) {
 		require.Zero(t, r.alter("max.message.bytes", "2000", kmsg.IncrementalAlterConfigOpSet))
 		topic := r.configs(kmsg.ConfigResourceTypeTopic, "t")
-		require.Len(t, topic, len(c.Broker(1).Admin().TopicDefaults(1))-7)
+		require.Len(t, topic, len(c.Broker(1).Admin().TopicDefaults(1))-8)
 		require.NotContains(t, topic, "gateway.queue")
 		require.NotContains(t, topic, "queue.awaited")
 		require.NotContains(t, topic, "gateway.private")

@@ -18,7 +18,8 @@ const (
 	kept
 )
 
-// Users is how the queue's coordinator has sorted the topics of a deletion, including those of replies and dead letters.
+// Users is how the queue's coordinator has sorted the topics of a deletion, including those of replies and dead
+// letters.
 type Users struct {
 	// Used are read by another group, or no queue has created them.
 	Used, Unused []string

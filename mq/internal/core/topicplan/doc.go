@@ -24,8 +24,8 @@
 //	unused    is any other                                 hold unfinished records      are deleted
 //
 // A missing topic is created first, and its role follows from the settings that it then has. A topic holds unfinished
-// records by share.KeyKeepUnfinished, but only for listed queues. So the sender of a job queue registers, unless all its
-// topics are awaiting. If it lacks that right, it turns the retention off in the unused and the idle ones.
+// records by share.KeyKeepUnfinished, but only for listed queues. So the sender of a job queue registers, unless all
+// its topics are awaiting. If it lacks that right, it turns the retention off in the unused and the idle ones.
 //
 // A deletion judges each topic too:
 //

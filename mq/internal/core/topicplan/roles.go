@@ -96,7 +96,8 @@ func (p *Plan) InitialSettings(level int) []Change {
 	return append(settings, Change{share.KeyDeleteFinished, "true"}) // or the topic would seem to await the queue of its name
 }
 
-// withMark adds a value of share.KeyRole to some changes, unless the key is new to the topic and a broker may refuse it.
+// withMark adds a value of share.KeyRole to some changes, unless the key is new to the topic and a broker may refuse
+// it.
 func (p *Plan) withMark(t *topic, changes []Change, mark Mark) []Change {
 	if !p.brokers.KnowRoles && t.settings.Mark == unmarked {
 		return changes

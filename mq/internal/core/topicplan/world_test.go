@@ -105,7 +105,8 @@ func (w *world) create(level int, step Step) {
 		return
 	}
 	settings := w.defaults
-	if base := w.topics[0].settings; level > 0 && w.topics[0].exists { // brokers pass these on to a priority
+	base := w.topics[0].settings
+	if level > 0 && w.topics[0].exists { // brokers pass these on to a priority
 		settings.KeepsUnfinished = base.KeepsUnfinished
 		if base.DeleteFinished == On {
 			settings.DeleteFinished = On
