@@ -37,8 +37,18 @@ func TestFilterOnAColdLogStallsNoOtherQueue(t *testing.T) {
 		defer client.Close()
 		cfg := mq.EventQueue("refunds", "orders")
 		cfg.Filter.Subjects = []string{"refund"}
+		cfg.Concurrency = 1
 		refunds := harness.Must(client.NewQueue(cfg))
-		require.NoError(t, refunds.Declare(ctx))
+		// The handler waits, so that a new fetch finds the queue's state loaded, and begins to read at once.
+		isCold := make(chan struct{})
+		go refunds.Receive(ctx, func(context.Context, *mq.Message) error {
+			<-isCold
+			return nil
+		})
+		for range 10 {
+			require.NoError(t, refunds.Send(ctx, &mq.Message{Subject: "refund"}))
+			testwait.Sleep(100 * time.Millisecond)
+		}
 		producer := harness.Must(client.NewProducer(mq.ProducerConfig{}))
 		for range events {
 			require.NoError(t, producer.SendSync(ctx, &mq.Record{Topic: "orders", Value: harness.Noise(8 << 10)}))
@@ -57,7 +67,7 @@ func TestFilterOnAColdLogStallsNoOtherQueue(t *testing.T) {
 		}
 
 		cold.Store(true)
-		go refunds.Receive(ctx, func(context.Context, *mq.Message) error { return nil })
+		close(isCold)
 		for range rounds {
 			for _, q := range quick {
 				require.NoError(t, q.Send(ctx, &mq.Message{}))
