@@ -22,8 +22,7 @@ func (m *model) runsOfCopies(q *queue, r *record) []*record {
 	}
 	return only(m.topics[r.topic].records, func(ran *record) bool {
 		p := q.progressOf(ran)
-		mayBeAcceptedUnseen := !p.wasTried && slices.Contains(m.results[q.name], ran) // see resultsOutliveDelete
-		return ran != r && r.isCopyOf(ran) && (mayBeAcceptedUnseen || (p.succeeded && !p.startedAt.Before(r.arrives)))
+		return ran != r && r.isCopyOf(ran) && (m.mayAcceptUnseen(q, ran) || (p.succeeded && !p.startedAt.Before(r.arrives)))
 	})
 }
 

@@ -41,7 +41,7 @@ func (m *model) isWithinInterval(q *queue, r *record, receiver target) (within c
 		switch since := m.now.Sub(startedAt); {
 		case since < keyInterval-startMargin && startedAt.After(m.lastOutage) && !m.topics[r.topic].resized:
 			return surely
-		case since < keyInterval+startMargin:
+		case since < keyInterval+startMargin, other != r && m.mayAcceptUnseen(q, other):
 			within = perhaps
 		}
 	}

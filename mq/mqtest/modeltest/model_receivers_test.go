@@ -144,7 +144,8 @@ func (m *model) checkNothingIsDue(q *queue, receiver target) {
 			m.disagree("a receiver misses a record", "%s does not get %s", receiver, r.recordID)
 		case weakest(conditions[skipConditions:]).holds == surely: // it would have come, if it were still there
 			p.remembered = p.remembered || (r.exists == surely && p.open == surely)
-			if p.unwantedJob && p.open != no && p.letter != nil && !q.mayHaveLost && m.isDuplicate(q, r) == no {
+			mayBeSkipped := m.isDuplicate(q, r) != no || m.mayAcceptUnseen(q, r)
+			if p.unwantedJob && p.open != no && p.letter != nil && !q.mayHaveLost && !mayBeSkipped {
 				p.letter.exists = surely
 			}
 			p.open = no

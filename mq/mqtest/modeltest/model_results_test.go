@@ -28,6 +28,12 @@ func (m *model) applyResults(q *queue, r *record) {
 	}
 }
 
+// mayAcceptUnseen reports whether package results may accept a record without calling the handler; see
+// resultsOutliveDelete.
+func (m *model) mayAcceptUnseen(q *queue, r *record) bool {
+	return !q.progressOf(r).wasTried && slices.Contains(m.results[q.name], r)
+}
+
 func (f *recordSeen) replay(m *model) {
 	if f.failure != "" {
 		m.disagree("getting a result fails", "%s: %s", f.queue, f.failure)

@@ -116,6 +116,15 @@ var scenes = []struct {
 		"a group that stays away keeps its offsets, but no finished jobs", inFiles,
 		"send job:a/a; consume ga/a; send job:a/a; receive job:a/a; month; wait; days; wait; wait; wait; look; retire ga/a",
 	},
+	{
+		"a version that a newer one has replaced is not counted as locked", inMemory,
+		"receive job:a/a,even; consume ga/a; send job:a/a,even named; delete job:a/a,even; send job:a/a,even ttl named; " +
+			"send job:a/a,even named; month; receive job:a/a,even; look",
+	},
+	{
+		"a message that a stored result skips uses up its key's interval", inMemory,
+		"produce a key1; wait; receive event:y/a,paced,results; delete event:y/a,paced,results; receive event:y/a,paced,results",
+	},
 }
 
 func TestScenes(t *testing.T) {

@@ -42,6 +42,8 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 		switch {
 		case e.phase == gone, e.cancelled && e.phase != locked: // finished, or not held and never to be delivered again
 			continue
+		case e.fate == Done && e.name != noName && e.deliveries == 0: // a newer version has taken its place
+			continue
 		case e.fate.givesUp():
 			t.Dying++
 			continue
