@@ -62,6 +62,11 @@ func (m *model) forOlderVersions(q *queue, r *record, holds func(older *record) 
 	})
 }
 
+// mayHaveNewerVersion reports whether a later version has arrived, which may have ended a record while that waited.
+func (m *model) mayHaveNewerVersion(r *record) bool {
+	return slices.ContainsFunc(m.arrived(r.topic), func(later *record) bool { return later != r && m.isOlderVersion(r, later) != no })
+}
+
 // newerVersions returns the records that may be newer versions of a record, and that no key may hold back.
 func (m *model) newerVersions(q *queue, r *record) []*record {
 	return only(m.arrived(r.topic), func(later *record) bool {

@@ -144,7 +144,7 @@ func (m *model) checkNothingIsDue(q *queue, receiver target) {
 			m.disagree("a receiver misses a record", "%s does not get %s", receiver, r.recordID)
 		case weakest(conditions[skipConditions:]).holds == surely: // it would have come, if it were still there
 			p.remembered = p.remembered || (r.exists == surely && p.open == surely)
-			mayBeSkipped := m.isDuplicate(q, r) != no || m.mayAcceptUnseen(q, r)
+			mayBeSkipped := m.isDuplicate(q, r) != no || m.mayAcceptUnseen(q, r) || m.mayHaveNewerVersion(r)
 			if p.unwantedJob && p.open != no && p.letter != nil && !q.mayHaveLost && !mayBeSkipped {
 				p.letter.exists = surely
 			}

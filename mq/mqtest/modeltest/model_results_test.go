@@ -71,7 +71,11 @@ func (m *model) candidates(f *recordSeen) (all []candidate) {
 		all = append(all, candidate{l.record, mq.StateDead, l.exists})
 	}
 	for _, r := range m.managed(q, f.queue) {
-		all = append(all, candidate{r, unfinished, min(m.isPending(q, r, f.queue.filter), max(r.exists, perhaps))})
+		isFound := min(m.isPending(q, r, f.queue.filter), max(r.exists, perhaps))
+		if len(q.subscriptions) > 0 && q.subscriptions[r.topic] == nil { // the filter of the name's other topics applies
+			isFound = atMostPerhaps(m.isPending(q, r, everything))
+		}
+		all = append(all, candidate{r, unfinished, isFound})
 	}
 	return only(all, func(c candidate) bool { return c.record.id == f.id && c.exists != no })
 }
