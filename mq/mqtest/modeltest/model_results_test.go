@@ -68,7 +68,11 @@ func (m *model) candidates(f *recordSeen) (all []candidate) {
 		all = append(all, candidate{r, results.StateDone, surely})
 	}
 	for _, l := range q.letters {
-		all = append(all, candidate{l.record, mq.StateDead, l.exists})
+		isFound := l.exists
+		if l.record.topic != f.queue.topic { // a subscriber's Find covers only its own topic
+			isFound = atMostPerhaps(isFound)
+		}
+		all = append(all, candidate{l.record, mq.StateDead, isFound})
 	}
 	for _, r := range m.managed(q, f.queue) {
 		isFound := min(m.isPending(q, r, f.queue.filter), max(r.exists, perhaps))
