@@ -67,8 +67,7 @@ func (s *handlerSet) current() *handlerSlot {
 func (q *Queue) spareCaller(ctx context.Context, refs []string) (others []string, deferred int) {
 	others = slices.Clone(refs)
 	remove := func(l *lease) bool {
-		// A handler may still run after a time limit or a stop has ended its context.
-		if l == nil || l.session.r.q.cfg.Name != q.cfg.Name || l.ctx.isOver.Load() {
+		if !q.isBeingHandled(l) {
 			return false
 		}
 		ref, before := l.ref(), len(others)
@@ -85,6 +84,25 @@ func (q *Queue) spareCaller(ctx context.Context, refs []string) (others []string
 		}
 	}
 	return others, deferred
+}
+
+// callersRefs returns the Refs of all messages that spareCaller would remove.
+func (q *Queue) callersRefs(ctx context.Context) (refs []string) {
+	if l, _ := ctx.Value(leaseContextKey{}).(*lease); q.isBeingHandled(l) {
+		refs = append(refs, l.ref())
+	}
+	for slot := q.c.handlers.current(); slot != nil; slot = slot.outer {
+		if q.isBeingHandled(slot.lease) {
+			refs = append(refs, slot.lease.ref())
+		}
+	}
+	return refs
+}
+
+// isBeingHandled reports whether a handler has a message of the queue. l may be nil. A handler may still run after a
+// time limit or a stop has ended its context.
+func (q *Queue) isBeingHandled(l *lease) bool {
+	return l != nil && l.session.r.q.cfg.Name == q.cfg.Name && !l.ctx.isOver.Load()
 }
 
 func (l *lease) ref() string { return l.session.member.topic + ":" + refOf(l.Index, l.Offset) }

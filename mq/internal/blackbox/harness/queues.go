@@ -118,12 +118,15 @@ func (t *QueueTest) InfoOf(q *mq.Queue) mq.QueueInfo {
 	return info
 }
 
-// RequireFindAndCancelFail requires that Find, Waiting, Cancel and CancelListed all fail with want.
+// RequireFindAndCancelFail requires that Find, FindKey, Waiting, Cancel, CancelKey and CancelListed all fail with want.
 func RequireFindAndCancelFail(t *QueueTest, q *mq.Queue, want error) {
 	t.Helper()
 	require.ErrorIs(t, LastErrorOf(q.Find(t.Ctx, "x")), want)
 	require.ErrorIs(t, LastErrorOf(q.Waiting(t.Ctx)), want)
 	_, err := q.Cancel(t.Ctx, "x")
+	require.ErrorIs(t, err, want)
+	require.ErrorIs(t, LastErrorOf(q.FindKey(t.Ctx, "x")), want)
+	_, err = q.CancelKey(t.Ctx, "x")
 	require.ErrorIs(t, err, want)
 	_, err = q.CancelListed(t.Ctx, "orders:0-0")
 	require.ErrorIs(t, err, want)

@@ -26,7 +26,7 @@ import (
 // Message returns the Kafka request that carries r: an empty DescribeShareGroupOffsets, with r in a tagged field.
 func (r *Request) Message() kmsg.Request {
 	req := new(kmsg.DescribeShareGroupOffsetsRequest)
-	req.UnknownTags.Set(wire.QueueAdminTag, JSON(r))
+	req.UnknownTags.Set(wire.QueueAdminTag, JSON(r.onWire()))
 	return req
 }
 

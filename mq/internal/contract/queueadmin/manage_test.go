@@ -30,11 +30,23 @@ func TestRequestsKeepAnyName(t *testing.T) {
 	}
 }
 
+// A broker of release 16 ignores the key, so it must not know the operation.
+func TestRequestWithAKeyNamesAnotherOperation(t *testing.T) {
+	want := &Request{Cancel, []Queue{{Name: "q", Key: "\xff"}}}
+	sent := wire.Tagged(&want.Message().(*kmsg.DescribeShareGroupOffsetsRequest).UnknownTags, wire.QueueAdminTag)
+	require.JSONEq(t, `{"op":"cancelByKey","queues":[{"name":"q","key":"%FF"}]}`, string(sent))
+	got, err := ParseRequest(sent)
+	require.NoError(t, err)
+	require.Equal(t, want, got)
+}
+
 func TestBadRequests(t *testing.T) {
 	for text, why := range map[string]string{
 		`{"op":"purge"}`: "0 queues", `{"op":"purge","queues":[{}]}`: "no name", `{"op":"purge","queues":[{"name":"a"},{"name":"b"}]}`: "2 queues",
 		`{"op":"burn"}`: "unsupported", `{"op":"describe","queues":[{"name":"%"}]}`: "escape", strings.Repeat("{", 200_000): "objects",
 		`{"op":"describe","queues":[{"name":"a","assumed":{"subjects":["a..b"]}}]}`: "pattern",
+		`{"op":"cancel","queues":[{"name":"a","key":"k"}]}`:                         "operation by key", `{"op":"cancelByKey","queues":[{"name":"a"}]}`: "needs a key",
+		`{"op":"findByKey","queues":[{"name":"a","key":"k","id":"i"}]}`: "both",
 	} {
 		_, err := ParseRequest([]byte(text))
 		require.ErrorContains(t, err, why)
