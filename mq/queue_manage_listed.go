@@ -37,6 +37,8 @@ type ListedMessage struct {
 	// known.
 	Cause, Reason string
 	State         MessageState
+	// OriginalTimestamp is the Timestamp that a dead letter had as a message. It is zero unless the message has an ID.
+	OriginalTimestamp time.Time
 }
 
 // messageList yields messages. An error is the last value.

@@ -117,6 +117,33 @@ func TestOlderRunOfAnotherPriorityLeavesTheNewerResult(t *testing.T) {
 	})
 }
 
+func TestOlderJobOfAnotherPriorityThatDiesLaterHidesNoNewerOne(t *testing.T) {
+	for newer, want := range map[string]record{"new": done("new"), "rejected": {State: mq.StateDead, Reason: "rejected"}} {
+		withCluster(t, 1, func(t *testing.T, c *cluster) {
+			p := c.start()
+			cfg := p.queue.Config()
+			cfg.Priorities = 2
+			p.queue = must(p.client.NewQueue(cfg))
+			p.work(func(ctx context.Context, j *job) (string, error) {
+				value := string(j.Message.Value)
+				switch {
+				case value == "new":
+					return value, nil
+				case value == "old" && j.Message.Deliveries == 1:
+					return "", mq.RetryAfter(time.Minute, errors.New("later"))
+				}
+				return "", mq.Reject(errors.New(value))
+			})
+			p.send(&mq.Message{ID: "17", Value: []byte("old")})
+			testwait.Sleep(10 * time.Second)
+			p.send(&mq.Message{ID: "17", Value: []byte(newer), Priority: 1})
+			testwait.Sleep(2 * time.Minute)
+			require.Zero(t, p.unfinished())
+			require.Equal(t, want, p.get("17"))
+		})
+	}
+}
+
 func TestLatestRunsDeathIsReportedBesideAnOlderRetry(t *testing.T) {
 	withCluster(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start().work(func(ctx context.Context, j *job) (string, error) {

@@ -37,7 +37,6 @@ const (
 	outageForgetsSkips       exception = "after an outage, a wider filter may get messages that the queue had skipped"
 	embedderLosesLocks       exception = "the client that embeds the only broker loses its locks if that broker alone is killed"
 	turnsWaitForOrder        exception = "with turns by key, a message also waits for an earlier ordered or coalescing one of its key"
-	lettersCountFromDeath    exception = "beside a newer job of another partition, Get describes an older one that has died later"
 	narrowerTopicRefuses     exception = "a Send can fail if its topic was deleted, and comes back with fewer partitions"
 )
 
@@ -66,7 +65,6 @@ var witnesses = []struct {
 	{outageForgetsSkips, inFiles, "send event:x/a; listen event:x/a,odd hold; send event:x/a; kill; receive event:x/a"},
 	{embedderLosesLocks, inMemory, "listen job:a/a hold; send job:a/a; bounce"},
 	{turnsWaitForOrder, inMemory, "send job:a/a,limited on key1; send job:a/a,limited key1; receive job:a/a,limited fail"},
-	{lettersCountFromDeath, inMemory, "send job:a/a,levels,results ttl urgent shared; month; send job:a/a,levels,results shared; receive job:a/a,levels,results; look"},
 	{narrowerTopicRefuses, inMemory, "send job:a/a elsewhere; grow a; receive job:a/a elsewhere; delete job:a/a; send job:a/a elsewhere"},
 }
 

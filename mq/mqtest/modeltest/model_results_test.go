@@ -48,7 +48,7 @@ func (f *recordSeen) replay(m *model) {
 
 	candidates := m.candidates(f)
 	isHiddenBy := func(c, other candidate) bool {
-		return other.exists == surely && m.hides(other, c) && !m.countsFromDeath(c, candidates)
+		return other.exists == surely && m.hides(other, c)
 	}
 	for _, c := range candidates {
 		matches := c.state == state && (state != results.StateDone || c.record.number == f.result)
@@ -82,16 +82,6 @@ func (m *model) candidates(f *recordSeen) (all []candidate) {
 		all = append(all, candidate{r, unfinished, isFound})
 	}
 	return only(all, func(c candidate) bool { return c.record.id == f.id && c.exists != no })
-}
-
-// countsFromDeath reports whether a candidate is a dead letter that Get may compare with a job of another partition. It
-// then goes by the time of the death, which the model does not know.
-func (m *model) countsFromDeath(c candidate, all []candidate) bool {
-	r := c.record
-	mayBeElsewhere := func(other candidate) bool {
-		return other.record != r && (other.record.topic != r.topic || m.topics[r.topic] == nil || m.precedes(r, other.record) != surely)
-	}
-	return c.state == mq.StateDead && m.excepts(lettersCountFromDeath) && slices.ContainsFunc(all, mayBeElsewhere)
 }
 
 // hides reports whether Get must prefer one candidate to another. A version counts once it is due.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -179,6 +180,9 @@ func (p *partition) buildLetters(set *share.Settings, letters []share.Letter, so
 		if set.LetterCopies {
 			if r := pg.At(l.Offset); r != nil {
 				m = messageOf(r, share.LetterPrefix)
+				if r.HasAnyID() { // tells which of the jobs with one id is the newest, if they were in several partitions
+					m.add(share.LetterTimestamp, strconv.FormatInt(r.Timestamp, 10))
+				}
 			} else {
 				l.Reason = share.ReasonGone
 			}
