@@ -8,6 +8,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/topicplan"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
@@ -32,7 +33,7 @@ func (s *Server) alterConfigs(cl *call, req *kmsg.AlterConfigsRequest) {
 				}
 			}
 			if outcome.Code == kerr.None {
-				outcome = s.alterConfig(resource, changes, replaceAllKeys, req.ValidateOnly)
+				outcome = s.alterConfig(resource, changes, alteration{replacesAll: true, validateOnly: req.ValidateOnly})
 			}
 			r := kmsg.AlterConfigsResponseResource{ResourceType: rr.ResourceType, ResourceName: rr.ResourceName, ErrorCode: int16(outcome.Code), ErrorMessage: apimsg.Optional(outcome.Text)}
 			resp.Resources = append(resp.Resources, r)
@@ -70,14 +71,15 @@ func withoutValue(config string) backend.Outcome {
 	return backend.Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("configuration %q has no value", config)}
 }
 
-// The values of alterConfig's parameter replace.
-const (
-	replaceAllKeys = true
-	keepOtherKeys  = false
-)
+// alteration says how alterConfig applies its changes.
+type alteration struct {
+	replacesAll  bool // the other keys are removed
+	validateOnly bool
+	condition    *topicplan.Condition // for a topic, or nil
+}
 
-// alterConfig changes the configuration of one resource. A nil value in changes removes its key.
-func (s *Server) alterConfig(of backend.Resource, changes map[string]*string, replace, validateOnly bool) backend.Outcome {
+// alterConfig validates and applies the changes of one resource. A nil value removes its key.
+func (s *Server) alterConfig(of backend.Resource, changes map[string]*string, how alteration) backend.Outcome {
 	if out := s.checkResource(of); out.Code != kerr.None {
 		return out
 	}
@@ -95,7 +97,12 @@ func (s *Server) alterConfig(of backend.Resource, changes map[string]*string, re
 		return backend.Outcome{Code: code, Text: err.Error()}
 	}
 
-	out := s.backend.Admin.AlterConfig(s.ctx, of, changes, replace, validateOnly)
+	var out backend.Outcome
+	if how.condition != nil && of.Type == kmsg.ConfigResourceTypeTopic && !how.validateOnly {
+		out = s.backend.Admin.AlterTopicIf(s.ctx, of.Name, changes, how.condition.FitsSettings)
+	} else {
+		out = s.backend.Admin.AlterConfig(s.ctx, of, changes, how.replacesAll, how.validateOnly)
+	}
 	if out.Code == kerr.None {
 		ctx, cancel := context.WithTimeout(s.ctx, settingsWait)
 		defer cancel()

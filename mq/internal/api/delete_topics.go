@@ -8,6 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/topicplan"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
 )
@@ -32,13 +33,18 @@ func (s *Server) deleteTopics(cl *call, req *kmsg.DeleteTopicsRequest) {
 			}
 			cl.reply(resp)
 		}
+		condition, out := conditionOf(&req.UnknownTags)
+		if out.Code != kerr.None {
+			fail(out.Code)
+			return
+		}
 		if s.forward(ctx, cl, fail) { // another broker is the controller, and the client has its response
 			return
 		}
 		outcomes := make([]backend.Outcome, len(topics))
 		var deleting bulkio.Group
 		for i := range topics {
-			deleting.Go(func() { outcomes[i] = s.deleteTopic(ctx, &topics[i]) })
+			deleting.Go(func() { outcomes[i] = s.deleteTopic(ctx, &topics[i], condition) })
 		}
 		deleting.Wait()
 		for i := range topics {
@@ -49,7 +55,7 @@ func (s *Server) deleteTopics(cl *call, req *kmsg.DeleteTopicsRequest) {
 }
 
 // deleteTopic deletes one topic by name or by id, and fills in the other of the two for the response.
-func (s *Server) deleteTopic(ctx context.Context, t *kmsg.DeleteTopicsRequestTopic) backend.Outcome {
+func (s *Server) deleteTopic(ctx context.Context, t *kmsg.DeleteTopicsRequestTopic, condition *topicplan.Condition) backend.Outcome {
 	img := s.backend.Metadata.Image()
 	var id zklayout.ID // zero matches any topic of that name
 	if t.Topic == nil {
@@ -65,7 +71,7 @@ func (s *Server) deleteTopic(ctx context.Context, t *kmsg.DeleteTopicsRequestTop
 	if out := s.checkTopicChange(*t.Topic, deleteWhole); out.Code != kerr.None {
 		return out
 	}
-	out := s.backend.Admin.DeleteTopic(ctx, *t.Topic, id)
+	out := s.deleteOnCondition(ctx, *t.Topic, id, condition)
 	if out.Code == kerr.UnknownTopicOrPartition && !id.IsZero() {
 		out.Code = kerr.UnknownTopicID
 	}

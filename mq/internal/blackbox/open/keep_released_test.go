@@ -4,6 +4,7 @@ package open_test
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"sync"
 	"testing"
@@ -15,6 +16,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
@@ -118,5 +121,75 @@ func TestDeclarationBesideADeletionReturns(t *testing.T) {
 			cancel()
 			deleting.Wait()
 		}
+	})
+}
+
+// holdRequest makes the next request of a type wait, and runs a call up to that request. finish lets the call end.
+func holdRequest(cluster *mqtest.Cluster, key kmsg.Key, when func(*mqtest.Request) bool, call func()) (finish func()) {
+	reached, released := make(chan struct{}), make(chan struct{})
+	cluster.Inject(key, mqtest.Fault{When: when, Handle: func(r *mqtest.Request) kmsg.Response {
+		close(reached)
+		<-released
+		return r.Serve()
+	}})
+	var calling sync.WaitGroup
+	calling.Go(call)
+	<-reached
+	return func() {
+		close(released)
+		calling.Wait()
+	}
+}
+
+func TestDeletionSparesTheJobsOfAQueueThatBeginsMeanwhile(t *testing.T) {
+	hasOperation := func(op queueadmin.Op) func(*mqtest.Request) bool {
+		return func(r *mqtest.Request) bool {
+			var request queueadmin.Request
+			value := wire.Tagged(&r.Body.(*kmsg.DescribeShareGroupOffsetsRequest).UnknownTags, wire.QueueAdminTag)
+			return json.Unmarshal(value, &request) == nil && request.Op == op
+		}
+	}
+	moments := map[kmsg.Key]func(*mqtest.Request) bool{
+		kmsg.DeleteTopics:              nil,
+		kmsg.DescribeShareGroupOffsets: hasOperation(queueadmin.PurgeDelayed),
+	}
+	mail, mailers := mq.JobQueue("mail"), renamedJobQueue("mailers", "mail")
+	for key, when := range moments {
+		for _, queues := range [][2]mq.QueueConfig{{mail, mailers}, {mailers, mail}} {
+			withTwoClients(t, mq.ClusterConfig{Brokers: 3}, func(cluster *mqtest.Cluster, admin, service *keepTest) {
+				old, successor := queues[0], queues[1]
+				admin.declare(old)
+				finish := holdRequest(cluster, key, when, func() {
+					kept, err := admin.queue(old).Delete(admin.ctx)
+					assert.NoError(t, err)
+					assert.Contains(t, kept, "mail")
+				})
+				service.send(successor, &mq.Message{})
+				service.send(successor, &mq.Message{Delay: time.Second})
+				finish()
+
+				service.pass(time.Minute)
+				require.Equal(t, 2, service.work(successor), "%s is deleted, and held at %s", old.Name, key.Name())
+			})
+		}
+	}
+}
+
+func TestQueueDoesNotBeginToDeleteWhereASenderHasBegunToKeepAll(t *testing.T) {
+	withTwoClients(t, briefRetention, func(cluster *mqtest.Cluster, admin, service *keepTest) {
+		admin.create("mail")
+		startsDeleting := func(r *mqtest.Request) bool {
+			return r.Body.(*kmsg.IncrementalAlterConfigsRequest).Resources[0].Configs[0].Name == "queue.delete.finished"
+		}
+		finish := holdRequest(cluster, kmsg.IncrementalAlterConfigs, startsDeleting, func() {
+			assert.NoError(t, admin.queue(renamedJobQueue("mailers", "mail")).Declare(admin.ctx))
+		})
+		denial := cluster.Inject(kmsg.ShareGroupHeartbeat, mqtest.Fault{Err: mq.ErrGroupAuthorizationFailed, Times: mqtest.Always})
+		service.send(mq.JobQueue("mail"), &mq.Message{})
+		denial.Remove()
+		finish()
+
+		require.Equal(t, 1, admin.work(renamedJobQueue("mailers", "mail")))
+		require.Equal(t, 1, admin.work(mq.JobQueue("mail")))
 	})
 }

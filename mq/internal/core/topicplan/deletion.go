@@ -101,16 +101,16 @@ func (p *Plan) judge(index int) Step {
 			return Step{Op: ReadSettings, Topic: t.name, OnDenial: GoOn}
 		case !hasOwnName && s.mayAwaitWorker():
 			t.fate = kept
-		case !hasOwnName && t.exists && !t.hasQueues: // the waiting jobs' queue may have been declared since Users
-			return Step{Op: ReadQueues, Topic: t.name}
-		case t.queues == SomeJobQueue:
-			t.fate = kept
 		case mayHaveHistory && p.ownsEvents == unasked:
 			return Step{Op: ReadRegistry}
 		case mayHaveHistory && p.ownsEvents == no:
 			t.fate = disowned
 		default:
 			t.fate = doomed
+			if !hasOwnName && t.isRead {
+				t.judgedAs = s.stamp()
+				t.isJudged = true
+			}
 		}
 	}
 
@@ -131,7 +131,11 @@ func (p *Plan) deleteTopic(index int) Step {
 	if t.fate != doomed || !t.exists || servesKeptTopic {
 		return Step{}
 	}
-	return Step{Op: DeleteTopic, Topic: t.name}
+	condition := &Condition{OnlyUser: []byte(p.queue.Name)}
+	if t.isJudged {
+		condition.Seen = new(t.judgedAs)
+	}
+	return Step{Op: DeleteTopic, Topic: t.name, If: condition}
 }
 
 // rereadKept forgets what other clients may have changed during a step that has taken its time.

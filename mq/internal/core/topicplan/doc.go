@@ -41,8 +41,6 @@
 // share.KeyRole tells two pairs of topics apart whose other settings are equal: an awaiting topic from one that an
 // operator has set to keep everything, and a released topic from one of events. Without the mark, records stay.
 //
-// No request changes a topic on a condition, so two races between clients remain:
-//
-//   - A deletion removes a topic to which a new queue has sent since the coordinator found it unused.
-//   - A sender that may not register turns the retention off, just as a job queue of another name begins to delete.
+// A fact can be outdated when the plan acts on it. So the two steps that could take another queue's jobs have a
+// Condition: deleting a topic, and making the topic of another name delete finished jobs.
 package topicplan

@@ -72,8 +72,10 @@ type topic struct {
 
 	// These are for a deletion.
 	fate      fate
-	holdsJobs bool // the topic is one of the queue's priorities, and not for its replies or dead letters
-	isShared  bool // see Users.WithQueues
+	judgedAs  Stamp // the settings by which it is doomed, if it has another queue's name
+	isJudged  bool  // judgedAs is set
+	holdsJobs bool  // the topic is one of the queue's priorities, and not for its replies or dead letters
+	isShared  bool  // see Users.WithQueues
 	queues    Queues
 	hasQueues bool // queues has been read
 }
@@ -206,6 +208,14 @@ func (t *topic) report(step Step, r Result) {
 	switch {
 	case r.Outcome == Missing: // another client has deleted it
 		*t = topic{name: t.name, fate: t.fate, holdsJobs: t.holdsJobs, isShared: t.isShared}
+	case r.Outcome == Outdated && step.Op == DeleteTopic:
+		t.fate = kept
+		t.isShared = true
+		t.isRead = false
+		t.hasQueues = false
+	case r.Outcome == Outdated:
+		t.isRead = false
+		t.hadRecords = unasked
 	case r.Outcome == Interrupted:
 		t.isRead = false
 	case r.Outcome == Denied && step.Op == ReadSettings:

@@ -205,5 +205,9 @@ func (p *Plan) startDeleting(level int) Step {
 	if t.settings.Mark != unmarked {
 		changes = append(changes, Change{Key: share.KeyRole})
 	}
-	return alter(t.name, onDenial, changes...)
+	step := alter(t.name, onDenial, changes...)
+	if !p.hasOwnName() { // the sender of the topic's name may begin to rely on the topic, without being listed
+		step.If = &Condition{Seen: new(t.settings.stamp())}
+	}
+	return step
 }

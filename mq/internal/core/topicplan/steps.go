@@ -57,6 +57,8 @@ type Step struct {
 	// Changes are those of Alter, or the settings of a new topic.
 	Changes  []Change
 	OnDenial OnDenial
+	// If is the condition of Alter or DeleteTopic, or nil.
+	If *Condition
 	// WithOwnName makes ReadQueues count a queue with the name of the deleted one, since that is a new queue.
 	WithOwnName bool
 	// Warnings are repeated with each step, for as long as they hold.
@@ -87,6 +89,8 @@ const (
 	Interrupted
 	// Missing says that the topic does not exist.
 	Missing
+	// Outdated says that the step's Condition was false, so nothing has changed.
+	Outdated
 	// NameTaken says of Register that a consumer group has the queue's name.
 	NameTaken
 )

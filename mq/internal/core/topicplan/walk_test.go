@@ -208,7 +208,7 @@ func findLoss(before, after world, c client) string {
 		old := before.topics[level]
 		if old.exists && !t.exists {
 			old.jobs[c.queue] = false
-			if old.jobs != [queueCount]bool{} && !c.outrun {
+			if old.jobs != [queueCount]bool{} {
 				return "a topic is deleted with another queue's jobs"
 			}
 			continue
@@ -367,21 +367,11 @@ func (w *walk) interleave(from world, p pair, seen map[pair]bool) {
 				continue
 			}
 			next.world.forfeit(*other)
-			other.outrun = other.outrun || c.stage == appending
 		}
 
-		loss := findLoss(p.world, next.world, next.clients[i])
-		if loss != "" && !racesWithoutRight(p.clients) {
+		if loss := findLoss(p.world, next.world, next.clients[i]); loss != "" {
 			w.fail(from, next.world, "%v, beside %v: %s", c, *other, loss)
 		}
 		w.interleave(from, next, seen)
 	}
-}
-
-// racesWithoutRight is the race of the package's comment between a sender that may not register and another job queue.
-func racesWithoutRight(clients [2]client) bool {
-	a, b := clients[0], clients[1]
-	areJobQueues := a.queue != audit && b.queue != audit
-	deletes := a.call == deleteQueue || b.call == deleteQueue
-	return areJobQueues && a.queue != b.queue && !deletes && (a.call == sendWithoutRight || b.call == sendWithoutRight)
 }

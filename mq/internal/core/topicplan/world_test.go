@@ -138,6 +138,12 @@ func (w *world) alter(t *storedTopic, changes []Change) {
 	}
 }
 
+// meets is the brokers' check of a condition of queue q.
+func (w *world) meets(c Condition, t *storedTopic, q int) bool {
+	hasOtherUser := c.OnlyUser != nil && w.listsOtherThan(q)
+	return !hasOtherUser && (c.Seen == nil || *c.Seen == t.settings.stamp())
+}
+
 // call is what a client does.
 type call uint8
 
@@ -169,8 +175,6 @@ type client struct {
 	stage stage
 
 	reliance Reliance
-	// outrun says that another queue has sent to a topic since this deletion found it unused.
-	outrun bool
 
 	topics     [2]topic
 	listing    listing
@@ -322,6 +326,8 @@ func (c *client) take(w *world, step Step) Result {
 	_, level := share.SplitLevel(step.Topic)
 	t := &w.topics[level]
 	switch {
+	case step.If != nil && t.exists && !w.meets(*step.If, t, c.queue):
+		return Result{Outcome: Outdated}
 	case step.Op == CreateOwned || step.Op == CreateShared:
 		w.create(level, step)
 	case step.Op == DeleteTopic:
