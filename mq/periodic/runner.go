@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/calendar"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/slowclock"
 	"github.com/vivarium-go/vivarium/mq"
@@ -65,7 +66,7 @@ func (r *runner) run(ctx context.Context, attempted func()) error {
 			return err
 		}
 
-		wake := r.schedule.next(through)
+		wake := r.schedule.Next(through)
 		switch {
 		case err != nil:
 			r.standBy()
@@ -102,7 +103,7 @@ func (r *runner) sleep(ctx context.Context, through, wake time.Time) error {
 		if ahead && !through.Equal(r.loggedAhead) {
 			r.loggedAhead = through
 			r.log.Warn("the schedule waits, because its last tick lies ahead of the clock and no tick is sent twice",
-				"until", r.schedule.next(through), "cure", "to reset it, delete the topic "+r.store.topic)
+				"until", r.schedule.Next(through), "cure", "to reset it, delete the topic "+r.store.topic)
 		}
 		if err := retry.Sleep(ctx, min(time.Until(wake), lateMax/2)); err != nil {
 			return err
@@ -189,7 +190,7 @@ func (r *runner) sentByAnother(ctx context.Context) (through time.Time, ok bool)
 	}
 	r.warnOfNameConflict(stored)
 	through = r.resumeAfter(stored)
-	overdue := isDueBy(r.schedule.next(through), asked.Add(-standbyDelay))
+	overdue := calendar.IsDueBy(r.schedule.Next(through), asked.Add(-standbyDelay))
 	return through, !overdue
 }
 
@@ -254,7 +255,7 @@ func (r *runner) resumeAfter(stored *state) time.Time {
 	if err != nil { // its time zone is unknown here
 		return begin
 	}
-	if missed := former.next(stored.Through); isDueBy(missed, begin) {
+	if missed := former.Next(stored.Through); calendar.IsDueBy(missed, begin) {
 		return missed.Add(-time.Millisecond)
 	}
 	return begin

@@ -1,4 +1,4 @@
-package periodic
+package calendar
 
 import (
 	"strings"
@@ -20,11 +20,11 @@ func TestCrontabStepsAsLongAsTheirField(t *testing.T) {
 		"0/15 * * * ?":    "2027-01-01T00:15 2027-01-01T00:30",
 		"0 0 9 ? * MON":   "2027-01-04T09:00 2027-01-11T09:00",
 	} {
-		s, err := parseCron(text, nil)
+		s, err := Cron(text, time.UTC)
 		require.NoError(t, err, text)
 		tick := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
 		for want := range strings.FieldsSeq(want) {
-			tick = s.next(tick)
+			tick = s.Next(tick)
 			require.Equal(t, want, tick.UTC().Format("2006-01-02T15:04"), text)
 		}
 	}
@@ -41,7 +41,7 @@ func TestOtherDialectsAreRefusedInWords(t *testing.T) {
 		"0 0 */36 * * *":     "24 values of the hour",
 		"*-5 * * * *":        "no first minute",
 	} {
-		_, err := parseCron(text, nil)
+		_, err := Cron(text, time.UTC)
 		require.ErrorContains(t, err, want, text)
 	}
 }
@@ -53,6 +53,6 @@ func TestAmbiguousWeekdaysAreRefused(t *testing.T) {
 	} {
 		require.Equal(t, want, checkWeekdays(text) != nil, text)
 	}
-	_, err := newSchedule(&Config{Cron: "0 0 9 ? * 7"})
+	_, err := Cron("0 0 9 ? * 7", time.UTC)
 	require.ErrorContains(t, err, "7 is SAT in Quartz and AWS, but SUN in Spring")
 }
