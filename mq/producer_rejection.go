@@ -177,8 +177,8 @@ func (pp *producerPartition) rejectRecordsLocked(i int, r producerResult) {
 // rejectLocked fails sent[i] permanently. That leaves a gap in the sequence, so the epoch must be bumped.
 func (pp *producerPartition) rejectLocked(i int, r producerResult) {
 	err := pp.errorOf(r)
-	if pp.sent[i].needsUpgrade(r) {
-		err = &OpError{Op: "produce to", Subject: pp.name(), Detail: "upgrade all brokers", Err: unsupported("Message.Replace")}
+	if feature := pp.sent[i].unknownFeature(r); feature != "" {
+		err = &OpError{Op: "produce to", Subject: pp.name(), Detail: "upgrade all brokers", Err: unsupported(feature)}
 	}
 	if pp.sent[i].maybeWritten || !notWritten(r.code) {
 		err = unknownOutcome(err)
@@ -190,17 +190,21 @@ func (pp *producerPartition) rejectLocked(i int, r producerResult) {
 	pp.failSentLocked(i, err)
 }
 
-// needsUpgrade reports whether the batch was refused because some broker does not know Message.Replace.
-func (b *producerBatch) needsUpgrade(r producerResult) bool {
-	if r.message != delay.NamesUnsupported && r.message != delay.LacksAddress {
-		return false
+// unknownFeature returns the field of Message for which the batch was refused because some broker does not know it, or
+// "".
+func (b *producerBatch) unknownFeature(r producerResult) string {
+	if r.message != delay.NamesUnsupported && r.message != delay.RepeatUnsupported && r.message != delay.LacksAddress {
+		return ""
 	}
 	for records := b.builder.Records(); records.Next(); {
-		if record := records.Record(); share.ReplacingID(&record) != nil {
-			return true
+		switch record := records.Record(); {
+		case delay.RepeatOf(&record) != nil:
+			return "Message.Repeat"
+		case share.ReplacingID(&record) != nil:
+			return "Message.Replace"
 		}
 	}
-	return false
+	return ""
 }
 
 func (pp *producerPartition) errorOf(r producerResult) error {

@@ -25,6 +25,7 @@ type ListedMessage struct {
 	// Some fields of Message depend on State:
 	//
 	//   - A delayed message goes to Topic and Partition at the time DeliverAt. It was last stored at Timestamp.
+	//     A stored schedule is a delayed message with Repeat, and DeliverAt is its next tick.
 	//   - A dead letter was at Topic, Partition and Offset. It was delivered Deliveries times, and dead-lettered at the
 	//     time Timestamp.
 	//   - Any other message is at Topic, Partition and Offset since Timestamp, and was delivered Deliveries times.
@@ -57,6 +58,7 @@ func listedMessage(op queueadmin.Op, place queueadmin.Place, in *queueadmin.Mess
 	m := &ListedMessage{Ref: refOf(place.Index, in.First), Reason: in.LastError, Message: Message{
 		Key: in.Key, Value: in.Value, Topic: in.Topic, Partition: in.Index, Priority: levelOf(in.Topic), Deliveries: in.Deliveries,
 	}}
+	m.Repeat = scheduleOf(string(in.Repeat))
 	m.State = cmp.Or(listedStates[op], MessageState(in.Status)) // in a list of several states, the broker names each
 	if m.State != StateDelayed {
 		m.Ref = place.Topic + ":" + m.Ref
@@ -109,9 +111,9 @@ func levelOf(topic string) int {
 	return level
 }
 
-// Delayed yields the queue's delayed messages, in no particular order. A message that a broker moves meanwhile may be
-// yielded twice, with the same Ref. Unlike Client.DelayedMessages it needs Read only on the queue's topics. An error
-// ends the sequence. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
+// Delayed yields the queue's delayed messages and schedules, in no particular order. A message that a broker moves
+// meanwhile may be yielded twice, with the same Ref. Unlike Client.DelayedMessages it needs Read only on the queue's
+// topics. An error ends the sequence. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) Delayed(ctx context.Context) iter.Seq2[*ListedMessage, error] {
 	return q.listAll(ctx, "delayed", queueadmin.ListDelayed)
 }

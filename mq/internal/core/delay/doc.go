@@ -25,6 +25,11 @@
 // A message with a name replaces the waiting message of that name, by such a Cancellation (Names). It also ends
 // the messages of its id that have no name (Ends).
 //
+// # Stored schedules
+//
+// A named message with HeaderRepeat never leaves the log. Each time that it is due, the leader appends a message that
+// is due at once, and a copy that waits for the next tick (repeat.go).
+//
 // # Appending messages again
 //
 // The leader also copies waiting messages to the end of its own log:

@@ -28,10 +28,10 @@ func EndedID(r *batch.Record) []byte {
 	return nil
 }
 
-// PlainID returns the id of a message without a name, or nil.
+// PlainID returns the id of a message without a name, or nil. It leaves out a schedule's tick, which is due.
 func PlainID(r *share.Record) []byte {
 	id := r.ID()
-	if id == nil || share.ReplacingID(&r.Record) != nil {
+	if id == nil || share.ReplacingID(&r.Record) != nil || lastHeader(&r.Record, HeaderTicked) != nil {
 		return nil
 	}
 	return id

@@ -1,0 +1,215 @@
+package delay
+
+import (
+	"encoding/hex"
+	"fmt"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+)
+
+// A stored schedule is a named message with HeaderRepeat, and HeaderAt is its next tick. It never reaches its topic.
+// When it is due, the leader appends two records to this log, in one batch:
+//
+//   - the "tick": a message without a name, which is due at once, and is delivered like any other;
+//   - a copy of the schedule, which waits for the following tick.
+//
+// Both keep Entry.First, so one Cancellation by that offset finds the schedule wherever it is. Three rules give each
+// tick to one version of a name:
+//
+//   - A version can be replaced up to its tick's millisecond, and the ticks of the next one begin at its timestamp.
+//   - A version that is replaced later still sends its tick. Its copy then lands behind the replacement, and loses.
+//   - A replacement may be unreplicated while the leader sends the old version's tick. So Names remembers each name's
+//     last tick, and no version sends that one again.
+//
+// The leader decides whether a schedule ticks before it saves the Plan. A repeated batch must have as many records as
+// the first attempt, whatever the next leader's clock and time zones say.
+
+// The headers of a schedule, besides those of a named message.
+const (
+	// HeaderRepeat has the text of a calendar.Spec.
+	HeaderRepeat = HeaderPrefix + "repeat"
+	// HeaderRepeatWait takes the place of HeaderWait while a schedule is sent. A broker that would deliver the schedule
+	// once refuses such a record, since it finds no wait. Both names have the same length.
+	HeaderRepeatWait = HeaderPrefix + "ev"
+	// HeaderTopicID has the id of the topic with which a schedule ends, as TopicIDDigits hexadecimal digits.
+	HeaderTopicID = HeaderTopic + ".id"
+	// HeaderLast has Position.Last. Clients may not set it.
+	HeaderLast = HeaderPrefix + "last"
+	// HeaderTicked marks a tick that the leader has made. Unlike a client's delayed copy of it, no ending ends it.
+	HeaderTicked = HeaderPrefix + "ticked"
+)
+
+// TopicIDDigits is the width of HeaderTopicID.
+const TopicIDDigits = 32
+
+// RepeatUnsupported is the text with which a broker refuses a schedule while another broker would not repeat it.
+const RepeatUnsupported = "the header " + HeaderRepeat + " needs all brokers to be upgraded"
+
+// RepeatBytesMax bounds a schedule, so that a batch can hold it together with its tick.
+const RepeatBytesMax = MessageBytesMax - 2*tickGrowthMax
+
+const (
+	// ticking is the NotBefore of a batch of schedules that tick. Earlier releases read it as a time long past.
+	ticking = 1
+	// tickGrowthMax is the most bytes that a tick or a copy has more than its schedule.
+	tickGrowthMax = 256
+	// setBackMax is how far the clock may be set back, in milliseconds, and a schedule still waits for its tick. After
+	// a longer step, the former date counts as a mistake.
+	setBackMax = 3 * 3_600_000
+	// computeAgainWait is how long a schedule waits whose next tick cannot be computed, in milliseconds.
+	computeAgainWait = 60_000
+)
+
+// Calendar computes the ticks of a schedule, in milliseconds since the epoch.
+type Calendar interface {
+	// After returns the first tick after a time, or 0 if that cannot be computed.
+	After(time int64) int64
+	// Latest returns the last tick up to a time, given an earlier tick.
+	Latest(tick, time int64) int64
+}
+
+// lastHeader returns the value of the last header with a key, or nil.
+func lastHeader(r *batch.Record, key string) (value []byte) {
+	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+		if string(k) == key {
+			value = v
+		}
+	}
+	return value
+}
+
+// RepeatOf returns the HeaderRepeat of a schedule, and nil for any other record.
+func RepeatOf(r *batch.Record) []byte {
+	text := lastHeader(r, HeaderRepeat)
+	if text == nil || share.ReplacingID(r) == nil {
+		return nil
+	}
+	return text
+}
+
+// NextTick returns the next tick of a schedule, or 0 if it has yet to be computed.
+func NextTick(r *batch.Record) int64 { return max(parseNumber(lastHeader(r, HeaderAt), millisMax), 0) }
+
+// TopicIDOf returns the HeaderTopicID of a schedule.
+func TopicIDOf(r *batch.Record) []byte { return lastHeader(r, HeaderTopicID) }
+
+// BelongsTo reports whether a schedule was sent to the topic with an id, and not to an earlier one of the same name.
+func BelongsTo(r *batch.Record, topicID [16]byte) bool {
+	return string(TopicIDOf(r)) == hex.EncodeToString(topicID[:])
+}
+
+// ClaimsRepeat reports whether a client's record is meant as a schedule. It must then pass AcceptRepeat.
+func ClaimsRepeat(r *batch.Record) bool {
+	return lastHeader(r, HeaderRepeat) != nil || lastHeader(r, HeaderRepeatWait) != nil
+}
+
+// AcceptRepeat gives a client's schedule its HeaderWait and its first tick, in place. SetWait and SetTopicID complete
+// it.
+func AcceptRepeat(r *batch.Record, firstTick int64) error {
+	renameHeader(r, HeaderRepeatWait, HeaderWait)
+	for _, reserved := range []string{HeaderLast, HeaderDue} {
+		if lastHeader(r, reserved) != nil {
+			return fmt.Errorf("a schedule cannot have the header %s", reserved)
+		}
+	}
+	at := lastHeader(r, HeaderAt)
+	if len(at) != WaitDigits || len(lastHeader(r, HeaderWait)) != WaitDigits || len(lastHeader(r, HeaderTopicID)) != TopicIDDigits {
+		return fmt.Errorf("a schedule needs the headers %s and %s with %d digits, and %s with %d",
+			HeaderRepeatWait, HeaderAt, WaitDigits, HeaderTopicID, TopicIDDigits)
+	}
+	copy(at, WaitText(firstTick))
+	return nil
+}
+
+// SetTopicID overwrites the HeaderTopicID of a record that has passed AcceptRepeat.
+func SetTopicID(r *batch.Record, topicID [16]byte) {
+	hex.Encode(lastHeader(r, HeaderTopicID), topicID[:])
+}
+
+// Ticks reports whether a batch has a tick and a copy for each of its offsets.
+func (p *PendingBatch) Ticks() bool { return p.NotBefore == ticking }
+
+// Position says how far a schedule has come in its calendar.
+type Position struct {
+	// Last is the time up to which the name's ticks are sent or skipped, or 0.
+	Last int64
+	// Next is the tick to send, or 0 if the calendar has failed.
+	Next int64
+}
+
+// PositionOf returns the position of a schedule at the time now.
+func (n *Names) PositionOf(r *batch.Record, calendar Calendar, now int64) Position {
+	_, a, _ := EntryOf(r)
+	key, _ := nameOf(r, a)
+	p := Position{Last: n.lastTicks[key], Next: NextTick(r)}
+
+	switch _, moved := FirstOf(r); {
+	case r.Timestamp-now > setBackMax:
+		p.resumeAfter(now-1, calendar)
+	case !moved && p.Next < r.Timestamp: // the tick has passed between its computation and the append
+		p.resumeAfter(r.Timestamp-1, calendar)
+	}
+	wasSent := p.Next <= p.Last && p.Last-now <= setBackMax
+	if p.Next == 0 || wasSent {
+		p.resumeAfter(p.Last, calendar)
+	}
+	return p
+}
+
+func (p *Position) resumeAfter(time int64, calendar Calendar) {
+	p.Next = calendar.After(time)
+	if p.Next == 0 { // the next attempt starts from here
+		p.Last = time
+	}
+}
+
+// Tick returns the position after a tick, which is its Last. Of several ticks that are due, that is the latest.
+func (p Position) Tick(calendar Calendar, now int64) Position {
+	if p.Next == 0 { // an earlier leader could compute the tick, and has planned it
+		return Position{Last: max(p.Last+1, now-1)}
+	}
+	tick := calendar.Latest(p.Next, now-1)
+	return Position{Last: tick, Next: calendar.After(tick)}
+}
+
+// Wait returns the HeaderWait of a schedule's copy.
+func (p Position) Wait(now int64) int64 {
+	if p.Next == 0 {
+		return computeAgainWait
+	}
+	return max(p.Next-now, 0)
+}
+
+// Decide settles whether a schedule that a round has found due ticks, or is only moved. One version of a name may
+// tick in a round, so the caller passes the newest first.
+func (n *Names) Decide(l *Leaving, calendar Calendar, now int64) {
+	if !l.IsDue || l.Undecided {
+		return
+	}
+	l.IsDue = false
+	key, _ := nameOf(&l.Record.Record, l.Address)
+	next := n.PositionOf(&l.Record.Record, calendar, now).Next
+	if next == 0 || next >= now || n.ticking[key] {
+		return
+	}
+
+	if n.ticking == nil {
+		n.ticking = map[name]bool{}
+	}
+	n.ticking[key] = true
+	l.ticks = true
+	l.AddedBytes += len(l.Raw) + 2*tickGrowthMax
+}
+
+// noteLastTick takes the next message of a name.
+func (n *Names) noteLastTick(key name, r *batch.Record) {
+	text := lastHeader(r, HeaderLast)
+	if text == nil || RepeatOf(r) == nil {
+		return
+	}
+	if n.lastTicks == nil {
+		n.lastTicks = map[name]int64{}
+	}
+	n.lastTicks[key] = max(parseNumber(text, millisMax), 0)
+}
