@@ -52,7 +52,7 @@ func Cron(text string, zone *time.Location) (*Calendar, error) {
 func LenientCron(text string, zone *time.Location) (*Calendar, error) {
 	text = strings.Join(strings.Fields(text), " ")
 	if strings.Contains(text, "TZ=") {
-		return nil, errors.New("the time zone belongs in a field of its own, Config.Location or Schedule.Zone")
+		return nil, errors.New("the time zone belongs in Config.Location, or in Schedule.Zone")
 	}
 	if err := checkDialect(text); err != nil {
 		return nil, err
@@ -64,7 +64,7 @@ func LenientCron(text string, zone *time.Location) (*Calendar, error) {
 	}
 	spec, ok := parsed.(*cron.SpecSchedule)
 	if !ok {
-		return nil, errors.New("it names no time of day; an interval belongs in the field Every")
+		return nil, errors.New("it names no time of day; an interval belongs in Config.Every, or in Schedule.Every")
 	}
 
 	items := strings.Split(strings.ReplaceAll(text, " ", ","), ",")

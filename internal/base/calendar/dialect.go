@@ -55,7 +55,7 @@ func checkDialect(text string) error {
 			_, stepText, _ := strings.Cut(item, "/")
 			if step, err := strconv.Atoi(stepText); err == nil && step > field.values {
 				return fmt.Errorf("the step of %q exceeds the %d values of the %s, and cron does not count on into the next field; "+
-					"such an interval belongs in the field Every", item, field.values, field.name)
+					"such an interval belongs in Config.Every, or in Schedule.Every", item, field.values, field.name)
 			}
 		}
 	}

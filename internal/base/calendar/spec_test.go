@@ -33,7 +33,7 @@ func TestInvalidSpecs(t *testing.T) {
 		{Every: time.Minute + time.Microsecond}:     "whole milliseconds",
 		{Every: time.Hour, Zone: "UTC"}:             "is for Cron",
 		{Cron: "0 0 0 * * *"}:                       "the second",
-		{Cron: "@every 1h"}:                         "the field Every",
+		{Cron: "@every 1h"}:                         "Schedule.Every",
 		{Cron: "every 1h"}:                          "Schedule.Cron",
 		{Cron: "@daily in Asia/Tokyo"}:              "Schedule.Cron",
 		{Cron: "TZ=UTC 0 0 * * *"}:                  "Schedule.Zone",
