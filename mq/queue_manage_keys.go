@@ -7,10 +7,17 @@ import (
 	"iter"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 )
 
 // FindKey and CancelKey are Find and Cancel with another queueadmin.Selector. This file has what only keys need.
+
+func init() {
+	queueseam.CheckKey = func(ctx context.Context, q any, key string) error {
+		return q.(*Queue).checkKey(ctx, "deleting results by key", key)
+	}
+}
 
 // FindKey is [Queue.Find] for the messages with this Message.Key, such as all jobs of one tenant. It leaves out the
 // cancelled ones. Keys have no index, so each call reads all of the queue's unfinished messages and dead letters.

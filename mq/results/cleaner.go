@@ -3,8 +3,6 @@ package results
 import (
 	"context"
 	"errors"
-	"strconv"
-	"strings"
 	"sync"
 	"time"
 
@@ -64,8 +62,8 @@ func (c *cleaner) pass(ctx context.Context) error {
 		if errors.Is(err, mq.ErrClosed) {
 			return err
 		}
-		id, quoteErr := strconv.Unquote(strings.TrimPrefix(entry.Key, progressPrefix))
-		if err != nil || quoteErr != nil { // another program's row
+		id, ok := idOf(progressPrefix, entry.Key)
+		if err != nil || !ok { // another program's row
 			continue
 		}
 		if err := c.deleteIfEnded(ctx, id, entry.Value.Origin); err != nil {

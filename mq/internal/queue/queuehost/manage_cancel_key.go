@@ -51,6 +51,7 @@ func (t *task) cancelKeyIn(ctx context.Context, p *partition, found *share.KeyRe
 	if complete && unstable >= 0 {
 		t.deadline = time.Now().Add(changeTime)
 		t.awaitTransactions(ctx, []int64{unstable})
+		t.deadline = time.Now().Add(changeTime)
 		unstable, complete = t.searchKey(ctx, found)
 	}
 	if !complete {
@@ -80,6 +81,9 @@ func (t *task) searchKey(ctx context.Context, found *share.KeyRecords) (unstable
 	s := &search{task: t, found: found}
 	t.part.Cursor = found.ReadTo
 	readable := s.scan(ctx)
+	for readable && t.part.Cursor >= t.end { // another request could not go on from here
+		readable = s.scan(ctx)
+	}
 	complete = readable && t.part.Cursor == endOfList
 
 	readTo := t.end

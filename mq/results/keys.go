@@ -1,0 +1,81 @@
+package results
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// This file finds and deletes rows by the mq.Message.Key of their jobs. The rows have no index by key, so each call
+// visits all of them, in memory.
+
+// FindKey returns the records of the jobs with an mq.Message.Key, by ID: the unfinished jobs, the dead letters and the
+// results. Each is chosen as [Store.Get] does, among the key's jobs with that ID. Jobs without an ID are left out.
+//
+// Errors: those of [mq.Queue.FindKey] and [table.Table.Sync].
+func (s *Store[P, R]) FindKey(ctx context.Context, key string) (map[string]Record[P, R], error) {
+	jobs := map[string][]*mq.ListedMessage{} // they come first, as in Get
+	for m, err := range s.queue.FindKey(ctx, key) {
+		if err != nil {
+			return nil, err
+		}
+		if m.ID != "" {
+			m.Value = nil // a key may have many large messages
+			jobs[m.ID] = append(jobs[m.ID], m)
+		}
+	}
+	if err := s.rows.table.Sync(ctx); err != nil {
+		return nil, err
+	}
+	results, err := s.rows.withKey(resultPrefix, key)
+	if err != nil {
+		return nil, err
+	}
+
+	records := map[string]Record[P, R]{}
+	for id, result := range results {
+		if records[id], err = s.recordOf(ctx, id, &result, jobs[id]); err != nil {
+			return nil, err
+		}
+		delete(jobs, id)
+	}
+	for id := range jobs {
+		if records[id], err = s.recordOf(ctx, id, nil, jobs[id]); err != nil {
+			return nil, err
+		}
+	}
+	return records, nil
+}
+
+// DeleteKey deletes the results and the progress of the jobs with an mq.Message.Key, and returns the number of IDs that
+// had either. Call it after [mq.Queue.CancelKey], since a job that still runs stores them again. It needs the same
+// permissions as a handler. After an error it is safe to call again.
+//
+// Errors: mq.ErrInvalidRequest and errors.ErrUnsupported as for [mq.Queue.FindKey]; those of [table.Table.Delete].
+func (s *Store[P, R]) DeleteKey(ctx context.Context, key string) (int, error) {
+	if err := queueseam.CheckKey(ctx, s.queue, key); err != nil {
+		return 0, fmt.Errorf("results: %w", err)
+	}
+	if err := s.rows.table.Sync(ctx); err != nil {
+		return 0, err
+	}
+	results, resultsErr := s.rows.withKey(resultPrefix, key)
+	progress, progressErr := s.rows.withKey(progressPrefix, key)
+	if err := errors.Join(resultsErr, progressErr); err != nil {
+		return 0, err
+	}
+
+	if err := s.rows.deleteResults(ctx, slices.Collect(maps.Keys(results))); err != nil {
+		return 0, err
+	}
+	if err := s.rows.deleteEach(ctx, progressKey, slices.Collect(maps.Keys(progress))); err != nil {
+		return 0, err
+	}
+	maps.Copy(results, progress)
+	return len(results), nil
+}

@@ -1,0 +1,139 @@
+package results_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"maps"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+	"github.com/vivarium-go/vivarium/mq/results"
+)
+
+func keyed(key, id string) *mq.Message {
+	return &mq.Message{ID: key + "/" + id, Key: []byte(key), Value: []byte(id)}
+}
+
+func (p *process) findKey(key string) map[string]record { return must(p.FindKey(p.Context(), key)) }
+
+func TestFindKeyAndDeleteKey(t *testing.T) {
+	const erased, kept = "plumless", "buckeroo"
+	require.Equal(t, crc32.ChecksumIEEE([]byte(erased)), crc32.ChecksumIEEE([]byte(kept)))
+	withCluster(t, 3, func(t *testing.T, c *cluster) {
+		api := c.start()
+		c.start().work(func(ctx context.Context, job *job) (string, error) {
+			switch string(job.Message.Value) {
+			case "dead":
+				return "", mq.Reject(errors.New("no address"))
+			case "running":
+				require.NoError(t, job.Save(ctx, 7))
+				<-ctx.Done()
+			}
+			return "pdf", ctx.Err()
+		})
+		for _, key := range []string{erased, kept} {
+			delayed := keyed(key, "delayed")
+			delayed.Delay = keep
+			api.send(keyed(key, "done"), keyed(key, "dead"), keyed(key, "running"), delayed, &mq.Message{Key: []byte(key), Delay: keep})
+		}
+		testwait.Sleep(5 * time.Second)
+		recordsOf := func(key string) map[string]record {
+			return map[string]record{
+				key + "/done":    {State: results.StateDone, Result: "pdf"},
+				key + "/dead":    {State: mq.StateDead, Reason: "no address"},
+				key + "/running": {State: mq.StateRunning, Progress: 7},
+				key + "/delayed": {State: mq.StateDelayed},
+			}
+		}
+		require.Equal(t, recordsOf(erased), api.findKey(erased))
+
+		require.Equal(t, 4, must(api.queue.CancelKey(t.Context(), erased)))
+		require.Equal(t, 2, must(api.DeleteKey(t.Context(), erased)), "a result, and a progress")
+		require.Empty(t, api.findKey(erased))
+		require.Empty(t, c.start().findKey(erased))
+		api.requireNoJob(erased + "/done")
+		require.Zero(t, must(api.DeleteKey(t.Context(), erased)))
+		require.Equal(t, recordsOf(kept), api.findKey(kept))
+
+		api.send(keyed(erased, "done"))
+		testwait.Sleep(keep / 2)
+		require.Equal(t, "pdf", api.get(erased+"/done").Result, "the deletion ends no later result of the ID")
+	})
+}
+
+func TestDeleteKeyTakesManyResults(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start().work(func(context.Context, *job) (string, error) { return "pdf", nil })
+		const key = "\xff"
+		var ids []string
+		for i := range 300 {
+			m := keyed(key, fmt.Sprint(i))
+			p.send(m)
+			ids = append(ids, m.ID)
+		}
+		testwait.Sleep(time.Minute)
+		require.ElementsMatch(t, ids, slices.Collect(maps.Keys(p.findKey(key))))
+		require.Equal(t, len(ids), must(p.DeleteKey(t.Context(), key)))
+		require.Empty(t, p.findKey(key))
+
+		testwait.Sleep(2 * time.Minute)
+		waiting := must(p.client.DelayedMessages(t.Context(), func(string) bool { return true }))
+		require.Empty(t, waiting, "the tombstones, which have the IDs, do not wait for the results' expiry")
+
+		_, err := p.DeleteKey(t.Context(), "")
+		require.ErrorIs(t, err, mq.ErrInvalidRequest)
+		_, err = p.FindKey(t.Context(), "")
+		require.ErrorIs(t, err, mq.ErrInvalidRequest)
+	})
+}
+
+func TestResultThatIsOnItsWayDoesNotOutlastAnErasure(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		api := c.start()
+		worker := c.start().work(func(context.Context, *job) (string, error) { return "pdf", nil })
+		slow := c.Inject(kmsg.Produce, mqtest.Fault{ClientID: worker.host, Topic: "results.exports", Hold: true})
+		api.send(keyed("A", "late"))
+		testwait.Sleep(time.Second)
+
+		require.Equal(t, 1, must(api.queue.CancelKey(t.Context(), "A")))
+		require.Zero(t, must(api.DeleteKey(t.Context(), "A")))
+		slow.Remove()
+		testwait.Sleep(5 * time.Second)
+		api.requireNoJob("A/late")
+	})
+}
+
+func TestTopicGetsABoundOnCompaction(t *testing.T) {
+	const setting, day = "max.compaction.lag.ms", "86400000"
+	for name, c := range map[string]struct {
+		existing map[string]string
+		want     string
+	}{
+		"new":                  {nil, day},
+		"existing":             {map[string]string{"cleanup.policy": "compact"}, day},
+		"with its own setting": {map[string]string{"cleanup.policy": "compact", setting: "999999999"}, "999999999"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				client := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1}).Connect()
+				if c.existing != nil {
+					require.NoError(t, client.CreateTopic(t.Context(), mq.TopicSpec{Name: "results.exports", Configs: c.existing}))
+				}
+				openProcess(t, client)
+				entries := must(client.DescribeTopicConfigs(t.Context(), "results.exports"))
+				i := slices.IndexFunc(entries, func(e mq.ConfigEntry) bool { return e.Name == setting })
+				require.Equal(t, c.want, entries[i].Value)
+			})
+		})
+	}
+}
