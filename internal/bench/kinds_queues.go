@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -32,6 +33,7 @@ var queueKinds = []Kind{
 	{Name: "open-delayed-jobs", N: 10_000, try: reopenWithDelayedJobs},
 	{Name: "plain-jobs", N: 10_000, Each: "job", try: onDisk(passJobs(0))},
 	{Name: "randomly-delayed-jobs", N: 10_000, Each: "job", try: onDisk(passJobs(time.Second))},
+	{Name: "schedules", N: 10_000, Virtual: true, try: onDisk(tickSchedules)},
 	{Name: "console-queue-page", N: 10_000, Each: "view", try: underMqtest(viewLongQueue)},
 }
 
@@ -254,6 +256,31 @@ func passJobs(delayMax time.Duration) clientSteps {
 			return awaitSignal(ctx, done)
 		})
 	}
+}
+
+// tickSchedules stores n schedules, and measures two ticks of each, until their jobs are handled.
+func tickSchedules(ctx context.Context, client *mq.Client, n int, cost *Cost) error {
+	const ticks = 2
+	done := make(chan struct{}, 1)
+	q, err := startReceiver(ctx, client, "jobs", countJobs(ticks*n, done))
+	if err != nil {
+		return err
+	}
+	if err := retry.Sleep(ctx, time.Second); err != nil { // virtual time starts at a tick
+		return err
+	}
+
+	everyMinute := &mq.Schedule{Cron: "* * * * *", Zone: "Europe/Berlin"}
+	schedules := make([]*mq.Message, n)
+	for i := range schedules {
+		schedules[i] = &mq.Message{ID: fmt.Sprint("tenant", i), Value: payload(jobBytes), Repeat: everyMinute}
+	}
+	for some := range slices.Chunk(schedules, 100) {
+		if err := q.Send(ctx, some...); err != nil {
+			return err
+		}
+	}
+	return cost.measure(1, func(int) error { return awaitSignal(ctx, done) })
 }
 
 // viewLongQueue loads the details of a queue's page, as an open page does each second.

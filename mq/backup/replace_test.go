@@ -32,6 +32,25 @@ func TestRestoredJobsKeepTheirNames(t *testing.T) {
 	})
 }
 
+func TestRestoredScheduleTicksOn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		original := mqtest.Start(t, oneBroker)
+		client := original.Connect()
+		q := must(client.NewQueue(mq.JobQueue("reports")))(t)
+		synctest.Sleep(10 * time.Second)
+		require.NoError(t, q.Send(t.Context(), &mq.Message{ID: "s", Value: []byte("tick"), Repeat: &mq.Schedule{Every: time.Minute}}))
+		require.Len(t, receive(t, q, 2*time.Minute), 2)
+		stream := must(writeWhile(t, client, backup.Config{}, func() {}))(t)
+		require.NoError(t, original.Close())
+
+		synctest.Sleep(time.Hour)
+		q = must(restored(t, stream).Connect().NewQueue(mq.JobQueue("reports")))(t)
+		require.Len(t, receive(t, q, 3*time.Minute), 4, "the latest of the hour's ticks, and three more")
+		require.EqualValues(t, 1, must(q.Info(t.Context()))(t).Schedules)
+		require.Equal(t, 1, must(q.Cancel(t.Context(), "s"))(t))
+	})
+}
+
 func TestRestoredQueueKeepsTheRulesOfIDs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		worker, sender := mq.JobQueue("jobs"), mq.JobQueue("jobs")

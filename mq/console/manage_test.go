@@ -51,6 +51,19 @@ func TestManagingAQueue(t *testing.T) {
 	})
 }
 
+func TestQueuePageListsASchedule(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		q := must(b.client.NewQueue(mq.JobQueue("q")))
+		require.NoError(b, q.Declare(b.Context()))
+		require.NoError(b, q.Send(b.Context(), &mq.Message{ID: "report", Repeat: &mq.Schedule{Cron: "0 0 1 7 *", Zone: "Asia/Tokyo"}}))
+
+		v := b.watch("queue&name=q")
+		page := decoded[queuePage](v.until("detail", `'schedules':1.*'repeat':'0 0 1 7 \* in Asia/Tokyo'`))
+		cancel := fmt.Sprintf(`{"queue":"q","action":"cancel","refs":[%q]}`, page.Delayed.Messages[0].Ref)
+		require.JSONEq(b, `{"count":1}`, b.call("queue", cancel, http.StatusOK))
+	})
+}
+
 func TestRedrivingATablesInput(t *testing.T) {
 	onCluster(t, 1, func(b *bench) {
 		b.create("in", 1)

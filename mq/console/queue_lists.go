@@ -37,6 +37,7 @@ type listedRow struct {
 	Key        *blob           `json:"key"`
 	Value      *blob           `json:"value"`
 	State      mq.MessageState `json:"state"`
+	Repeat     string          `json:"repeat,omitempty"`
 }
 
 type messageList struct {
@@ -119,7 +120,7 @@ func (p *listPoller) readAll(q *mq.Queue, counts queueadmin.Counts) {
 	read(&lists.Waiting, counts.Ready+counts.Blocked, firstWaiting(ctx, q), nil)
 	read(&lists.Running, counts.Locked, q.Running(ctx), nil)
 	read(&lists.Retrying, counts.Retrying, queueseam.SoonestRetrying(ctx, q, listedMax).(messages), earliestFirst)
-	read(&lists.Delayed, counts.Delayed, queueseam.SoonestDelayed(ctx, q, listedMax).(messages), earliestFirst)
+	read(&lists.Delayed, counts.Delayed+counts.Schedules, queueseam.SoonestDelayed(ctx, q, listedMax).(messages), earliestFirst)
 	read(&lists.Dead, counts.Dead, queueseam.NewestLetters(ctx, q, listedMax).(messages), latestFirst)
 }
 
@@ -167,6 +168,7 @@ func collect(list messages, order func(a, b listedRow) int) (out messageList) {
 			Key:        newBlob(m.Key, listedBytesMax),
 			Value:      newBlob(m.Value, listedBytesMax),
 			State:      m.State,
+			Repeat:     repeatOf(m),
 		})
 		if order == nil && len(out.Messages) == listedMax {
 			break
@@ -207,4 +209,12 @@ func textBlob(text string, bytesMax int) *blob {
 		return nil
 	}
 	return newBlob([]byte(text), bytesMax)
+}
+
+// repeatOf returns the text of a schedule, and "" for any other message.
+func repeatOf(m *mq.ListedMessage) string {
+	if m.Repeat == nil {
+		return ""
+	}
+	return m.Repeat.String()
 }

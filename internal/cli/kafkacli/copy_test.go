@@ -52,5 +52,9 @@ func TestCopy(t *testing.T) {
 		sh.ok("configs $B --alter --add-config producer_byte_rate=1000000 --entity-type clients --entity-name shop")
 		sh.fails(line+" --accept queues", "the copy is incomplete; --accept security allows that")
 		require.Contains(t, sh.ok(line+" --accept security"), "left behind (security")
+
+		require.NoError(t, q.Send(t.Context(), &mq.Message{ID: "report", Repeat: &mq.Schedule{Cron: "0 0 1 7 *"}}))
+		sh.fails(line+" --accept security", "the copy is incomplete; --accept delayed allows that")
+		require.Contains(t, sh.ok(line+" --accept security,delayed"), `left behind (delayed, count 1): schedules for topic a ("report")`)
 	})
 }

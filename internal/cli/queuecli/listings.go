@@ -32,6 +32,7 @@ type queueJSON struct {
 	Retrying     int64    `json:"retrying"`
 	Blocked      int64    `json:"blocked"`
 	Delayed      int64    `json:"delayed"`
+	Schedules    int64    `json:"schedules"`
 	Dying        int64    `json:"dying"`
 	Dead         int64    `json:"dead"`
 	Dropped      int64    `json:"dropped"`
@@ -52,7 +53,7 @@ func (c *call) list() error {
 		for _, i := range infos {
 			out = append(out, queueJSON{
 				i.Name, append([]string{}, i.Topics...), i.Priorities, i.DeadLetters, i.Paused, i.Receivers,
-				i.Ready, i.Locked, i.Retrying, i.Blocked, i.Delayed, i.Dying, i.Dead, i.Dropped,
+				i.Ready, i.Locked, i.Retrying, i.Blocked, i.Delayed, i.Schedules, i.Dying, i.Dead, i.Dropped,
 				i.OldestLock.Milliseconds(), i.Oldest.Milliseconds(), i.Estimated, "",
 			})
 			if i.Err != nil {
@@ -82,6 +83,9 @@ func stateOf(i *mq.QueueInfo) string {
 	}
 	if i.Receivers == 0 && i.Ready+i.Retrying+i.Blocked > 0 {
 		state += ", no receiver"
+	}
+	if i.Schedules > 0 {
+		state += fmt.Sprintf(", %d on a schedule", i.Schedules)
 	}
 	if i.Dropped > 0 {
 		state += fmt.Sprintf(", %d dropped", i.Dropped)
@@ -162,6 +166,8 @@ type messageJSON struct {
 	Key        *bytesJSON      `json:"key"`
 	Value      *bytesJSON      `json:"value"`
 	Headers    []headerJSON    `json:"headers,omitempty"`
+	Repeat     string          `json:"repeat,omitempty"`
+	Tick       time.Time       `json:"tick,omitzero"`
 }
 
 // clampedUTC returns a time in UTC. It limits the year to what JSON takes.
@@ -172,10 +178,18 @@ func clampedUTC(t time.Time) time.Time {
 	return t.UTC()
 }
 
+// repeatOf returns the text of a schedule, and "" for any other message.
+func repeatOf(m *mq.ListedMessage) string {
+	if m.Repeat == nil {
+		return ""
+	}
+	return m.Repeat.String()
+}
+
 func messageOf(m *mq.ListedMessage) messageJSON {
 	out := messageJSON{
 		m.Ref, m.State, m.Topic, m.Priority, clampedUTC(m.DeliverAt), clampedUTC(m.Timestamp), m.Deliveries, m.Cause, m.Reason, m.ID, m.Subject,
-		bytesOf(m.Key), bytesOf(m.Value), nil,
+		bytesOf(m.Key), bytesOf(m.Value), nil, repeatOf(m), clampedUTC(m.Tick),
 	}
 	for _, h := range m.Headers {
 		out.Headers = append(out.Headers, headerJSON{h.Key, bytesOf(h.Value)})
@@ -227,8 +241,8 @@ func attemptCells(m *mq.ListedMessage) string {
 }
 
 func (c *call) delayed(q *mq.Queue) error {
-	return c.printMessages(q.Delayed(c.ctx), "DUE\tPRIORITY", func(m *mq.ListedMessage) string {
-		return fmt.Sprintf("%s\t%d", clampedUTC(m.DeliverAt).Format(time.RFC3339), m.Priority)
+	return c.printMessages(q.Delayed(c.ctx), "DUE\tPRIORITY\tREPEAT", func(m *mq.ListedMessage) string {
+		return fmt.Sprintf("%s\t%d\t%s", clampedUTC(m.DeliverAt).Format(time.RFC3339), m.Priority, truncated(repeatOf(m)))
 	})
 }
 

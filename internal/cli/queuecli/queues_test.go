@@ -200,3 +200,25 @@ func TestListsSayThatAJobWaitsForItsKey(t *testing.T) {
 		}
 	})
 }
+
+func TestScheduleIsListedAndCancelled(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		q, err := cluster.Connect().NewQueue(mq.JobQueue("mail"))
+		require.NoError(t, err)
+		require.NoError(t, q.Send(t.Context(), &mq.Message{ID: "report", Repeat: &mq.Schedule{Cron: "30 2 * * *", Zone: "Europe/Berlin"}}))
+
+		for _, c := range []struct{ line, want string }{
+			{"list", "open, 1 on a schedule"},
+			{"list -json", `"delayed":0,"schedules":1,`},
+			{"delayed mail", `2000-01-01T01:30:00Z +0 +"30 2 \* \* \* in Europe/Berlin" +report`},
+			{"find mail -id report -json", `"repeat":"30 2 \* \* \* in Europe/Berlin"`},
+			{"cancel mail -id report", "1"},
+			{"list -json", `"schedules":0,`},
+		} {
+			var out strings.Builder
+			require.NoError(t, run(t.Context(), cluster.Network, strings.Fields(c.line+" -server "+cluster.Addrs()[0]), &out, t.Output()))
+			require.Regexp(t, c.want, out.String())
+		}
+	})
+}

@@ -88,7 +88,7 @@ func (c *copier) copyDelayed(ctx context.Context) error {
 		case c.targetLacksDelays:
 			c.reportDelayedLeft(m, whyNoDelays)
 		case c.Follow && time.Until(m.Due) < followHorizon:
-			c.reportDelayedLeft(m, "they were about to be due; the next copy takes them")
+			c.reportDelayedLeft(m, whyAboutToBeDue)
 		default:
 			toSend = append(toSend, m)
 		}
@@ -128,6 +128,7 @@ func (c *copier) notHandedOver(ctx context.Context) ([]*mq.DelayedMessage, error
 			c.vanished[id] = true
 		}
 	}
+	all = c.leaveSchedules(all)
 	var unknown []*mq.DelayedMessage
 	for i := range all {
 		m := &all[i]
@@ -146,7 +147,10 @@ func (c *copier) reportDelayedLeft(m *mq.DelayedMessage, why string) {
 	c.leftBehind.add(Delayed, 1, "delayed messages for topic "+m.Topic, why)
 }
 
-const whyNoDelays = "the target has no delayed messages; a copy after they are due takes them as records"
+const (
+	whyNoDelays     = "the target has no delayed messages; a copy after they are due takes them as records"
+	whyAboutToBeDue = "they were about to be due; the next copy takes them"
+)
 
 // handOver writes messages to the handover table, and then to the target. c.workCtx lets it finish after a cancel.
 func (c *copier) handOver(messages []*mq.DelayedMessage) error {

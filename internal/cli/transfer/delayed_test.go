@@ -339,3 +339,26 @@ func TestDeliveryInAnotherOrderOfACompactedTopic(t *testing.T) {
 		p.verified()
 	})
 }
+
+func TestSchedulesAreLeftBehindAndTheirTicksCopied(t *testing.T) {
+	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
+		p.create(p.Source, 1, nil)
+		q := p.queue(p.Source, mq.QueueConfig{})
+		require.NoError(t, q.Send(t.Context(), &mq.Message{ID: "a", Replace: true, Delay: time.Hour}))
+		require.Equal(t, 1, p.copy().Delayed)
+
+		testwait.Sleep(10 * time.Second)
+		require.NoError(t, q.Send(t.Context(),
+			&mq.Message{ID: "b", Value: []byte("tick"), Repeat: &mq.Schedule{Every: time.Minute}},
+			&mq.Message{ID: "a", Repeat: &mq.Schedule{Cron: "@yearly"}}))
+		testwait.Sleep(2 * time.Minute)
+		left := p.copy().Left
+		require.Len(t, left, 1)
+		require.Equal(t, Left{Delayed, `schedules for topic t ("a", "b")`, left[0].Why, 2}, left[0])
+		p.fails(Verify, left[0].String())
+
+		testwait.Sleep(2 * time.Minute)
+		require.Equal(t, []string{"tick", "tick"}, p.values(p.Target, ""))
+		require.Empty(t, p.waiting(p.Target), "a schedule has replaced the job that was copied")
+	})
+}

@@ -78,7 +78,7 @@ const retryingCard = queue => messageCard(queue, 'Retrying', 'No message waits f
   });
 
 const delayedCard = queue => messageCard(queue, 'Delayed messages', 'No message is delayed.',
-  [{ title: 'Due', classes: 'whole', cell: m => time(m.time, true) }],
+  [{ title: 'Due', classes: 'whole', cell: m => time(m.time, true) }, { title: 'Repeat', classes: 'name', cell: m => m.repeat ?? '–' }],
   (button, refs) => button('Cancel chosen', 'cancel', answer => `Cancelled ${plural(answer.count, 'message')}.`,
     `Cancel ${plural(refs.length, 'message')}, for all readers of the topic?`, refs));
 
@@ -95,7 +95,7 @@ const lettersCard = queue => messageCard(queue, 'Dead letters', 'The queue has n
 function controls({ name, paused }, button) {
   return h('div.buttons',
     paused ? button('Resume', 'resume', () => 'Resumed.') : button('Pause', 'pause', () => 'Paused.'),
-    button('Purge', 'purge', answer => `Purged ${plural(answer.count, 'message')}.`, `Discard all messages of ${name} that no receiver holds, also the delayed ones?`),
+    button('Purge', 'purge', answer => `Purged ${plural(answer.count, 'message')}.`, `Discard all messages of ${name} that no receiver holds, also the delayed ones? Schedules stay.`),
     button('Delete', 'delete', ({ kept }) => `Deleted.${kept ? ` Kept with their records, which a new queue of this name would find again: ${kept.join(', ')}.` : ''}`,
       `Delete ${name} with its messages, its dead letters, and its topics? Topics that other groups use, or that no queue has created, stay.`));
 }
@@ -114,7 +114,7 @@ function countTile(label, n, list = label) {
 const tiles = q => h('div.tiles',
   countTile('Ready', q.ready, 'Waiting'), countTile('Running', q.locked), countTile('Retrying', q.retrying), countTile('Blocked', q.blocked, 'Waiting'),
   countTile('Delayed', q.delayed, 'Delayed messages'), q.deadLetters ? countTile('Dead', q.dead, 'Dead letters') : tile('Dead', count(0)),
-  tile('Oldest', age(q.oldestMs)));
+  q.schedules > 0 && countTile('Schedules', q.schedules, 'Delayed messages'), tile('Oldest', age(q.oldestMs)));
 
 /** Says what the alerts mean that no list explains. */
 function advice({ dropped, deadLetters, atLimit }) {
@@ -152,7 +152,7 @@ export function queue(query, signal) {
         isQueue && [tiles(shown), history.draw()],
         find(isQueue),
         isQueue && retrying(page.retrying, shown.retrying),
-        delayed(page.delayed, shown.delayed),
+        delayed(page.delayed, (shown.delayed ?? 0) + (shown.schedules ?? 0)),
         shown.deadLetters && letters(page.dead, shown.dead),
         // These are last, since their heights change all the time.
         isQueue && waiting(page.waiting, (shown.ready ?? 0) + (shown.blocked ?? 0)),

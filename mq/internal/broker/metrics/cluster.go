@@ -158,6 +158,7 @@ var queueColumns = []column[*queueadmin.Info]{
 	{"vivarium_queue_messages_retrying", "Messages that wait for a retry.", func(q *queueadmin.Info) int64 { return q.Retrying }},
 	{"vivarium_queue_messages_blocked", "Messages that wait behind their key, or for a transaction.", func(q *queueadmin.Info) int64 { return q.Blocked }},
 	{"vivarium_queue_messages_delayed", "Messages that are not due yet.", func(q *queueadmin.Info) int64 { return q.Delayed }},
+	{"vivarium_queue_schedules", "Stored schedules.", func(q *queueadmin.Info) int64 { return q.Schedules }},
 	{"vivarium_queue_messages_dying", "Messages whose dead letter is not written yet.", func(q *queueadmin.Info) int64 { return q.Dying }},
 	{"vivarium_queue_messages_dead", "Dead letters that were neither redriven nor dropped.", func(q *queueadmin.Info) int64 { return q.Dead }},
 	{"vivarium_queue_oldest_message_age_seconds", "The age of the oldest unfinished message that is due.", func(q *queueadmin.Info) int64 { return q.OldestMillis / 1000 }},
