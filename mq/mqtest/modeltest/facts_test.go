@@ -41,21 +41,36 @@ type message struct {
 	delay  time.Duration
 	mortal bool // it has a TTL
 	named  bool // it has Replace
+	// repeats says that it has Repeat, and isTick that such a message has caused it.
+	repeats, isTick bool
 	// job is the value of a message with Coalesce, and otherwise "".
 	job string
 	// orderedFor and onceFor name the queue of a sender with OrderByKey or a DuplicateWindow, or are "".
 	orderedFor, onceFor string
 }
 
+// tickNumber returns the number of a schedule's tick. It has the schedule's parity, and is above that of any message
+// that a step sends. The zero time gives the number itself.
+func tickNumber(schedule int, tick time.Time) int {
+	if tick.IsZero() {
+		return schedule
+	}
+	return schedule + 1000*int(tick.Sub(bubbleStart)/time.Minute)
+}
+
+// bubbleStart is the time at which a world begins.
+var bubbleStart = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
+
 func (m message) String() string { return fmt.Sprintf("%d (ID %s)", m.number, m.id) }
 
 // A call is a step that has made a public call, and the result. It precedes the deliveries that it causes.
 type call struct {
 	step
-	began   time.Time
-	refused bool   // the call has failed with an error that its comment names
-	invalid bool   // that error is ErrInvalidRequest
-	failure string // any other error
+	began     time.Time
+	refused   bool   // the call has failed with an error that its comment names
+	invalid   bool   // that error is ErrInvalidRequest
+	failure   string // any other error
+	malformed bool   // the error is ErrInvalidRecord
 
 	messages []message  // of send and produce
 	id       string     // of cancel
@@ -124,8 +139,8 @@ func describe(f fact) string {
 		return fmt.Sprintf("%s: ID %s is %q, result %d %s", f.queue, f.id, f.state, f.result, f.failure)
 	case *queueSeen:
 		i := f.info
-		return fmt.Sprintf("%s: ready %d, locked %d, retrying %d, blocked %d, delayed %d, dropped %d, unfinished %v, letters %v %s",
-			f.queue, i.Ready, i.Locked, i.Retrying, i.Blocked, i.Delayed, i.Dropped, f.unfinished, f.letters, f.failure)
+		return fmt.Sprintf("%s: ready %d, locked %d, retrying %d, blocked %d, delayed %d, schedules %d, dropped %d, unfinished %v, letters %v %s",
+			f.queue, i.Ready, i.Locked, i.Retrying, i.Blocked, i.Delayed, i.Schedules, i.Dropped, f.unfinished, f.letters, f.failure)
 	}
 	return ""
 }

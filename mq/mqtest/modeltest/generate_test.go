@@ -172,6 +172,8 @@ func (g *generator) wordFor(o option, q target) word {
 		return pick(g, on, on, on, off)
 	case optionReplace:
 		return named
+	case optionRepeat:
+		return repeating
 	case optionTransaction:
 		return pick(g, commit, commit, commit, abort)
 	}

@@ -108,6 +108,9 @@ func (m *model) leaveTopic(q *queue, name string, c *call) {
 		}
 	}
 	for _, r := range t.records {
+		if r.repeats { // it belongs to the topic
+			continue
+		}
 		if !m.hasArrived(r) {
 			r.hiddenFrom = append(r.hiddenFrom, q.name)
 			r.hiddenByDelete = true

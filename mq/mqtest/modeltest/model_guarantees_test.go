@@ -207,7 +207,7 @@ func (m *model) precedesWithID(earlier, later *record) certainty {
 // Replace, or its delay ends during an outage.
 func mayChangePlaces(a, b *record) bool {
 	if a.wasDelayed && b.wasDelayed {
-		keepOrder := a.sent.Equal(b.sent) && a.key != "" && !a.overslept && !a.named
+		keepOrder := a.sent.Equal(b.sent) && a.key != "" && !a.overslept && !a.named && !a.isTick
 		areSeparateSends := a.sentIn != b.sentIn && a.delay == 0 && b.delay == 0 && !a.overslept && !b.overslept
 		return !keepOrder && !areSeparateSends && a.arrives.Sub(b.arrives).Abs() < 3*time.Second
 	}
@@ -252,7 +252,7 @@ func (m *model) isBlocked(q *queue, r *record) certainty {
 
 // hasWindow reports whether a duplicate window applies to a record's ID: its sender's, or that of the receivers.
 func (q *queue) hasWindow(r *record) bool {
-	isExempt := r.named || r.job != "" || r.onlyFor != ""
+	isExempt := r.named || r.isTick || r.job != "" || r.onlyFor != ""
 	return !isExempt && (q.once || r.onceFor == q.name)
 }
 

@@ -90,7 +90,7 @@ func (f *queueSeen) replay(m *model) {
 
 func (m *model) checkInfo(q *queue, f *queueSeen, topics []string) {
 	m.checkLetters(q, f.letters)
-	var all, delayed, locked, retrying, blocked, ready tally
+	var all, schedules, delayed, locked, retrying, blocked, ready tally
 	for _, name := range topics {
 		if m.topics[name] == nil {
 			continue
@@ -98,6 +98,10 @@ func (m *model) checkInfo(q *queue, f *queueSeen, topics []string) {
 		isAbandoned := q.subscriptions[name] != nil && q.subscriptions[name].abandoned
 		for _, r := range m.topics[name].records {
 			pending := m.isPending(q, r, f.queue.filter)
+			if r.repeats {
+				schedules.add(pending)
+				continue
+			}
 			all.add(pending)
 			switch {
 			case !m.hasArrived(r):
@@ -118,6 +122,7 @@ func (m *model) checkInfo(q *queue, f *queueSeen, topics []string) {
 
 	info := f.info
 	m.checkCount("Info.Delayed", int(info.Delayed), delayed)
+	m.checkCount("Info.Schedules", int(info.Schedules), schedules)
 	m.checkCount("Info.Locked", int(info.Locked), locked)
 	m.checkCount("Info.Retrying", int(info.Retrying), retrying)
 	m.checkCount("Info.Blocked", int(info.Blocked), blocked)

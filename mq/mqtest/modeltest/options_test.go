@@ -24,13 +24,14 @@ const (
 	optionWindow      option = "window"
 	optionCoalesce    option = "Coalesce"
 	optionReplace     option = "Replace"
+	optionRepeat      option = "Repeat"
 	optionResults     option = "results"
 	optionTransaction option = "transaction"
 )
 
 var options = []option{
 	optionDelay, optionTTL, optionPriority, optionOrder, optionLimits, optionWindow, optionCoalesce, optionReplace, optionResults,
-	optionTransaction,
+	optionTransaction, optionRepeat,
 }
 
 // uses reports whether an option applies to the messages of a send.
@@ -53,6 +54,8 @@ func (s step) uses(o option) bool {
 		return s.has(on) || s.has(off)
 	case optionReplace:
 		return s.has(named)
+	case optionRepeat:
+		return s.has(repeating)
 	case optionResults:
 		return s.target.results
 	case optionTransaction:

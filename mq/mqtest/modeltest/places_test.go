@@ -75,3 +75,10 @@ func (p place) longDelay() time.Duration       { return p.month * 2 / 3 }
 func (p place) shortRetention() time.Duration  { return p.settle / 2 }
 func (p place) duplicateWindow() time.Duration { return p.settle * 3 / 2 }
 func (p place) ttl() time.Duration             { return p.settle * 2 }
+func (p place) interval() time.Duration        { return p.settle * 4 }
+
+// tickAfter returns the next multiple of the schedules' interval since 1970.
+func (p place) tickAfter(t time.Time) time.Time {
+	interval := p.interval().Milliseconds()
+	return time.UnixMilli((t.UnixMilli()/interval + 1) * interval)
+}

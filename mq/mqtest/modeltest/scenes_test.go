@@ -29,6 +29,14 @@ var scenes = []struct {
 		"send job:a/a named; receive job:a/a fail; kill; send job:a/a named; receive job:a/a; look; month; receive job:a/a",
 	},
 	{
+		"ticks pass a window and pile up, Purge spares their schedule, and Cancel ends it for a subscriber too", inMemory,
+		"declare event:x/a; send job:a/a,once repeat; month; look; receive job:a/a,once fail; purge job:a/a,once; month; look; cancel job:a/a,once; month; look",
+	},
+	{
+		"after an outage only the latest tick is sent, by the schedule's last version", inFiles,
+		"send job:a/a repeat; send job:a/a repeat key1 commit; send job:a/a repeat abort; days; look; kill; wait; wait; wait; receive job:a/a; look",
+	},
+	{
 		"a sender's window and order hold only for its messages", inMemory,
 		"send job:a/a unique shared; send job:a/a unique shared; send job:a/a shared; send job:a/a inorder key1; send job:a/a key1; receive job:a/a fail; look",
 	},

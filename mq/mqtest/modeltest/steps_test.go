@@ -81,6 +81,8 @@ const (
 	off    word = "off"    // likewise
 	commit word = "commit" // SendIn, in a transaction that commits
 	abort  word = "abort"  // SendIn, in a transaction that is aborted
+	// repeating is Repeat, and implies shared. Together with a delay it is refused.
+	repeating word = "repeat"
 	// The sender differs from its target, which describes the receivers.
 	inOrder word = "inorder" // it has OrderByKey
 	unique  word = "unique"  // it has a DuplicateWindow

@@ -18,7 +18,7 @@ import (
 // refusals are the errors that the model must predict.
 var refusals = []error{
 	mq.ErrNonEmptyGroup, mq.ErrUnknownTopicOrPartition, mq.ErrTopicAlreadyExists, mq.ErrGroupIDNotFound, mq.ErrInvalidRecordState,
-	mq.ErrInvalidRequest,
+	mq.ErrInvalidRequest, mq.ErrInvalidRecord,
 }
 
 func (w *world) call(s step) {
@@ -36,6 +36,7 @@ func (w *world) call(s step) {
 
 	c.refused = slices.ContainsFunc(refusals, func(refusal error) bool { return errors.Is(err, refusal) })
 	c.invalid = errors.Is(err, mq.ErrInvalidRequest)
+	c.malformed = errors.Is(err, mq.ErrInvalidRecord)
 	if err != nil && !c.refused {
 		c.failure = err.Error()
 	}
@@ -182,7 +183,7 @@ func (w *world) clearLetters(ctx context.Context, c *call) error {
 		return nil
 	}
 	last := letters[len(letters)-1]
-	c.chosen = numberIn(last.Headers)
+	c.chosen = numberOf(&last.Message)
 	if c.verb == resend {
 		c.count, err = q.RedriveLetters(ctx, last.Ref)
 	} else {
@@ -207,10 +208,10 @@ func (w *world) beginRedrive() (end func()) {
 }
 
 // identify tells a redriven copy from its original by the timestamp.
-func (w *world) identify(headers []mq.Header, timestamp time.Time) recordID {
+func (w *world) identify(number int, timestamp time.Time) recordID {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	id := recordID{number: numberIn(headers)}
+	id := recordID{number: number}
 	for _, p := range w.redrives {
 		if !timestamp.Before(p.begin) && (p.end.IsZero() || !timestamp.After(p.end)) {
 			id.redrivenIn = p.step
@@ -225,7 +226,7 @@ func cancelLastDelayed(ctx context.Context, q *mq.Queue, c *call) error {
 		return err
 	}
 	last := delayed[len(delayed)-1]
-	c.chosen = numberIn(last.Headers)
+	c.chosen = numberOf(&last.Message)
 	c.count, err = q.CancelDelayed(ctx, last.Ref)
 	return err
 }
@@ -255,7 +256,7 @@ func (w *world) consume(group target) (got []recordID, _ error) {
 	err = consumer.Handle(ctx, mq.HandleConfig{}, func(_ context.Context, r *mq.Record) error {
 		mu.Lock()
 		defer mu.Unlock()
-		got = append(got, w.identify(r.Headers, r.Timestamp))
+		got = append(got, w.identify(numberOfRecord(r), r.Timestamp))
 		return nil
 	})
 	return got, err
@@ -271,7 +272,7 @@ func collect(lists ...iter.Seq2[*mq.ListedMessage, error]) (all []*mq.ListedMess
 			all = append(all, m)
 		}
 	}
-	slices.SortFunc(all, func(a, b *mq.ListedMessage) int { return numberIn(a.Headers) - numberIn(b.Headers) })
+	slices.SortFunc(all, func(a, b *mq.ListedMessage) int { return numberOf(&a.Message) - numberOf(&b.Message) })
 	return all, nil
 }
 
@@ -282,9 +283,21 @@ func numberIn(headers []mq.Header) int {
 	return number
 }
 
+// numberOf is numberIn for a message that may be a tick.
+func numberOf(m *mq.Message) int { return tickNumber(numberIn(m.Headers), m.Tick) }
+
+func numberOfRecord(r *mq.Record) int {
+	m := &mq.Message{Headers: r.Headers}
+	if text, isTick := r.Header("vivarium.tick"); isTick {
+		millis, _ := strconv.ParseInt(string(text), 10, 64) // the model knows no record with the resulting number
+		m.Tick = time.UnixMilli(millis)
+	}
+	return numberOf(m)
+}
+
 func numbersOf(messages []*mq.ListedMessage) (numbers []int) {
 	for _, m := range messages {
-		numbers = append(numbers, numberIn(m.Headers))
+		numbers = append(numbers, numberOf(&m.Message))
 	}
 	return numbers
 }

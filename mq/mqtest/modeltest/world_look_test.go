@@ -69,7 +69,7 @@ func (w *world) readTopic(ctx context.Context, topic string) (records []recordID
 		if err != nil { // the model notices the records that are missing
 			continue
 		}
-		records = append(records, w.identify(r.Headers, r.Timestamp))
+		records = append(records, w.identify(numberOfRecord(r), r.Timestamp))
 		if r.Offset+1 >= ends[r.Partition].Offset {
 			delete(ends, r.Partition)
 		}

@@ -50,7 +50,7 @@ func (w *world) listen(s step) {
 	handle := func(ctx context.Context, m *mq.Message) error { return w.handle(ctx, r, m) }
 	if s.target.results {
 		handle = w.store(p, s.target).Handler(func(ctx context.Context, job *results.Job[int]) (int, error) {
-			return numberIn(job.Message.Headers), w.handle(ctx, r, job.Message)
+			return numberOf(job.Message), w.handle(ctx, r, job.Message)
 		})
 	}
 
@@ -79,7 +79,7 @@ func (w *world) store(p *process, t target) *resultStore {
 }
 
 func (w *world) handle(ctx context.Context, r *receiver, m *mq.Message) error {
-	d := &delivery{queue: r.step.target, record: w.identify(m.Headers, m.Timestamp)}
+	d := &delivery{queue: r.step.target, record: w.identify(numberOf(m), m.Timestamp)}
 	finished := w.decide(r, d, fmt.Sprint(m.Topic, m.Partition, m.Offset))
 	switch d.verdict {
 	case reject:

@@ -20,7 +20,7 @@ var sharedIDs = [2]string{"name0", "name1"}
 func (w *world) compose(s step) (messages []message) {
 	for i := range 2 {
 		w.numbered++
-		m := message{number: w.numbered, mortal: s.has(mortal), named: s.has(named)}
+		m := message{number: w.numbered, mortal: s.has(mortal), named: s.has(named) || s.has(repeating), repeats: s.has(repeating)}
 		w.assign(&m, s, i)
 		if s.has(soon) {
 			m.delay = w.shortDelay()
@@ -55,7 +55,7 @@ func (w *world) assign(m *message, s step, index int) {
 	}
 
 	m.id = strconv.Itoa(m.number)
-	if s.has(shared) || s.has(named) {
+	if s.has(shared) || m.named {
 		m.id = sharedIDs[index]
 	}
 	m.key = string(s.oneOf(key1, key2, key3))
@@ -98,7 +98,10 @@ func (w *world) send(ctx context.Context, q *mq.Queue, c *call) error {
 		r := m.record()
 		out := &mq.Message{
 			Key: r.Key, Value: r.Value, Headers: r.Headers, ID: m.id, Subject: string(parity(m.number)), Priority: m.level, Delay: m.delay,
-			Replace: m.named, Coalesce: m.job != "",
+			Replace: c.has(named), Coalesce: m.job != "",
+		}
+		if m.repeats {
+			out.Repeat = &mq.Schedule{Every: w.interval()}
 		}
 		if m.delay > 0 {
 			w.addDeadline(m.delay)

@@ -48,6 +48,7 @@ type world struct {
 	lastOddID   map[string]string    // by topic
 	lastSent    map[string][]message // by topic
 	usesTTL     bool
+	usesRepeat  bool // some step of the sequence does
 	nextIsFault bool
 
 	mu        sync.Mutex // guards the fields below, which handlers use too, and the receivers' handlers
@@ -80,6 +81,8 @@ func run(t *testing.T, p place, steps sequence) (events []*event) {
 			place: p, t: t, ctx: t.Context(), dir: filepath.Join(dir, "data"), disk: vfs.NewMem(),
 			receivers: map[string]*receiver{}, lastOddID: map[string]string{}, lastSent: map[string][]message{},
 		}
+		w.usesRepeat = slices.ContainsFunc(steps, func(s step) bool { return s.has(repeating) })
+		w.sleepPastTicks()
 		w.start()
 		defer w.shutDown()
 		for i, s := range steps {
@@ -159,10 +162,27 @@ func (w *world) pass(d time.Duration) {
 }
 
 func (w *world) timeToClearDeadlines() (d time.Duration) {
-	const before, after = 12 * time.Second, 3 * time.Second
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, deadline := range w.deadlines {
+	return timeToClear(slices.Concat(w.deadlines, w.tickDeadlines()))
+}
+
+// sleepPastTicks keeps brokers from starting close to a tick.
+func (w *world) sleepPastTicks() { time.Sleep(timeToClear(w.tickDeadlines())) }
+
+// tickDeadlines returns the last and the next tick, and the end of the former's TTL.
+func (w *world) tickDeadlines() []time.Time {
+	if !w.usesRepeat {
+		return nil
+	}
+	next := w.tickAfter(time.Now())
+	last := next.Add(-w.interval())
+	return []time.Time{last, last.Add(w.ttl()), next}
+}
+
+func timeToClear(deadlines []time.Time) (d time.Duration) {
+	const before, after = 12 * time.Second, 3 * time.Second
+	for _, deadline := range deadlines {
 		if left := time.Until(deadline); left < before {
 			d = max(d, left+after)
 		}
@@ -241,6 +261,7 @@ func (w *world) stayAway(d time.Duration) {
 func (w *world) restart(pause time.Duration) {
 	w.shutDown()
 	time.Sleep(pause)
+	w.sleepPastTicks()
 	w.start()
 	w.note(&outage{verb: restart})
 	w.pass(3 * time.Second)
