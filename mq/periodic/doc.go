@@ -7,7 +7,8 @@
 // all other processes, and then reads the topic. The process that started or sent most recently sends each tick on
 // time. The other processes check one to two seconds later, and take over if the tick is missing.
 //
-// The package uses only the exported API of package mq, and works on Apache Kafka too. See [the page on schedules].
+// The package uses only the exported API of package mq, and works on Apache Kafka too. For schedules that are set at
+// run time, use mq.Message.Repeat instead. See [the page on schedules].
 //
 // [the page on schedules]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/guides/periodic.md
 package periodic

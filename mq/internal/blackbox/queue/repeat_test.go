@@ -388,10 +388,12 @@ func TestScheduleUnderAClockThatIsSetBack(t *testing.T) {
 	const year = 365 * 24 * 60
 	for name, c := range map[string]struct {
 		back, until int // in minutes
+		restarts    bool
 		want        []int
 	}{
-		"a year":      {back: year, until: 5, want: []int{1, 2, 3 - year, 4 - year, 5 - year}},
-		"ten minutes": {back: 10, until: 14, want: []int{1, 2, 3, 4}},
+		"a year, while the broker is down": {back: year, until: 5, restarts: true, want: []int{1, 2, 3 - year, 4 - year, 5 - year}},
+		"a year":                           {back: year, until: 5, want: []int{1, 2, 3 - year, 4 - year, 5 - year}},
+		"ten minutes":                      {back: 10, until: 14, want: []int{1, 2, 3, 4}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			clocks := clock.Machines{1: clock.NewMachine()}
@@ -399,7 +401,13 @@ func TestScheduleUnderAClockThatIsSetBack(t *testing.T) {
 				passTick(0)
 				require.NoError(t, t.Queue(mq.JobQueue("reports")).Send(t.Ctx, minutely("v")))
 				passTick(2)
+				if c.restarts {
+					require.NoError(t, t.Cluster.Kill(1))
+				}
 				clocks[1].Set(-time.Duration(c.back) * time.Minute)
+				if c.restarts {
+					require.NoError(t, t.Cluster.Restart(t.Ctx, 1))
+				}
 				passTick(c.until)
 				require.Equal(t, c.want, ticksIn(t.Records("reports")))
 

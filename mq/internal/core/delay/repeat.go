@@ -202,6 +202,17 @@ func (n *Names) Decide(l *Leaving, calendar Calendar, now int64) {
 	l.AddedBytes += len(l.Raw) + 2*tickGrowthMax
 }
 
+// IsOutdatedTick reports whether a message is a tick that has not reached its topic by the time of its name's next one.
+// The caller drops it, or an outage of that topic would make the ticks pile up in this log.
+func (n *Names) IsOutdatedTick(l *Leaving) bool {
+	r := &l.Record.Record
+	if len(n.lastTicks) == 0 || lastHeader(r, HeaderTicked) == nil {
+		return false
+	}
+	tick := parseNumber(lastHeader(r, share.HeaderTick), millisMax)
+	return tick < n.lastTicks[nameOfID(l.ID(), l.Address)]
+}
+
 // noteLastTick takes the next message of a name.
 func (n *Names) noteLastTick(key name, r *batch.Record) {
 	text := lastHeader(r, HeaderLast)

@@ -77,13 +77,16 @@ func hasOutlivedTopic(img *metadata.Image, r *batch.Record, topic string) bool {
 	return t == nil || !delay.BelongsTo(r, t.ID)
 }
 
-// decideTicks marks the schedules that tick among the messages of a round, and drops those of deleted topics.
+// decideTicks marks the schedules that tick among the messages of a round. It drops the schedules of deleted
+// topics, and outdated ticks.
 func (m *mover) decideTicks(img *metadata.Image, out []delay.Leaving) []delay.Leaving {
 	now := m.s.now()
 	dropped := map[string]int{} // by topic
 	for i := range slices.Backward(out) {
 		l := &out[i]
 		switch r := &l.Record.Record; {
+		case m.Names.IsOutdatedTick(l):
+			l.Record = nil
 		case delay.RepeatOf(r) == nil:
 			continue
 		case hasOutlivedTopic(img, r, string(l.Topic)):

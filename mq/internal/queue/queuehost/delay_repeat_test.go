@@ -1,0 +1,113 @@
+package queuehost
+
+import (
+	"encoding/hex"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+func (c *fakeCluster) topicIDText(topic string) string {
+	return hex.EncodeToString(c.Image().Topics.Get(topic).ID[:])
+}
+
+// storeSchedule appends a schedule as an earlier leader has accepted it, with its first tick some time from now.
+func (c *fakeCluster) storeSchedule(value, text string, first time.Duration) {
+	m := named(value, max(first, 0))
+	m.add(delay.HeaderRepeat, text)
+	m.add(delay.HeaderAt, fmt.Sprint(time.Now().Add(first).UnixMilli()))
+	m.add(delay.HeaderTopicID, c.topicIDText("jobs"))
+	c.logs[delay.Topic].add(c.batchOf(batch.NewSpec(), m))
+	synctest.Wait()
+}
+
+func TestScheduleInAnUnknownZoneIsKeptAndRetried(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		t.storeSchedule("old", "* * * * * in Europe/Atlantis", time.Minute)
+		elapse(5*time.Minute + 30*time.Second)
+		require.Equal(t, "old", t.valuesIn("jobs"), "the tick that was computed")
+		require.Equal(t, 5, strings.Count(t.logged(), "the next tick of a schedule cannot be computed"))
+		require.Equal(t, queueadmin.Counts{Schedules: 1}, t.counts(queueadmin.CountDelayed))
+
+		t.reelect(delay.Topic)
+		t.storeSchedule("new", "* * * * *", 30*time.Second)
+		elapse(2 * time.Minute)
+		require.Equal(t, "old new new", t.valuesIn("jobs"))
+		require.EqualValues(t, 1, t.counts(queueadmin.CountDelayed).Schedules)
+	})
+}
+
+func TestScheduleWithoutAComputedTickResumesAfterItsLast(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		m := named("s", 90*time.Second)
+		m.add(delay.HeaderRepeat, "1 * * * *")
+		m.add(delay.HeaderLast, fmt.Sprint(time.Now().UnixMilli()))
+		m.add(delay.HeaderFirst, "0")
+		m.add(delay.HeaderTopicID, t.topicIDText("jobs"))
+		t.logs[delay.Topic].add(t.batchOf(batch.NewSpec(), m))
+		elapse(2 * time.Minute)
+		require.Equal(t, "s", t.valuesIn("jobs"), "the tick at 00:01 was owed")
+		elapse(time.Hour)
+		require.Equal(t, "s s", t.valuesIn("jobs"))
+	})
+}
+
+// The new version's first tick was computed in the tick's millisecond, and its append took a little longer.
+func TestScheduleBeginsAtItsTimestamp(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		elapse(time.Minute + 2*time.Millisecond)
+		t.storeSchedule("s", "every 1m0s", -2*time.Millisecond)
+		elapse(30 * time.Second)
+		require.Empty(t, t.valuesIn("jobs"))
+		elapse(time.Minute)
+		require.Equal(t, "s", t.valuesIn("jobs"))
+	})
+}
+
+func TestOnlyTheLatestTickWaitsForAnUnavailableTopic(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		t.produceCode.Store(int32(kerr.NotEnoughReplicas))
+		t.storeSchedule("s", "every 1m0s", time.Minute)
+		elapse(10*time.Minute + 30*time.Second)
+		require.EqualValues(t, 1, t.counts(queueadmin.CountDelayed).Delayed)
+		waiting := t.manage(queueadmin.ListDelayed, queueadmin.Queue{}).Messages
+		latest := fmt.Append(nil, time.Now().Truncate(time.Minute).UnixMilli())
+		require.Contains(t, waiting[len(waiting)-1].Headers, queueadmin.Header{Key: share.HeaderTick, Value: latest})
+
+		t.storeSchedule("t", "every 1m0s", 30*time.Second) // it must not end the tick that waits
+		t.produceCode.Store(0)
+		elapse(time.Minute)
+		require.Equal(t, "s t", t.valuesIn("jobs"))
+	})
+}
+
+// The first version is due when the second is sent, so both wait for the next leader, and have the same latest tick.
+func TestTwoOverdueVersionsSendOneTick(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		elapse(time.Hour + 30*time.Second)
+		var versions []message
+		for i, value := range []string{"old", "new"} {
+			m := named(value, 0)
+			m.add(delay.HeaderRepeat, "every 1m0s")
+			m.add(delay.HeaderAt, fmt.Sprint(time.Now().Truncate(time.Hour).Add(time.Duration(i-10)*time.Minute).UnixMilli()))
+			m.add(delay.HeaderFirst, fmt.Sprint(i))
+			m.add(delay.HeaderTopicID, t.topicIDText("jobs"))
+			versions = append(versions, m)
+		}
+		t.logs[delay.Topic].add(t.batchOf(batch.NewSpec(), versions...))
+		elapse(10 * time.Second)
+		require.Equal(t, "new", t.valuesIn("jobs"))
+		elapse(time.Minute)
+		require.Equal(t, "new new", t.valuesIn("jobs"))
+	})
+}
