@@ -207,9 +207,11 @@ func TestScheduleIsListedAndCancelled(t *testing.T) {
 		q, err := cluster.Connect().NewQueue(mq.JobQueue("mail"))
 		require.NoError(t, err)
 		require.NoError(t, q.Send(t.Context(), &mq.Message{ID: "report", Repeat: &mq.Schedule{Cron: "30 2 * * *", Zone: "Europe/Berlin"}}))
+		require.NoError(t, q.Send(t.Context(), &mq.Message{Tick: time.Now(), Delay: time.Hour}))
 
 		for _, c := range []struct{ line, want string }{
 			{"list", "open, 1 on a schedule"},
+			{"cancel mail -all", "1"},
 			{"list -json", `"delayed":0,"schedules":1,`},
 			{"delayed mail", `2000-01-01T01:30:00Z +0 +"30 2 \* \* \* in Europe/Berlin" +report`},
 			{"find mail -id report -json", `"repeat":"30 2 \* \* \* in Europe/Berlin"`},

@@ -89,6 +89,29 @@ func (c *call) chosenRefs(list iter.Seq2[*mq.ListedMessage, error]) (refs []stri
 	return refs, nil
 }
 
+// withoutSchedules leaves the schedules out of a list of delayed messages, and the ticks that have their references.
+func withoutSchedules(list messageList) messageList {
+	return func(yield func(*mq.ListedMessage, error) bool) {
+		var ticks []*mq.ListedMessage // a tick may be listed before its schedule
+		isSchedule := map[string]bool{}
+		for m, err := range list {
+			switch {
+			case err == nil && m.Repeat != nil:
+				isSchedule[m.Ref] = true
+			case err == nil && !m.Tick.IsZero():
+				ticks = append(ticks, m)
+			case !yield(m, err):
+				return
+			}
+		}
+		for _, m := range ticks {
+			if !isSchedule[m.Ref] && !yield(m, nil) {
+				return
+			}
+		}
+	}
+}
+
 // printChanged reports the number of changed messages, like printCount. It also returns an error if a reference on the
 // command line changed no message.
 func (c *call) printChanged(done string, n int, failure error) error {
@@ -107,7 +130,7 @@ func (c *call) cancel(q *mq.Queue) error {
 		n, err := q.Cancel(c.ctx, c.id)
 		return c.printCount("cancelled", int64(n), err)
 	}
-	refs, err := c.chosenRefs(q.Delayed(c.ctx))
+	refs, err := c.chosenRefs(withoutSchedules(q.Delayed(c.ctx)))
 	if err != nil {
 		return err
 	}
