@@ -197,11 +197,18 @@ func messageOf(m *mq.ListedMessage) messageJSON {
 	return out
 }
 
-// find prints the messages with an ID, and fails if there is none.
+// find prints the messages with an ID or a key, and fails if there is none.
 func (c *call) find(q *mq.Queue) error {
+	messages := q.Find(c.ctx, c.id)
+	absence := fmt.Errorf("the message with ID %q has finished, was cancelled, or was never sent", c.id)
+	if c.key != "" {
+		messages = q.FindKey(c.ctx, c.key)
+		absence = fmt.Errorf("no unfinished message or dead letter has the key %q", c.key)
+	}
+
 	found := false
 	list := func(yield func(*mq.ListedMessage, error) bool) {
-		for m, err := range q.Find(c.ctx, c.id) {
+		for m, err := range messages {
 			found = true
 			if !yield(m, err) {
 				return
@@ -211,7 +218,7 @@ func (c *call) find(q *mq.Queue) error {
 	if err := c.printMessages(list, "STATE\tTIME\tDELIVERIES\tLAST-ERROR", foundCells); err != nil || found {
 		return err
 	}
-	return fmt.Errorf("the message with ID %q has finished, was cancelled, or was never sent", c.id)
+	return absence
 }
 
 func foundCells(m *mq.ListedMessage) string {

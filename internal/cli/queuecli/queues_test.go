@@ -24,6 +24,7 @@ func TestWrongUse(t *testing.T) {
 	for line, why := range map[string]string{
 		"empty mail": "no verb", "purge": "purge NAME", "purge a b": "purge NAME", "drop mail": "REF", "retry mail": "REF", "drop mail 0-1 -all": "REF", "declare mail": "-topic",
 		"find mail": "-id ID", "find mail 7": "-id ID", "cancel mail -id 7 -all": "-id ID", "cancel mail -id 7 0-1": "-id ID", "cancel mail -id= -all": "is empty",
+		"find mail -id 7 -key a": "-key KEY", "cancel mail -key a -all": "-key KEY", "cancel mail -key= -all": "-key is empty", "purge mail -key a": "takes no -key",
 		"purge mail -json": "takes no -json", "dead mail -dead-letters d": "needs a -topic", "declare q -topic t -header x": "name=value",
 	} {
 		err := Run(t.Context(), strings.Fields(line), nil, nil)
@@ -54,7 +55,7 @@ func TestDeadInputsOfATable(t *testing.T) {
 		} {
 			var out strings.Builder
 			args := append([]string{"--bootstrap-server", cluster.Addrs()[0]}, strings.Fields(step[0])...)
-			require.NoError(t, run(t.Context(), cluster.Network, args, &out, t.Output()))
+			require.NoError(t, RunOn(t.Context(), cluster.Network, args, &out, t.Output()))
 			require.Contains(t, strings.Join(strings.Fields(out.String()), " "), step[1])
 		}
 	})
@@ -65,7 +66,7 @@ func TestAQueueFromDeclareToDelete(t *testing.T) {
 		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
 		try := func(line string) (string, error) {
 			var out strings.Builder
-			err := run(t.Context(), cluster.Network, append([]string{"--bootstrap-server", cluster.Addrs()[0]}, strings.Fields(line)...), &out, t.Output())
+			err := RunOn(t.Context(), cluster.Network, append([]string{"--bootstrap-server", cluster.Addrs()[0]}, strings.Fields(line)...), &out, t.Output())
 			return strings.Join(strings.Fields(out.String()), " "), err
 		}
 		ok := func(line string) string {
@@ -159,7 +160,7 @@ func TestDeclareNamesWhatItTurnsOff(t *testing.T) {
 		warnings := func(flags string) string {
 			var stderr strings.Builder
 			args := strings.Fields("declare mail -topic orders -server " + cluster.Addrs()[0] + " " + flags)
-			require.NoError(t, run(t.Context(), cluster.Network, args, t.Output(), &stderr))
+			require.NoError(t, RunOn(t.Context(), cluster.Network, args, t.Output(), &stderr))
 			return stderr.String()
 		}
 		const all = "-subject a.b -order-by-key -durable-locks -duplicate-window 1m -duplicate-window-fixed -dead-letters dead -deliveries-max 70 -lock-duration 7s" +
@@ -182,6 +183,40 @@ func TestDeclareNamesWhatItTurnsOff(t *testing.T) {
 	})
 }
 
+func TestFindAndCancelByKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const key = "\x1bA"
+		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		q, err := cluster.Connect().NewQueue(mq.JobQueue("mail"))
+		require.NoError(t, err)
+		require.NoError(t, q.Send(t.Context(), &mq.Message{Key: []byte(key)}))
+		for m, err := range q.Messages(t.Context()) {
+			require.NoError(t, err)
+			require.NoError(t, m.Settle(t.Context(), mq.Reject(nil)))
+			break
+		}
+		require.NoError(t, q.Send(t.Context(), &mq.Message{Key: []byte(key)}, &mq.Message{Key: []byte(key), Delay: time.Hour}, &mq.Message{Key: []byte("B")}))
+		synctest.Sleep(time.Second)
+		try := func(line string) (string, error) {
+			var out strings.Builder
+			err := RunOn(t.Context(), cluster.Network, strings.Fields(line+" -server "+cluster.Addrs()[0]), &out, t.Output())
+			return strings.Join(strings.Fields(out.String()), " "), err
+		}
+		ok := func(line string) string {
+			out, err := try(line)
+			require.NoError(t, err, line)
+			return out
+		}
+
+		require.Regexp(t, ` delayed .*"\\x1bA".* ready .* dead `, ok("find mail -key "+key))
+		require.Equal(t, "cancelled 3", ok("cancel mail -key "+key))
+		require.Equal(t, "cancelled 0", ok("cancel mail -key "+key))
+		_, err = try("find mail -key " + key)
+		require.ErrorContains(t, err, `no unfinished message or dead letter has the key "\x1bA"`)
+		require.Contains(t, ok("find mail -json -key B"), `"state":"ready"`)
+	})
+}
+
 func TestListsSayThatAJobWaitsForItsKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
@@ -193,7 +228,7 @@ func TestListsSayThatAJobWaitsForItsKey(t *testing.T) {
 			require.NoError(t, err)
 			for _, line := range []string{"waiting mail", "find mail -id second"} {
 				var out strings.Builder
-				require.NoError(t, run(t.Context(), cluster.Network, strings.Fields(line+" -server "+cluster.Addrs()[0]), &out, t.Output()))
+				require.NoError(t, RunOn(t.Context(), cluster.Network, strings.Fields(line+" -server "+cluster.Addrs()[0]), &out, t.Output()))
 				require.Regexp(t, "blocked .*waits because its key has reached KeyConcurrency", out.String())
 			}
 			break

@@ -130,6 +130,10 @@ func (c *call) cancel(q *mq.Queue) error {
 		n, err := q.Cancel(c.ctx, c.id)
 		return c.printCount("cancelled", int64(n), err)
 	}
+	if c.key != "" {
+		n, err := q.CancelKey(c.ctx, c.key)
+		return c.printCount("cancelled", int64(n), err)
+	}
 	refs, err := c.chosenRefs(withoutSchedules(q.Delayed(c.ctx)))
 	if err != nil {
 		return err
