@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"testing"
 	"time"
 
@@ -61,6 +62,28 @@ func TestQueuePageListsASchedule(t *testing.T) {
 		page := decoded[queuePage](v.until("detail", `'schedules':1.*'repeat':'0 0 1 7 \* in Asia/Tokyo'`))
 		cancel := fmt.Sprintf(`{"queue":"q","action":"cancel","refs":[%q]}`, page.Delayed.Messages[0].Ref)
 		require.JSONEq(b, `{"count":1}`, b.call("queue", cancel, http.StatusOK))
+	})
+}
+
+func TestFindingAndCancellingByKey(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		q := must(b.client.NewQueue(mq.JobQueue("q")))
+		require.NoError(b, q.Send(b.Context(), slices.Repeat([]*mq.Message{{Key: []byte("a")}}, listedMax+1)...))
+		require.NoError(b, q.Send(b.Context(), &mq.Message{Key: []byte("a"), Delay: time.Hour}, &mq.Message{Key: []byte("b")}))
+		find := func(key string) findResult {
+			return decoded[findResult](b.call("find?queue=q&key="+key, "", http.StatusOK))
+		}
+
+		found := find("a+")
+		require.Equal(b, "a", found.Key)
+		require.Len(b, found.Messages, listedMax)
+		require.Equal(b, map[mq.MessageState]int{mq.StateReady: listedMax + 1, mq.StateDelayed: 1}, found.Counts)
+		b.call("find?queue=q&key=a&id=7", "", http.StatusBadRequest)
+		b.call("queue", `{"queue":"q","action":"cancelKey"}`, http.StatusBadRequest)
+
+		require.JSONEq(b, fmt.Sprintf(`{"count":%d}`, listedMax+2), b.call("queue", `{"queue":"q","action":"cancelKey","key":"a"}`, http.StatusOK))
+		require.Empty(b, find("a").Messages)
+		require.Len(b, find("b").Messages, 1)
 	})
 }
 

@@ -20,8 +20,8 @@ type queueOutcome struct {
 
 // queueAction is a viewer's request for an action on a queue.
 type queueAction struct {
-	Queue, Action, ID string
-	Refs              []string // the selected messages, by mq.ListedMessage.Ref
+	Queue, Action, ID, Key string
+	Refs                   []string // the selected messages, by mq.ListedMessage.Ref
 }
 
 // requireQueue opens the queue with the display name shown, or returns an HTTP error. It returns the queue's counts,
@@ -95,6 +95,8 @@ func applyQueueAction(ctx context.Context, q *mq.Queue, in queueAction) (out que
 		count, err = q.CancelListed(ctx, in.Refs...)
 	case "cancelID":
 		count, err = q.Cancel(ctx, in.ID)
+	case "cancelKey":
+		count, err = q.CancelKey(ctx, in.Key)
 	case "redrive":
 		count, err = q.RedriveLetters(ctx, in.Refs...)
 	case "redriveAll":

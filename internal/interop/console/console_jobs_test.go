@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -119,6 +120,42 @@ func TestConsoleFindsAndCancelsJobs(t *testing.T) {
 		s.use(retries+" button", "Cancel these")
 		s.sees(retries, "Cancelled 1 message", "No message waits")
 		s.sound()
+	})
+}
+
+func TestConsoleFindsAndCancelsByKey(t *testing.T) {
+	s := newConsoleStage(t, startChromium(t), 1)
+	s.run(t, "key", s.url, func(t *testing.T) {
+		q, err := s.client.NewQueue(mq.JobQueue("mail"))
+		require.NoError(t, err)
+		defer q.Close()
+		job := &mq.Message{Key: []byte(markup)}
+		require.NoError(t, q.Send(t.Context(), job))
+		for m, err := range q.Messages(t.Context()) {
+			require.NoError(t, err)
+			require.NoError(t, m.Settle(t.Context(), mq.Reject(nil)))
+			break
+		}
+		require.NoError(t, q.Send(t.Context(), job, &mq.Message{Key: job.Key, Delay: time.Hour}, &mq.Message{Key: []byte("other")}))
+
+		const card = "[aria-label='Find a message']"
+		s.resize(360)
+		s.visit("queue", "mail")
+		s.sees("[aria-label='Dead letters'] tr", "rejected")
+		s.submit("Find by key", "Find", map[string]string{"message": markup})
+		s.sees(card, "with the key "+markup+": 1 dead, 1 delayed, 1 ready")
+		s.sound()
+
+		require.NoError(t, q.Send(t.Context(), job))
+		s.eval(`window.confirm = question => Boolean(window.asked = question)`)
+		s.use(card+" button", "Cancel by key")
+		s.sees(card, "Cancelled 4 messages", "None.")
+		asked := s.eval(`window.asked`)
+		require.Contains(t, asked, strconv.Quote(markup))
+		require.Contains(t, asked, "1 dead, 1 delayed, 2 ready")
+		info, err := q.Info(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, []int64{1, 0}, []int64{info.Unfinished(), info.Dead})
 	})
 }
 

@@ -292,7 +292,7 @@ func (s *consoleStage) testReadOnly(t *testing.T) {
 	require.NoError(t, err)
 	defer q.Close()
 	require.NoError(t, q.Send(t.Context(), &mq.Message{ID: "7"}))
-	const changingControls = `all('main :is(button, input):not(th *, .tile *, [aria-label="Find by ID"] *)').length`
+	const changingControls = `all('main :is(button, input):not(th *, .tile *, .searches *)').length`
 	require.Empty(t, s.eval(changingControls))
 
 	s.visit("queue", "unread")
