@@ -74,6 +74,8 @@ type call struct {
 
 	messages []message  // of send and produce
 	id       string     // of cancel
+	key      string     // of cancel, in place of the id
+	left     []int      // what FindKey has yielded after CancelKey
 	letters  []int      // the queue's dead letters before redrive, resend or drop
 	chosen   int        // the message of resend, drop or undelay; 0 if there was none
 	count    int        // the number that the call has returned
@@ -111,6 +113,7 @@ type queueSeen struct {
 	info       mq.QueueInfo
 	letters    []int
 	unfinished []int // of Waiting, Running, Retrying and Delayed
+	withKey    []int // of FindKey for key1
 	failure    string
 }
 

@@ -80,7 +80,7 @@ func (g *generator) chooseQueues(onOneTopic bool) {
 
 func (g *generator) chooseVerbs(p place, lifeCycles bool) {
 	rare := []verb{
-		redrive, redrive, resend, drop, purge, cancel, undelay, retry, pause, remove, remove, remove, listen, listen,
+		redrive, redrive, resend, drop, purge, cancel, cancel, cancel, undelay, retry, pause, remove, remove, remove, listen, listen,
 		consume, consume, retire, retention, create, trim, grow, wait, wait, month, month, look,
 	}
 	faults := []verb{crash, crash, bounce}
@@ -127,6 +127,8 @@ func (g *generator) step() step {
 		return g.sendStep(q)
 	case listen, receive:
 		return g.receiverStep(v, q)
+	case cancel:
+		return newStep(v, q, g.sometimes(4, elsewhere), pick(g, "", key1, key1, g.key()))
 	case pause:
 		v = pick(g, pause, resume)
 	}

@@ -55,6 +55,29 @@ func (m *model) clearLetters(q *queue, c *call) {
 	q.letters = slices.DeleteFunc(q.letters, func(l *letter) bool { return slices.Contains(chosen, l) })
 }
 
+// lettersOfKey returns the dead letters that FindKey and CancelKey cover. An EventQueue leaves out other topics' letters.
+func (q *queue) lettersOfKey(caller target, key string) []*letter {
+	return only(q.letters, func(l *letter) bool {
+		return l.record.key == key && (caller.kind == jobQueue || l.record.topic == caller.topic)
+	})
+}
+
+// dropLettersOfKey is the last step of CancelKey. It adds the letters to the count.
+func (m *model) dropLettersOfKey(q *queue, c *call, ended *tally) {
+	dropped := q.lettersOfKey(c.target, c.key)
+	for _, l := range dropped {
+		ended.add(l.exists)
+		if l.exists != surely { // a record that the filters leave out may still become a dead letter
+			q.progressOf(l.record).letter = nil
+		}
+		q.lettersCleared = m.now
+	}
+	q.letters = slices.DeleteFunc(q.letters, func(l *letter) bool { return slices.Contains(dropped, l) })
+	if len(c.left) > 0 {
+		m.disagree("a message is listed after CancelKey", "%v", c.left)
+	}
+}
+
 // writeCopy redrives the dead letter of a record.
 func (m *model) writeCopy(q *queue, original *record, c *call) {
 	r := &record{

@@ -86,6 +86,21 @@ func (f *queueSeen) replay(m *model) {
 		want.add(r.number, m.isPending(q, r, f.queue.filter))
 	}
 	want.check(m, "the list of unfinished messages", f.unfinished)
+	m.checkFindKey(q, f)
+}
+
+// checkFindKey compares what FindKey has yielded with the key's unfinished messages and dead letters.
+func (m *model) checkFindKey(q *queue, f *queueSeen) {
+	want := expectation[int]{}
+	for _, r := range m.managed(q, f.queue) {
+		if r.key == string(key1) {
+			want.add(r.number, m.isPending(q, r, f.queue.filter))
+		}
+	}
+	for _, l := range q.lettersOfKey(f.queue, string(key1)) {
+		want.add(l.record.number, l.exists)
+	}
+	want.check(m, "the list of a key", f.withKey)
 }
 
 func (m *model) checkInfo(q *queue, f *queueSeen, topics []string) {

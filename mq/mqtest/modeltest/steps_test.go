@@ -28,7 +28,7 @@ const (
 	resend  verb = "resend"  // RedriveLetters of the dead letter with the highest number
 	drop    verb = "drop"    // DropLetters of that dead letter
 	undelay verb = "undelay" // CancelDelayed of the delayed message with the highest number
-	cancel  verb = "cancel"  // the last odd message that was written to the topic
+	cancel  verb = "cancel"  // the last odd message that was written to the topic; with a key, CancelKey
 	purge   verb = "purge"
 	retry   verb = "retry" // RetryAllNow
 	pause   verb = "pause"
@@ -65,7 +65,7 @@ type word string
 const (
 	elsewhere word = "elsewhere" // the second client process makes the call
 
-	// For send. produce takes only the keys.
+	// For send. produce and cancel take only the keys.
 	soon   word = "soon" // a delay that a wait outlasts
 	late   word = "late" // a delay that only a month outlasts
 	urgent word = "urgent"

@@ -96,6 +96,10 @@ func (w *world) callQueue(ctx context.Context, c *call) (err error) {
 	case undelay:
 		return cancelLastDelayed(ctx, q, c)
 	case cancel:
+		c.key = string(c.oneOf(key1, key2, key3))
+		if c.key != "" {
+			return cancelKey(ctx, q, c)
+		}
 		c.id = w.lastOddID[c.target.topic]
 		if c.id == "" {
 			c.id = "unknown"
@@ -218,6 +222,15 @@ func (w *world) identify(number int, timestamp time.Time) recordID {
 		}
 	}
 	return id
+}
+
+func cancelKey(ctx context.Context, q *mq.Queue, c *call) (err error) {
+	if c.count, err = q.CancelKey(ctx, c.key); err != nil {
+		return err
+	}
+	left, err := collect(q.FindKey(ctx, c.key))
+	c.left = numbersOf(left)
+	return err
 }
 
 func cancelLastDelayed(ctx context.Context, q *mq.Queue, c *call) error {

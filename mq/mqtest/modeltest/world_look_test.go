@@ -85,9 +85,10 @@ func (w *world) lookAtQueue(ctx context.Context, t target) *queueSeen {
 	info, infoErr := q.Info(ctx)
 	letters, lettersErr := collect(q.DeadLetters(ctx))
 	unfinished, listErr := collect(q.Waiting(ctx), q.Running(ctx), q.Retrying(ctx), q.Delayed(ctx))
+	withKey, keyErr := collect(q.FindKey(ctx, string(key1)))
 
-	seen := &queueSeen{queue: t, info: info, letters: numbersOf(letters), unfinished: numbersOf(unfinished)}
-	if err := errors.Join(infoErr, lettersErr, listErr); err != nil {
+	seen := &queueSeen{queue: t, info: info, letters: numbersOf(letters), unfinished: numbersOf(unfinished), withKey: numbersOf(withKey)}
+	if err := errors.Join(infoErr, lettersErr, listErr, keyErr); err != nil {
 		seen.failure = err.Error()
 	}
 	return seen

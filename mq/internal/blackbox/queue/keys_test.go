@@ -91,7 +91,8 @@ func findKeyAndCancelKeyInEachState(t *harness.QueueTest, kill string) {
 	send("running", mq.Message{})
 	send("ready", mq.Message{Priority: 1})
 	send("delayed", mq.Message{Delay: 2 * time.Minute})
-	all := strings.Fields("dead delayed ready retrying running")
+	send("schedule", mq.Message{Repeat: &mq.Schedule{Cron: "@yearly"}})
+	all := strings.Fields("dead delayed delayed ready retrying running")
 	require.Equal(t, all, statesOfKey(t, q, "A"))
 	receiver.Take()
 
@@ -114,6 +115,24 @@ func findKeyAndCancelKeyInEachState(t *harness.QueueTest, kill string) {
 	receiver.Stop()
 	require.Equal(t, []string{"ready", "delayed"}, receiver.Take())
 	require.Equal(t, "retrying=1 dead=1", t.Counts(q))
+	require.EqualValues(t, 1, t.InfoOf(q).Schedules)
+}
+
+func TestCancelKeyEndsAScheduleWithItsTicks(t *testing.T) {
+	harness.WithLoggedQueues(t, 1, func(t *harness.QueueTest, _ *harness.Lines) {
+		q := t.Queue(mq.JobQueue("orders"))
+		require.NoError(t, t.Queue(mq.EventQueue("audit", "orders")).Declare(t.Ctx))
+		for _, key := range []string{"A", "B"} {
+			require.NoError(t, q.Send(t.Ctx, &mq.Message{ID: key, Key: []byte(key), Value: []byte(key), Repeat: &mq.Schedule{Every: time.Minute}}))
+		}
+		t.Elapse(150 * time.Second)
+		require.Equal(t, []string{"delayed", "ready", "ready"}, statesOfKey(t, q, "A"))
+
+		t.Changed(3)(q.CancelKey(t.Ctx, "A"))
+		t.RestartBroker()
+		require.Equal(t, slices.Repeat([]string{"B/1"}, 4), t.Receive(q, 2*time.Minute, nil))
+		require.Len(t, t.Records("orders"), 2+4, "the schedule has ended for the subscriber too")
+	})
 }
 
 func TestCancelKeyDropsALongBacklogForGood(t *testing.T) {

@@ -78,8 +78,12 @@ func (s *succession) startLeader() {
 	s.saving = false
 	state := s.call(share.Call{Op: share.Claim, End: int64(len(s.log))})
 	s.leader = share.NewPartition(s.now, group, &s.settings, state)
+	s.leader.Host = s
 	s.leader.Recover(s.now, state, int64(len(s.log)))
 }
+
+func (s *succession) StableEnd() int64   { return int64(len(s.log)) }
+func (s *succession) ReserveCover() bool { return true }
 
 func (s *succession) replaceLeader() {
 	if sim.Chance(s.rng, 0.5) {
