@@ -38,10 +38,10 @@ func (q *Queue) FindKey(ctx context.Context, key string) iter.Seq2[*ListedMessag
 	}
 }
 
-// CancelKey is [Queue.Cancel] for the messages with this Message.Key, however many wait behind each other. It also
-// drops their dead letters, and returns the number of both, which may be 0. Once it has returned nil, no message with
-// the key that was sent before the call starts or is found. As with Cancel, a handler that is running may take longer
-// to return, and the caller's own message is spared. Later messages with the key run as usual.
+// CancelKey is [Queue.Cancel] for the messages and schedules with this Message.Key, also those in a long backlog. It
+// drops their dead letters too, and returns the number of all these, which may be 0. Once it has returned nil, no
+// message with the key that was sent before the call starts or is found. As with Cancel, a handler that is running may
+// take longer to return, and the caller's own message is spared. Later messages with the key run as usual.
 //
 // CancelKey waits for the messages that are being dead-lettered, and for a Redrive that is under way. It reads the
 // whole queue, as [Queue.FindKey] does, and needs the permissions of Cancel and of [Queue.DropLetters]. After an error

@@ -1,10 +1,13 @@
-// Export is an HTTP service whose customers start, watch and cancel exports. Each customer has one export running at a
-// time, and all exports of a process together keep within a third party's rate limit.
+// Export is an HTTP service whose customers start, schedule, watch and cancel exports, and can be erased. Each customer
+// has one export running at a time, and all exports of a process together keep within a third party's rate limit.
 //
 //	BUS=file:data go run ./examples/export
 //	curl -X POST localhost:8080/exports/alice         # prints the export's path
 //	curl localhost:8080/exports/alice/ID
 //	curl -X DELETE localhost:8080/exports/alice/ID
+//	curl -X PUT localhost:8080/exports/alice/scheduled -d 'cron=30 2 * * *' -d zone=Europe/Berlin
+//	curl localhost:8080/exports/alice                 # lists her exports; "scheduled" is the schedule's newest
+//	curl -X DELETE localhost:8080/exports/alice       # erases her schedule, exports and results
 //
 // A real service takes the customer from its login, and lets its requests finish at a stop as examples/shop does.
 package main
@@ -15,9 +18,12 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"maps"
 	"net/http"
 	"os"
 	"os/signal"
+	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -84,6 +90,9 @@ func printPage(_ context.Context, export string, page int) error {
 func (e *exporter) routes() http.Handler {
 	routes := http.NewServeMux()
 	routes.Handle("POST /exports/{customer}", textHandler(e.start))
+	routes.Handle("GET /exports/{customer}", textHandler(e.list))
+	routes.Handle("DELETE /exports/{customer}", textHandler(e.erase))
+	routes.Handle("PUT /exports/{customer}/scheduled", textHandler(e.schedule))
 	routes.Handle("GET /exports/{customer}/{id}", textHandler(e.watch))
 	routes.Handle("DELETE /exports/{customer}/{id}", textHandler(e.cancel))
 	return routes
@@ -92,6 +101,32 @@ func (e *exporter) routes() http.Handler {
 func (e *exporter) start(r *http.Request) (string, error) {
 	export := r.URL.EscapedPath() + "/" + rand.Text()
 	return export, e.jobs.Send(r.Context(), &mq.Message{ID: export, Key: []byte(r.PathValue("customer"))})
+}
+
+// schedule sets or changes the customer's schedule. Its ticks are exports with its ID, so watch and cancel serve it too.
+func (e *exporter) schedule(r *http.Request) (string, error) {
+	export := r.URL.EscapedPath()
+	repeat := &mq.Schedule{Cron: r.FormValue("cron"), Zone: r.FormValue("zone")}
+	return export, e.jobs.Send(r.Context(), &mq.Message{ID: export, Key: []byte(r.PathValue("customer")), Repeat: repeat})
+}
+
+func (e *exporter) list(r *http.Request) (string, error) {
+	exports, err := e.exports.FindKey(r.Context(), r.PathValue("customer"))
+	var lines []string
+	for _, id := range slices.Sorted(maps.Keys(exports)) {
+		lines = append(lines, fmt.Sprint(id, " ", exports[id].State))
+	}
+	return strings.Join(lines, "\n"), err
+}
+
+// erase ends the customer's jobs first, since a job that still runs would store a result again.
+func (e *exporter) erase(r *http.Request) (string, error) {
+	customer := r.PathValue("customer")
+	if _, err := e.jobs.CancelKey(r.Context(), customer); err != nil {
+		return "", err
+	}
+	_, err := e.exports.DeleteKey(r.Context(), customer)
+	return "erased", err
 }
 
 func (e *exporter) watch(r *http.Request) (string, error) {
@@ -134,6 +169,8 @@ func (handle textHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintln(w, text)
 	case errors.Is(err, mq.ErrNoMessage):
 		http.NotFound(w, r)
+	case errors.Is(err, mq.ErrInvalidRecord): // such as a malformed schedule
+		http.Error(w, err.Error(), http.StatusBadRequest)
 	default:
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 	}

@@ -254,7 +254,7 @@ func TestScheduleIsListedAndCancelled(t *testing.T) {
 			{"list -json", `"schedules":0,`},
 		} {
 			var out strings.Builder
-			require.NoError(t, run(t.Context(), cluster.Network, strings.Fields(c.line+" -server "+cluster.Addrs()[0]), &out, t.Output()))
+			require.NoError(t, RunOn(t.Context(), cluster.Network, strings.Fields(c.line+" -server "+cluster.Addrs()[0]), &out, t.Output()))
 			require.Regexp(t, c.want, out.String())
 		}
 	})
