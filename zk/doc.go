@@ -134,7 +134,9 @@
 //
 // Every call takes a context, and none returns a channel. GetW, ExistsW and ChildrenW correspond to [Client.Get],
 // [Client.Exists] and [Client.Children] with the option [Watch], and AddWatch to [Client.AddWatch]. For a missing
-// znode, Exists returns ErrNoNode instead of false.
+// znode, Exists returns ErrNoNode instead of false. The modes of AddWatch are [WatchPersistent] and [WatchRecursive].
+// The types of events have no "Node" in their names: [EventCreated], [EventDeleted], [EventDataChanged] and
+// [EventChildrenChanged].
 //
 // Session events go to ClientConfig.OnState and [Client.WatchState]. [StateConnecting] corresponds to Curator's
 // SUSPENDED. There is no equivalent of Curator's LOST, which Curator declares after a timeout: [StateExpired] is

@@ -2,7 +2,8 @@ package zk
 
 import "fmt"
 
-// EventType says what happened.
+// EventType says what happened. Its values are [EventCreated], [EventDeleted], [EventDataChanged],
+// [EventChildrenChanged], [EventWatchRemoved], [EventResync] and [EventSession].
 type EventType int32
 
 // The types of events. The first four have the protocol's numbers.
@@ -54,7 +55,8 @@ func (e Event) String() string {
 	return e.Type.String() + " " + e.Path
 }
 
-// State is the state of a client.
+// State is the state of a client. Its values are [StateConnecting], [StateConnected], [StateReadOnly], [StateExpired],
+// [StateAuthFailed] and [StateClosed].
 type State int32
 
 // The states of a client. The last three are final.
@@ -111,7 +113,7 @@ func Watch(fn func(Event)) ReadOption {
 	return ReadOption{&watcher{fn}}
 }
 
-// AddWatchMode is the kind of a persistent watch.
+// AddWatchMode is the kind of a persistent watch. Its values are [WatchPersistent] and [WatchRecursive].
 type AddWatchMode int32
 
 // The kinds of persistent watches.
@@ -123,7 +125,8 @@ const (
 	WatchRecursive AddWatchMode = 1
 )
 
-// WatchKind is what RemoveWatches removes and CheckWatches looks for.
+// WatchKind is what RemoveWatches removes and CheckWatches looks for. Its values are [ChildWatches], [DataWatches],
+// [AnyWatches], [PersistentWatches] and [RecursiveWatches].
 type WatchKind int32
 
 // The kinds of watches. The last two need ZooKeeper 3.9 or later.

@@ -34,7 +34,8 @@ func (s Stat) CreatedAt() time.Time { return time.UnixMilli(s.Ctime) }
 // ModifiedAt returns Mtime as a time. It comes from the clock of the ensemble's leader.
 func (s Stat) ModifiedAt() time.Time { return time.UnixMilli(s.Mtime) }
 
-// Perm is a set of permissions of an ACL.
+// Perm is a set of permissions of an ACL. Its values are [PermRead], [PermWrite], [PermCreate], [PermDelete],
+// [PermAdmin] and [PermAll].
 type Perm int32
 
 // The permissions. PermDelete and PermCreate on a znode are about its children.
@@ -110,7 +111,9 @@ func DigestAuth(user, password string) Auth {
 	return Auth{"digest", []byte(user + ":" + password)}
 }
 
-// CreateMode is the kind of znode that a create makes.
+// CreateMode is the kind of znode that a create makes. Its values are [Persistent], [Ephemeral],
+// [PersistentSequential], [EphemeralSequential], [Container], and those of [PersistentTTL] and
+// [PersistentSequentialTTL].
 type CreateMode int64
 
 // The kinds of znodes. Sequential ones get the parent's ten-digit counter

@@ -73,7 +73,8 @@ type CacheNode struct {
 	Stat zk.Stat
 }
 
-// CacheEventType says what has changed.
+// CacheEventType says what has changed. Its values are [CacheCreated], [CacheUpdated], [CacheDeleted] and
+// [CacheInitialized].
 type CacheEventType int
 
 // The types of events. A znode that was deleted and recreated between two reads yields CacheDeleted, then CacheCreated.
