@@ -113,7 +113,7 @@ func ExampleClientConfig_withoutLogger() {
 	check(jobs.Shutdown(ctx)) // the receiver logs when the broker has confirmed its verdict
 	// Output:
 	// level=ERROR msg="a handler has panicked" err="panic: no address"
-	// level=WARN msg="a message is dead-lettered or dropped" queue=mail message="orders/0 at offset 0" deliveries=3 err="panic: no address"
+	// level=WARN msg="a message is dead-lettered" queue=mail message="orders/0 at offset 0" deliveries=3 err="panic: no address"
 }
 
 // logToStdout makes slog's default logger print without times and stacks, until restore is called.

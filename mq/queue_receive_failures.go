@@ -21,6 +21,18 @@ import (
 // failuresToWarn is the number of failures from which a message gets the warning, however short its waits are.
 const failuresToWarn = 10
 
+// fateInWords says what becomes of a message that is given up. A failed request with a deadline leaves no dead letter,
+// unless its caller may have a reply.
+func (l *lease) fateInWords() string {
+	r, m := l.session.r, &l.message
+	mayHaveReply := l.replied.Load() || l.Crashes.Count() > 0
+	callerFails := r.onVivarium && m.replyTo != "" && m.TTL > 0 && m.Topic == r.q.cfg.Name && !mayHaveReply
+	if r.keepsFailed && !callerFails {
+		return "dead-lettered"
+	}
+	return "dropped"
+}
+
 // logFailureLocked logs a delivery that has failed, unless its message was cancelled. Whether the message is given up
 // depends on the broker's delivery limit. So for what may be the last delivery, it is called only after the broker's
 // response to the verdict, which carries that limit. The caller holds the receiver's mutex.
@@ -31,7 +43,7 @@ func (l *lease) logFailureLocked(o *receive.Outcome) {
 	}
 	if l.givenUp(o) {
 		r.q.c.program.noteGivenUp(1)
-		r.q.c.alerts.Warn("a message is dead-lettered or dropped", l.attrs("deliveries", l.deliveries, "err", l.failure)...)
+		r.q.c.alerts.Warn("a message is "+l.fateInWords(), l.attrs("deliveries", l.deliveries, "err", l.failure)...)
 		return
 	}
 

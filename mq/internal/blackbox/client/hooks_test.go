@@ -219,7 +219,7 @@ func TestAlertsWithoutALogger(t *testing.T) {
 		nextRecord(ctx, t, c)
 	})
 	for text, want := range map[string]int{
-		`a handler has panicked err="panic: in a queue"`: 1, "a message is dead-lettered or dropped queue=alerts": 1,
+		`a handler has panicked err="panic: in a queue"`: 1, "a message is dead-lettered queue=alerts": 1,
 		"a record is dead-lettered group=handled": 1, "the broker dead-letters": 0,
 		"or call Commit group=outside": 1,
 	} {

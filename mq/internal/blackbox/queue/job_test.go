@@ -96,6 +96,6 @@ func TestJobQueueRecoversFromAnOutage(t *testing.T) {
 		require.EqualValues(t, len(jobs)+1, finished.Load())
 		require.NoError(t, client.Shutdown(ctx))
 		require.NoError(t, <-result)
-		require.Zero(t, log.Count("dead-lettered or dropped"))
+		require.Zero(t, log.Count("a message is dead-lettered"))
 	})
 }

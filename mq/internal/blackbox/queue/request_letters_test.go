@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -41,7 +42,7 @@ func TestDeadLettersOfRequests(t *testing.T) {
 		"waits for a retry in a restart": {handle: afterReply(mq.RetryAfter(time.Minute, failure)), restarts: true, letters: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+			harness.WithLoggedQueues(t, 1, func(t *harness.QueueTest, log *harness.Lines) {
 				cfg := mq.JobQueue(cmp.Or(c.queue, "prices"))
 				cfg.Topic = "prices"
 				q := t.Queue(cfg)
@@ -61,6 +62,11 @@ func TestDeadLettersOfRequests(t *testing.T) {
 				t.Elapse(2 * time.Minute)
 				require.Zero(t, t.InfoOf(q).Unfinished())
 				require.EqualValues(t, c.letters, t.InfoOf(q).Dead)
+				if strings.HasPrefix(name, "rejected") {
+					logged := strings.Join(log.Take(), "\n")
+					require.Equal(t, c.letters, strings.Count(logged, "a message is dead-lettered"))
+					require.Equal(t, 1-c.letters, strings.Count(logged, "a message is dropped"))
+				}
 			})
 		})
 	}
