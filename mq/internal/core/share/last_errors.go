@@ -24,10 +24,7 @@ func (o *deliveryStats) setLastError(offset int64, text string) {
 	if o.lastErrors == nil {
 		o.lastErrors = map[int64]unique.Handle[string]{}
 	}
-	if len(text) > lastErrorBytesMax {
-		text = strings.TrimSuffix(strings.ToValidUTF8(text[:lastErrorBytesMax], ""), ellipsis) + ellipsis // never two ellipses
-	}
-	o.lastErrors[offset] = unique.Make(text)
+	o.lastErrors[offset] = unique.Make(Shortened(text, lastErrorBytesMax))
 }
 
 func (o *deliveryStats) lastError(offset int64) string {
@@ -48,8 +45,8 @@ func (p *Partition) inheritLastError(e *entry, text string) {
 	}
 }
 
-// shortened cuts an error to about n bytes for an errorTable. It keeps the start (what has failed) and the end (why).
-func shortened(text string, n int) string {
+// Shortened cuts an error to n bytes and an ellipsis. It keeps the start (what has failed) and the end (why).
+func Shortened(text string, n int) string {
 	if len(text) <= n+len(ellipsis) {
 		return text
 	}
@@ -79,7 +76,7 @@ func newErrorTable(runs []Run) errorTable {
 func (t *errorTable) fill(runs []Run) bool {
 	size := 0
 	for i := range runs {
-		text := shortened(runs[i].LastError, t.length)
+		text := Shortened(runs[i].LastError, t.length)
 		if text == "" || t.numbers[text] != 0 {
 			continue
 		}
@@ -104,7 +101,7 @@ func appendErrors(b []byte, runs []Run) []byte {
 	for _, text := range t.texts {
 		b = appendText(b, text)
 	}
-	return appendColumn(b, runs, func(r *Run) int64 { return t.numbers[shortened(r.LastError, t.length)] })
+	return appendColumn(b, runs, func(r *Run) int64 { return t.numbers[Shortened(r.LastError, t.length)] })
 }
 
 // lastErrors reads what appendErrors has written. column yields only numbers from 1 to len(texts).
