@@ -208,6 +208,9 @@ func (be *backend) findGroup(ctx context.Context, name string) (*group, error) {
 	if err != nil {
 		return nil, err
 	}
+	if s.groups[name] == nil && s.listGroupsErr != nil {
+		return nil, statusError(http.StatusServiceUnavailable, "the group %q cannot be read now: %s", name, errorText(s.listGroupsErr))
+	}
 	if s.groups[name] == nil {
 		return nil, statusError(http.StatusNotFound, "there is no group %q", name)
 	}
@@ -221,6 +224,13 @@ type resetRequest struct {
 	To           string // earliest, latest, time or offset
 	At           string // the time in milliseconds, or the offset
 	Preview      bool   // only say what would change
+	// Confirmed is the preview that the viewer has accepted. It counts, and not where the partitions end by now.
+	Confirmed *resetMoves
+}
+
+// resetMoves is the response to a resetRequest.
+type resetMoves struct {
+	Moves []move `json:"moves"`
 }
 
 // move is what a reset does in one partition.
@@ -250,13 +260,32 @@ func (be *backend) serveReset(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
+	if in.Confirmed != nil {
+		if moves, err = in.Confirmed.within(moves); err != nil {
+			return err
+		}
+	}
 	if !in.Preview {
 		if err := applyMoves(ctx, client, g, in.Topic, moves); err != nil {
 			return err
 		}
 	}
-	replyJSON(w, map[string][]move{"moves": moves})
+	replyJSON(w, resetMoves{moves})
 	return nil
+}
+
+// within returns the confirmed moves, unless one leads out of its partition, as after a topic was created again.
+func (confirmed *resetMoves) within(present []move) ([]move, error) {
+	ends := map[int32]jsonInt64{}
+	for _, m := range present {
+		ends[m.Partition] = m.End
+	}
+	for _, m := range confirmed.Moves {
+		if end, exists := ends[m.Partition]; !exists || m.To < 0 || m.To > end {
+			return nil, statusError(http.StatusConflict, "partition %d has no offset %d now: reset the group again", m.Partition, m.To)
+		}
+	}
+	return confirmed.Moves, nil
 }
 
 func applyMoves(ctx context.Context, client *mq.Client, g *group, topic string, moves []move) (err error) {

@@ -88,18 +88,18 @@ func (c *Config) ensemble() *zk.Ensemble {
 
 // Handler serves the page. It is safe for concurrent use.
 type Handler struct {
-	cfg       Config
-	faults    *faults         // what viewers have done to the cluster under AllowFaults
-	ctx       context.Context // ends with Close
-	cancel    context.CancelFunc
-	wg        sync.WaitGroup // requests and backends
-	redriving chan struct{}  // a lock: concurrent redrives would resend dead letters twice
-	writes    recentWrites
+	cfg    Config
+	faults *faults         // what viewers have done to the cluster under AllowFaults
+	ctx    context.Context // ends with Close
+	cancel context.CancelFunc
+	wg     sync.WaitGroup // requests and backends
+	writes recentWrites
 
 	mu struct {
 		sync.Mutex
-		requests int
-		backend  *backend // the clients and polled results that all viewers share; nil while there is no viewer
+		redriving map[string]bool // by queue: on Apache Kafka, concurrent redrives would resend dead letters twice
+		requests  int
+		backend   *backend // the clients and polled results that all viewers share; nil while there is no viewer
 	}
 }
 
@@ -114,7 +114,8 @@ func New(cfg Config) (*Handler, error) {
 		cfg.Zookeeper.Network = own.Network
 	}
 	cfg.RequestsMax = cmp.Or(cfg.RequestsMax, 64)
-	h := &Handler{cfg: cfg, faults: newFaults(cfg.Cluster), redriving: make(chan struct{}, 1)}
+	h := &Handler{cfg: cfg, faults: newFaults(cfg.Cluster)}
+	h.mu.redriving = map[string]bool{}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	return h, nil
 }

@@ -79,9 +79,13 @@ func TestEveryRequestNeedsALogin(t *testing.T) {
 				r.SetBasicAuth("", c.given)
 			}
 			w := serve(h, r)
-			require.Equal(t, c.status, w.Code, "%s %v", path, c)
+			status := c.status
+			if status == http.StatusUnauthorized && c.given != "" && path != "/" { // an open tab gets no dialog
+				status = http.StatusForbidden
+			}
+			require.Equal(t, status, w.Code, "%s %v", path, c)
 			require.Contains(t, w.Body.String(), c.says, c)
-			require.Equal(t, c.status == http.StatusUnauthorized, w.Header().Get("WWW-Authenticate") != "", c)
+			require.Equal(t, status == http.StatusUnauthorized, w.Header().Get("WWW-Authenticate") != "", c)
 			require.Contains(t, w.Header().Get("Content-Security-Policy"), "default-src 'none'")
 		}
 		require.NoError(t, h.Close())

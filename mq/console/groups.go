@@ -25,6 +25,8 @@ type groupProgress struct {
 	Lag     jsonInt64 `json:"lag"`
 	Lags    trend     `json:"lags,omitempty"`  // Lag in the last samples, for a chart
 	Stall   *stall    `json:"stall,omitempty"` // why the group makes no progress
+	// Checking says that the console has not watched for long enough to know whether the group makes progress.
+	Checking bool `json:"checking,omitempty"`
 }
 
 // group is a consumer group or a share group in one sample. Its exported fields go to the browser.

@@ -56,6 +56,18 @@ func TestLagIsPushed(t *testing.T) {
 	})
 }
 
+func TestGroupIsNotCalledActiveBeforeThatIsKnown(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		b.create("t", 1)
+		b.send(numbered("t", 5)...)
+		b.consume(mq.ConsumerConfig{}, func(*mq.Record) { <-b.Context().Done() })
+		synctest.Sleep(20 * time.Minute)
+		v := b.watch("groups")
+		require.Contains(b, v.until("group/g", `'members':1`), `"checking":true`)
+		require.NotContains(b, v.until("group/g", `'no progress'`), "checking")
+	})
+}
+
 func TestAHandlerThatHangs(t *testing.T) {
 	for _, protocol := range []mq.GroupProtocol{mq.GroupProtocolClassic, mq.GroupProtocolConsumer} {
 		onCluster(t, 1, func(b *bench) {

@@ -5,6 +5,7 @@ import (
 	"crypto/subtle"
 	"net/http"
 	"net/url"
+	"path"
 	"slices"
 	"strings"
 
@@ -53,13 +54,22 @@ If the program has wrapped the console in a login of its own, list the site's na
 // checkPassword uses HTTP Basic, which a browser keeps for one port. It would send a cookie to all ports of the
 // machine, and so to the servers of other users.
 func checkPassword(w http.ResponseWriter, r *http.Request, password string) error {
-	_, given, _ := r.BasicAuth()
+	_, given, hasLogin := r.BasicAuth()
 	got, want := sha256.Sum256([]byte(given)), sha256.Sum256([]byte(password)) // so that the time does not reveal the length
 	if subtle.ConstantTimeCompare(got[:], want[:]) == 1 {
 		return nil
 	}
+	// Only the page asks for a login. An open tab keeps repeating its other requests, and each would open a dialog.
+	if hasLogin && isBelowPage(r.URL.Path) {
+		return statusError(http.StatusForbidden, "The console's password has changed. Open its new address, or load this page again.")
+	}
 	w.Header().Set("WWW-Authenticate", `Basic realm="vivarium console", charset="UTF-8"`)
 	return statusError(http.StatusUnauthorized, "log in with the console's password, and any user name")
+}
+
+func isBelowPage(urlPath string) bool {
+	dir, name := path.Split(urlPath)
+	return name != "" && (path.Base(dir) == "api" || path.Base(dir) == "assets")
 }
 
 func hostOf(address string) string { return (&url.URL{Host: address}).Hostname() }

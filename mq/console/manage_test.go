@@ -203,3 +203,43 @@ func TestCreatingSettingAndResetting(t *testing.T) {
 		b.call("reset", `{"group":"nobody","topic":"t","to":"earliest"}`, http.StatusNotFound)
 	})
 }
+
+func TestResetGoesWhereItsQuestionSaid(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		b.create("t", 1)
+		b.send(numbered("t", 100)...)
+		b.commit("g", "t", 3)
+		b.watch("groups").until("group/g", `'lag':'97'`)
+		const reset = `{"group":"g","topic":"t","to":"latest",%s}`
+		preview := b.call("reset", fmt.Sprintf(reset, `"preview":true`), http.StatusOK)
+		b.send(numbered("t", 50)...)
+		b.call("reset", fmt.Sprintf(reset, `"confirmed":`+preview), http.StatusOK)
+		require.EqualValues(b, 100, must(b.client.CommittedOffsets(b.Context(), "g"))[mq.TopicPartition{Topic: "t"}].Offset)
+
+		require.NoError(b, b.client.DeleteTopics(b.Context(), "t"))
+		b.create("t", 1)
+		b.commit("g", "t", 0)
+		require.Contains(b, b.call("reset", fmt.Sprintf(reset, `"confirmed":`+preview), http.StatusConflict), "no offset 100")
+	})
+}
+
+func TestSettingsOfTheBrokersAreInherited(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		require.NoError(b, b.client.AlterBrokerConfigs(b.Context(), mq.AllBrokers, mq.ConfigChange{Name: "log.retention.ms", Value: "172800000"}))
+		require.NoError(b, b.client.CreateTopic(b.Context(), mq.TopicSpec{Name: "t", Configs: map[string]string{"retention.bytes": "99"}}))
+		b.watch("topic&name=t").until("detail", `'retention.bytes','value':'99'}.*'retention.ms','value':'172800000','inherited':true`)
+	})
+}
+
+func TestRedriveBlocksOnlyItsOwnQueue(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		for _, name := range []string{"a", "b"} {
+			require.NoError(b, must(b.client.NewQueue(mq.JobQueue(name))).Declare(b.Context()))
+		}
+		be := must(b.handler.acquireBackend())
+		defer b.handler.releaseBackend(be)
+		require.NoError(b, be.beginRedrive("a"))
+		b.call("queue", `{"queue":"a","action":"redriveAll"}`, http.StatusConflict)
+		b.call("queue", `{"queue":"b","action":"redriveAll"}`, http.StatusOK)
+	})
+}

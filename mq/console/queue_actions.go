@@ -55,10 +55,10 @@ func (be *backend) serveQueue(w http.ResponseWriter, r *http.Request) error {
 		if len(row.Topics) > 1 {
 			return statusError(http.StatusConflict, "%s reads both %s and %s, and a redrive sends dead letters back to one topic", row.Name, row.Topics[0], row.Topics[1])
 		}
-		if err := be.beginRedrive(); err != nil { // only one runs at a time
+		if err := be.beginRedrive(in.Queue); err != nil {
 			return err
 		}
-		defer be.endRedrive()
+		defer be.endRedrive(in.Queue)
 	}
 
 	out, err := applyQueueAction(ctx, q, in)
@@ -85,6 +85,9 @@ func applyQueueAction(ctx context.Context, q *mq.Queue, in queueAction) (out que
 		return out, err
 	case "delete":
 		out.Kept, err = q.Delete(ctx)
+		if errors.Is(err, mq.ErrNonEmptyGroup) {
+			err = statusError(http.StatusConflict, "the queue has receivers: stop them first")
+		}
 	case "retry":
 		count, err = q.RetryNow(ctx, in.Refs...)
 	case "retryAll":

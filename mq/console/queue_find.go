@@ -32,7 +32,7 @@ func (be *backend) serveFind(w http.ResponseWriter, r *http.Request) error {
 	ctx, cancel := context.WithTimeout(r.Context(), findWait)
 	defer cancel()
 
-	_, q, err := be.requireQueue(ctx, query.Get("queue"))
+	row, q, err := be.requireQueue(ctx, query.Get("queue"))
 	if err != nil {
 		return err
 	}
@@ -42,25 +42,25 @@ func (be *backend) serveFind(w http.ResponseWriter, r *http.Request) error {
 	if key != "" {
 		typed, find = key, findKey
 	}
-	result := find(ctx, q, typed)
+	result := find(ctx, row, q, typed)
 	foundNothing := len(result.Messages) == 0 && result.Problem == ""
 	if trimmed := strings.TrimSpace(typed); foundNothing && trimmed != typed && trimmed != "" {
-		result = find(ctx, q, trimmed)
+		result = find(ctx, row, q, trimmed)
 	}
 	replyJSON(w, result)
 	return nil
 }
 
-func findID(ctx context.Context, q *mq.Queue, id string) findResult {
-	return findResult{ID: id, messageList: collect(q.Find(ctx, id), nil)}
+func findID(ctx context.Context, row *queueRow, q *mq.Queue, id string) findResult {
+	return findResult{ID: id, messageList: collect(row.explained(q.Find(ctx, id)), nil)}
 }
 
-func findKey(ctx context.Context, q *mq.Queue, key string) findResult {
+func findKey(ctx context.Context, row *queueRow, q *mq.Queue, key string) findResult {
 	result := findResult{Key: key, Counts: map[mq.MessageState]int{}}
 	var failure error
 	result.messageList = collect(func(yield func(*mq.ListedMessage, error) bool) {
 		hasRoom := true
-		for m, err := range q.FindKey(ctx, key) {
+		for m, err := range row.explained(q.FindKey(ctx, key)) {
 			if err != nil {
 				failure = err
 				return

@@ -12,7 +12,6 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 )
 
 // This file reads the lists of messages on a queue's page.
@@ -29,7 +28,8 @@ const (
 // listedRow is an mq.ListedMessage.
 type listedRow struct {
 	Ref        string          `json:"ref"`
-	Time       jsonInt64       `json:"time"` // when it is due, began to run, or was given up; negative if it has no such time
+	Time       jsonInt64       `json:"time"`   // when it is due, began to run, or was given up; negative if it has no such time
+	Stored     jsonInt64       `json:"stored"` // its timestamp, which tells it from another message with the same Ref
 	Deliveries int             `json:"deliveries"`
 	Reason     *blob           `json:"reason"`
 	ID         *blob           `json:"id"`
@@ -70,7 +70,7 @@ type listPoller struct {
 
 // poll starts a round of reading unless one is running, waits for it for listingWait, and returns the latest lists. It
 // takes over q, and closes it.
-func (p *listPoller) poll(ctx context.Context, q *mq.Queue, counts queueadmin.Counts) queueLists {
+func (p *listPoller) poll(ctx context.Context, q *mq.Queue, row *queueRow) queueLists {
 	select {
 	case <-p.round:
 		p.round = nil
@@ -82,7 +82,7 @@ func (p *listPoller) poll(ctx context.Context, q *mq.Queue, counts queueadmin.Co
 		p.running.Go(func() {
 			defer close(round)
 			defer q.Close()
-			p.readAll(q, counts)
+			p.readAll(q, row)
 		})
 	} else {
 		_ = q.Close()
@@ -99,7 +99,7 @@ func (p *listPoller) poll(ctx context.Context, q *mq.Queue, counts queueadmin.Co
 	return p.mu.lists
 }
 
-func (p *listPoller) readAll(q *mq.Queue, counts queueadmin.Counts) {
+func (p *listPoller) readAll(q *mq.Queue, row *queueRow) {
 	ctx, cancel := context.WithTimeout(p.streaming, listingTimeout)
 	defer cancel()
 	var reading sync.WaitGroup
@@ -109,7 +109,7 @@ func (p *listPoller) readAll(q *mq.Queue, counts queueadmin.Counts) {
 		reading.Go(func() {
 			var result messageList
 			if count > 0 {
-				result = collect(list, order)
+				result = collect(row.explained(list), order)
 			}
 			p.mu.Lock()
 			defer p.mu.Unlock()
@@ -117,6 +117,7 @@ func (p *listPoller) readAll(q *mq.Queue, counts queueadmin.Counts) {
 		})
 	}
 	lists := &p.mu.lists
+	counts := row.Counts
 	read(&lists.Waiting, counts.Ready+counts.Blocked, firstWaiting(ctx, q), nil)
 	read(&lists.Running, counts.Locked, q.Running(ctx), nil)
 	read(&lists.Retrying, counts.Retrying, queueseam.SoonestRetrying(ctx, q, listedMax).(messages), earliestFirst)
@@ -161,6 +162,7 @@ func collect(list messages, order func(a, b listedRow) int) (out messageList) {
 		out.Messages = append(out.Messages, listedRow{
 			Ref:        m.Ref,
 			Time:       jsonInt64(at.UnixMilli()),
+			Stored:     jsonInt64(m.Timestamp.UnixMilli()),
 			Deliveries: m.Deliveries,
 			Reason:     textBlob(readable(cmp.Or(m.Reason, m.Cause)), 4*listedBytesMax),
 			ID:         textBlob(m.ID, listedBytesMax),

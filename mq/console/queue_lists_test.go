@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -170,6 +171,33 @@ func TestJobsSayWhyTheirKeyWaits(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestWaitingJobsShowTheirCause(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		q := must(b.client.NewQueue(mq.QueueConfig{Name: "q", KeyConcurrency: 1}))
+		require.NoError(b, q.Declare(b.Context()))
+		require.NoError(b, q.Send(b.Context(), &mq.Message{Key: []byte("acme"), TTL: 5 * time.Hour}))
+		v := b.watch("queue&name=q")
+		v.until("detail", `'the queue has no receiver; expires in 4 h'`)
+		require.NoError(b, q.Pause(b.Context()))
+		v.until("detail", `'the queue is paused; expires in 4 h'`)
+	})
+
+	onCluster(t, 1, func(b *bench) {
+		q := must(b.client.NewQueue(mq.QueueConfig{Name: "q", OrderByKey: true}))
+		require.NoError(b, q.Declare(b.Context()))
+		require.NoError(b, q.Send(b.Context(), &mq.Message{Key: []byte("k")}, &mq.Message{Key: []byte("k")}, &mq.Message{Subject: "fails"}))
+		go q.Receive(b.Context(), func(_ context.Context, m *mq.Message) error {
+			if m.Subject == "fails" {
+				return mq.RetryAfter(time.Hour, errors.New("charging: "+strings.Repeat("wrapped: ", 300)+"no such card"))
+			}
+			return mq.Postpone(time.Hour)
+		})
+		v := b.watch("queue&name=q")
+		v.until("detail", `waits for an earlier message of its key.*'its handler has postponed it'`)
+		b.watch("queue&name=q").until("detail", `'charging: wrapped: [^']*…[^']*no such card'`)
+	})
 }
 
 // BenchmarkQueuePage is one refresh of the page of a long queue, the broker's work included.

@@ -35,7 +35,9 @@ type sample struct {
 // status is the summary of the cluster that every view receives.
 type status struct {
 	// Problem says why the rest is out of date.
-	Problem         string    `json:"problem,omitempty"`
+	Problem string `json:"problem,omitempty"`
+	// GroupsProblem says why groups may be missing. Groups and Lag are then unknown.
+	GroupsProblem   string    `json:"groupsProblem,omitempty"`
 	ID              string    `json:"id"`
 	Controller      int32     `json:"controller"`
 	Brokers         []*broker `json:"brokers,omitempty"`
@@ -116,6 +118,7 @@ func (t trend) appended(value float64) trend {
 
 func newSample() *sample {
 	s := &sample{topics: map[string]*topic{}, groups: map[string]*group{}}
+	s.status = status{Topics: int(unknown), Groups: int(unknown), Lag: unknown}
 	s.topicRows = sync.OnceValue(func() pageRows { return rowsOf("topic/", s.topics) })
 	s.groupRows = sync.OnceValue(func() pageRows { return rowsOf("group/", s.groups) })
 	return s
@@ -299,15 +302,36 @@ func (s *sample) computeTotals(before *sample) {
 		}
 	}
 
+	s.sumGroups()
+	all.Lags = before.status.Lags
+	if all.Lag != unknown {
+		all.Lags = all.Lags.appended(float64(all.Lag))
+	}
+	if !before.takenAt.IsZero() { // a rate needs two samples
+		all.Rates = before.status.Rates.appended(math.Round(all.Rate))
+	}
+}
+
+// sumGroups works out the totals of groups. A total of which a part cannot be read is unknown.
+func (s *sample) sumGroups() {
+	all := &s.status
+	lagIsKnown := true
 	for _, g := range s.groups {
 		all.Groups++
 		all.Stalled += boolToInt(g.Stall != nil)
 		all.Lag = all.Lag.plus(g.Lag)
+		lagIsKnown = lagIsKnown && g.readErr == nil
+		for _, p := range g.positions {
+			lagIsKnown = lagIsKnown && p.End != unknown
+		}
 	}
 
-	all.Lags = before.status.Lags.appended(float64(all.Lag))
-	if !before.takenAt.IsZero() { // a rate needs two samples
-		all.Rates = before.status.Rates.appended(math.Round(all.Rate))
+	if s.listGroupsErr != nil {
+		all.GroupsProblem = errorText(s.listGroupsErr)
+		all.Groups = int(unknown)
+	}
+	if s.listGroupsErr != nil || !lagIsKnown {
+		all.Lag = unknown
 	}
 }
 

@@ -184,6 +184,8 @@ func (s *sample) diagnose(g, before *group) {
 		}
 		inTopic.Lag = inTopic.Lag.plus(p.Lag)
 		inTopic.Stall = cmp.Or(inTopic.Stall, p.Stall)
+		inTopic.Checking = inTopic.Checking || g.isUndecided(p)
+		g.Checking = g.Checking || inTopic.Checking
 		g.Lag = g.Lag.plus(p.Lag)
 		g.Stall = cmp.Or(g.Stall, p.Stall)
 	}
@@ -196,6 +198,11 @@ func (s *sample) diagnose(g, before *group) {
 		}
 		inTopic.Lags = inTopic.Lags.appended(float64(max(inTopic.Lag, 0)))
 	}
+}
+
+// isUndecided reports whether records wait at a position that the console has neither seen move, nor probed.
+func (g *group) isUndecided(p *position) bool {
+	return p.Lag > 0 && p.movedAt.IsZero() && p.lastProbe.probedAt.IsZero() && !g.progressing[p.Owner]
 }
 
 // wholeGroupStall returns what blocks the whole group, or nil.

@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"net/url"
 	"slices"
+	"strings"
 
 	"github.com/vivarium-go/vivarium/mq"
 )
@@ -38,6 +39,8 @@ type setting struct {
 	Name    string `json:"name"`
 	Value   string `json:"value"`
 	Default bool   `json:"default,omitempty"`
+	// Inherited says that the value was set on the brokers.
+	Inherited bool `json:"inherited,omitempty"`
 }
 
 // settingsOf returns the settings that are not sensitive, with overrides before defaults.
@@ -45,11 +48,11 @@ func settingsOf(entries []mq.ConfigEntry) []setting {
 	out := []setting{}
 	for _, e := range entries {
 		if !e.Sensitive {
-			out = append(out, setting{e.Name, e.Value, e.Default})
+			out = append(out, setting{e.Name, e.Value, e.Default, strings.HasSuffix(e.Source, "_BROKER")})
 		}
 	}
 	slices.SortFunc(out, func(a, b setting) int {
-		return cmp.Or(boolToInt(a.Default)-boolToInt(b.Default), cmp.Compare(a.Name, b.Name))
+		return cmp.Or(boolToInt(a.Default)-boolToInt(b.Default), boolToInt(a.Inherited)-boolToInt(b.Inherited), cmp.Compare(a.Name, b.Name))
 	})
 	return out
 }

@@ -151,4 +151,12 @@ func (c *upConsole) serve(cluster *mq.Cluster, log *slog.Logger) string {
 	return " console=" + loginURL(c.listener, c.cfg.Password)
 }
 
+// hint returns the line that tells a person where the console is, or "". It has the password, so it is for stdout.
+func (c *upConsole) hint() string {
+	if c.listener == nil {
+		return ""
+	}
+	return "The console is at " + loginURL(c.listener, c.cfg.Password) + "\n"
+}
+
 func (c *upConsole) close() { c.stop() }

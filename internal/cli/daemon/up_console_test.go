@@ -29,9 +29,12 @@ func upWithConsole(t *testing.T, flags ...string) (seeds []string, url string) {
 		_ = in.Close()
 	}()
 	t.Cleanup(func() { require.Zero(t, <-ended) })
-	line, _ := bufio.NewReader(out).ReadString('\n')
+	lines := bufio.NewReader(out)
+	line, _ := lines.ReadString('\n')
 	m := regexp.MustCompile(`kafka=(\S+).* console=(http://vivarium:\w{26}@127\.0\.0\.1:\d+/)`).FindStringSubmatch(line)
 	require.NotNil(t, m, line)
+	hint, _ := lines.ReadString('\n')
+	require.Equal(t, "The console is at "+m[2]+"\n", hint)
 	return strings.Split(m[1], ","), m[2]
 }
 

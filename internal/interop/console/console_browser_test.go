@@ -99,9 +99,19 @@ type devToolsResult struct {
 	TargetID, SessionID string
 	Result              struct{ Value any }
 	ExceptionDetails    any
+	CurrentIndex        int
+	Entries             []struct{ URL string }
 }
 
 func (c *chromium) call(method, params string, values ...any) devToolsResult {
+	c.t.Helper()
+	result, err := c.try(method, params, values...)
+	require.NoError(c.t, err, method)
+	return result
+}
+
+// try is call for a method that the browser may refuse.
+func (c *chromium) try(method, params string, values ...any) (devToolsResult, error) {
 	c.t.Helper()
 	require.NoError(c.t, c.from.SetReadDeadline(time.Now().Add(2*browserPatience)))
 	for id := c.send(method, withJSON(params, values)); ; {
@@ -123,11 +133,13 @@ func (c *chromium) call(method, params string, values ...any) devToolsResult {
 		if dialog && !strings.Contains(text, `"type":"confirm"`) || m.Method == "Runtime.exceptionThrown" || strings.Contains(text, `"source":"security"`) {
 			c.complaints = append(c.complaints, text)
 		}
+		if m.ID == id && m.Error != nil {
+			return m.Result, fmt.Errorf("%v", m.Error)
+		}
 		if m.ID == id {
-			require.Nil(c.t, m.Error, method)
 			require.Nil(c.t, m.Result.ExceptionDetails, values)
 			require.Empty(c.t, c.complaints)
-			return m.Result
+			return m.Result, nil
 		}
 	}
 }
@@ -192,14 +204,33 @@ func (c *chromium) resize(width int) {
 	c.call("Emulation.setDeviceMetricsOverride", `{"width":%s,"height":800,"deviceScaleFactor":1,"mobile":false}`, width)
 }
 
+// address returns what a copy of the address bar has.
+func (c *chromium) address() string {
+	history := c.call("Page.getNavigationHistory", "{}")
+	return history.Entries[history.CurrentIndex].URL
+}
+
+// open loads an address with a login, and waits until the page has loaded itself again without that.
+func (c *chromium) open(url string) {
+	c.t.Helper()
+	c.call("Page.navigate", `{"url":%s}`, url)
+	for end := time.Now().Add(browserPatience); ; {
+		const look = `new Promise(requestAnimationFrame).then(() => document.querySelector('nav a') !== null)`
+		shown, err := c.try("Runtime.evaluate", `{"expression":%s,"awaitPromise":true}`, look)
+		if err == nil && shown.Result.Value == true { // a navigation makes a call fail
+			return
+		}
+		require.True(c.t, time.Now().Before(end), "the page does not load")
+	}
+}
+
 // run runs a subtest on a page that is loaded anew.
 func (c *chromium) run(t *testing.T, name, url string, test func(*testing.T)) {
 	t.Run(name, func(t *testing.T) {
 		c.t, c.complaints = t, nil
 		c.questions, c.declines = nil, false
 		c.resize(1280)
-		c.call("Page.navigate", `{"url":%s}`, fmt.Sprint(url, "?", c.id))
-		c.sees("nav a")
+		c.open(fmt.Sprint(url, "?", c.id))
 		test(t)
 	})
 }

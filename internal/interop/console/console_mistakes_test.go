@@ -146,14 +146,14 @@ func (s *consoleStage) testHiddenTicks(t *testing.T) {
 	fail(1, 5*time.Hour)
 	s.sees(retries, "of 60")
 
-	s.tick(retries, "job 1.") // it goes out of sight with the page
+	s.tick(retries, "job 1.") // it keeps its tick on the other page
 	s.use(retries+" button", "Next")
 	s.sees(retries+" tbody", "job 0.")
 	require.Empty(t, s.eval(`all('input:checked').length`))
 	s.tick(retries, "job 55.")
-	s.use(retries+" button", "Cancel these")
-	require.Equal(t, "Cancel 1 message?", s.asked())
-	s.sees(retries, "Cancelled 1 message", "of 59", "job 0.")
+	s.use(retries+" button", "Cancel these (2)")
+	require.Equal(t, "Cancel 2 messages?\nticks:0-1, ID \"job 1.\"\nticks:0-55, ID \"job 55.\"", s.asked())
+	s.sees(retries, "Cancelled 2 messages", "of 58", "job 0.")
 }
 
 func (s *consoleStage) testDoubleClicks(t *testing.T) {
@@ -228,7 +228,7 @@ func (s *consoleStage) testLostResponse(t *testing.T) {
 	defer page.Close()
 
 	s.create("lost")
-	s.call("Page.navigate", `{"url":%s}`, "http://viewer:sesame@"+server.Listener.Addr().String()+"/#topic?name=lost")
+	s.open("http://viewer:sesame@" + server.Listener.Addr().String() + "/#topic?name=lost")
 	s.use(".produce summary", "")
 	s.use(".produce button", "")
 	s.sees(".produce .bad", "may have taken effect")
@@ -253,7 +253,7 @@ func (s *consoleStage) testDrafts(t *testing.T) {
 	defer func() { _ = current.Load().Close() }()
 
 	s.create("drafts")
-	s.call("Page.navigate", `{"url":%s}`, "http://viewer:sesame@"+server.Listener.Addr().String()+"/#topic?name=drafts")
+	s.open("http://viewer:sesame@" + server.Listener.Addr().String() + "/#topic?name=drafts")
 	s.use("summary", "Settings")
 	s.until(`all('[name=setting]').some(e => (e.value = 'retention.ms') === e.value)`)
 	s.use(".produce summary", "")
@@ -304,7 +304,7 @@ func (s *consoleStage) testManyPages(t *testing.T) {
 	first := s.session
 	for range 5 {
 		s.openPage()
-		s.call("Page.navigate", `{"url":%s}`, s.url+"#topic?name=pages")
+		s.open(s.url + "#topic?name=pages")
 		s.sees("[aria-label=Records]", "No records yet")
 	}
 	s.session = first

@@ -4,11 +4,7 @@ export const silenceMax = 30_000; // the handler sends something every 5 s
 const retryAfter = 1500;
 const connectionWait = 1500;
 
-export function address(route, query = {}) {
-  const url = new URL(`api/${route}?${new URLSearchParams(query)}`, location.href);
-  url.username = url.password = ''; // fetch refuses them
-  return url.href;
-}
+export const address = (route, query = {}) => new URL(`api/${route}?${new URLSearchParams(query)}`, location.href).href;
 
 async function request(url, options, silence = 'The console does not respond.') {
   const response = await fetch(url, options).catch(() => {

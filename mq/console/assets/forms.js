@@ -14,7 +14,8 @@ const lines = area => area.value.split(/\r?\n/).map(line => line.trim()).filter(
 
 /**
  * A form that posts request(fields, button) to a route. With a question, it first asks the console what the request would do,
- * and the viewer question(request, that answer). It returns the function that draws it around its contents.
+ * and the viewer question(request, that answer). The request then carries the answer as `confirmed`.
+ * It returns the function that draws it around its contents.
  */
 function form(route, request, success, question) {
   const action = new Action();
@@ -23,8 +24,9 @@ function form(route, request, success, question) {
     let sent;
     const confirmed = async () => {
       sent = request(event.target.elements, event.submitter);
-      if (question && !confirm(question(sent, await post(route, { ...sent, preview: true })))) return null;
-      return sent;
+      if (!question) return sent;
+      const preview = await post(route, { ...sent, preview: true });
+      return confirm(question(sent, preview)) && { ...sent, confirmed: preview };
     };
     action.run(route, confirmed, answer => success(sent, answer));
   };

@@ -2,7 +2,7 @@
 
 import { drawWith, h, redraw, render } from './dom.js';
 import { noteChanges } from './journal.js';
-import { connection, offers, row } from './store.js';
+import { connection, holdRowsUnderPointer, isHeld, offers, row } from './store.js';
 import { themeButton } from './theme.js';
 import { amqp } from './view-amqp.js';
 import { brokers } from './view-brokers.js';
@@ -49,8 +49,13 @@ function navigate() {
   redraw();
 }
 
+function freshness() {
+  if (connection.problem || row('status')?.problem) return badge('out of date', 'bad');
+  if (isHeld()) return badge('held');
+  return row('status')?.groupsProblem ? badge('incomplete', 'warn') : row('console') && badge('live', 'good');
+}
+
 function bar() {
-  const stale = connection.problem || row('status')?.problem;
   return h('header.bar',
     h('button.skip', { onclick: focusMain }, 'Skip to the content'),
     h('span.brand', h('img', { src: 'assets/icon.svg', alt: '' }), 'vivarium'),
@@ -58,7 +63,7 @@ function bar() {
       h('a', { href: home(section), 'aria-current': section === current.section && 'page' }, section.title))),
     h('span.mode',
       row('console') && !offers('writes') && !offers('faults') && badge('read-only'),
-      stale ? badge('out of date', 'bad') : row('console') && badge('live', 'good'),
+      freshness(),
       themeButton));
 }
 
@@ -72,7 +77,9 @@ function draw() {
     h('main', { tabindex: -1 },
       h('div.alerts', { role: 'alert' },
         connection.problem && notice([connection.problem, ' Trying again.'], 'bad'),
-        status?.problem && notice(`The brokers do not respond, so their figures are the last ones known: ${status.problem}`, 'bad')),
+        status?.problem && notice(`The brokers do not respond, so their figures are the last ones known: ${status.problem}`, 'bad'),
+        !status?.problem && status?.groupsProblem && ['Topics', 'Groups'].includes(current.section.title)
+          && notice(`Some groups cannot be read now: ${status.groupsProblem}`)),
       ready ? h('div.view', { key: current.key }, current.draw()) : loading()),
   ]);
 }
@@ -87,7 +94,19 @@ function onKey(event) {
   if (section || filter) event.preventDefault();
 }
 
-drawWith(draw);
-addEventListener('hashchange', navigate);
-addEventListener('keydown', onKey);
-navigate();
+function start() {
+  drawWith(draw);
+  addEventListener('hashchange', navigate);
+  addEventListener('keydown', onKey);
+  holdRowsUnderPointer();
+  navigate();
+}
+
+// The address bar hides a password, but a copy of the address or of any link has it. The browser remembers the login.
+function hasLogin() {
+  const { username, password } = new URL(document.baseURI);
+  return Boolean(username || password);
+}
+
+if (hasLogin()) location.replace(location.origin + location.pathname + location.search + location.hash);
+if (!hasLogin()) start(); // with a fragment, Firefox changes the address without loading the page again

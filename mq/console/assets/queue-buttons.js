@@ -1,14 +1,31 @@
 // The buttons that act on a queue and its messages.
 
-import { plural } from './format.js';
+import { count, plural } from './format.js';
 
-/** Returns the function that makes a button for an action on the queue, which asks a question first if there is one. */
+const namedMax = 12;
+const nameLengthMax = 60;
+
+function nameOf(m) {
+  const parts = [['ID', m.id], ['key', m.key], ['value', m.value]].filter(([, blob]) => blob?.size > 0);
+  const shown = parts.map(([label, blob]) => `${label} ${JSON.stringify((blob.text ?? blob.hex ?? '').slice(0, nameLengthMax))}`);
+  return [m.ref, ...shown].join(', ');
+}
+
+function names(messages) {
+  const more = messages.length - namedMax;
+  return [...messages.slice(0, namedMax).map(nameOf), ...more > 0 ? [`and ${count(more)} more`] : []];
+}
+
+/**
+ * Returns the function that makes a button for an action on the queue, or on some chosen messages. The button asks a question first
+ * if there is one, and names those messages in it.
+ */
 export function buttons(queue, outcome, onSuccess = () => {}) {
-  return (text, action, success, question, refs) => outcome.button(text, {
+  return (text, action, success, question, chosen) => outcome.button(chosen?.length ? `${text} (${count(chosen.length)})` : text, {
     key: text,
     onclick: () => outcome.run('queue', () => {
-      if (refs?.length === 0) throw new Error('Choose at least one message.');
-      return (!question || confirm(question)) && { queue, action, refs };
+      if (chosen?.length === 0) throw new Error('Choose at least one message.');
+      return (!question || confirm([question, ...names(chosen ?? [])].join('\n'))) && { queue, action, refs: chosen?.map(m => m.ref) };
     }, answer => {
       onSuccess();
       return success(answer);
@@ -18,7 +35,7 @@ export function buttons(queue, outcome, onSuccess = () => {}) {
 
 export const sentBack = answer => `Sent ${plural(answer.count, 'message')} back.`;
 
-export const redriveButton = (button, text, refs) => button(text, 'redrive', sentBack, null, refs);
+export const redriveButton = (button, text, chosen) => button(text, 'redrive', sentBack, null, chosen);
 
-export const dropButton = (button, text, refs) =>
-  button(text, 'drop', answer => `Dropped ${plural(answer.count, 'dead letter')}.`, `Drop ${plural(refs.length, 'dead letter')}?`, refs);
+export const dropButton = (button, text, chosen) =>
+  button(text, 'drop', answer => `Dropped ${plural(answer.count, 'dead letter')}.`, `Drop ${plural(chosen.length, 'dead letter')}?`, chosen);

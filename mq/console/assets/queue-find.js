@@ -18,7 +18,7 @@ const when = m => (timeLabels[m.state] && m.time > 0 ? `${timeLabels[m.state]} $
 const countsText = counts => Object.entries(counts).map(([state, n]) => `${count(n)} ${state}`).join(', ');
 
 /** A column for a message's ID, subject or key. It keeps its width, however long the errors and values beside it are. */
-export const labelColumn = (title, name) => ({ title, classes: 'wide', cell: m => (m[name] ? h('span.short.name', inline(m[name])) : '–') });
+export const labelColumn = (title, name) => ({ title, classes: name === 'key' ? 'medium' : 'wide', cell: m => (m[name] ? h('span.short.name', inline(m[name])) : '–') });
 
 /** Returns the function that draws the card, which takes whether messages can be cancelled. */
 export function findCard(queue, signal) {
@@ -76,7 +76,7 @@ export function findCard(queue, signal) {
   const tools = (current, canCancel) => {
     const { by, outcome, result: { messages = [] } } = current;
     const button = buttons(queue, outcome, () => load(current));
-    const dead = table.visible(messages).filter(m => m.state === 'dead').map(m => m.ref);
+    const dead = table.visible(messages).filter(m => m.state === 'dead');
     return h('div.buttons',
       canCancel && by === 'id' && messages.some(m => !beyondCancelling.includes(m.state)) && cancelButton(current, 'Cancel by ID', () => cancelID(current)),
       canCancel && by === 'key' && messages.length > 0 && cancelButton(current, 'Cancel by key', () => cancelKey(current)),

@@ -6,18 +6,40 @@ import { redraw } from './dom.js';
 const rows = new Map();
 let unconfirmed = new Set(); // the keys of the rows that only an earlier connection has sent
 let watching;
+let held; // a copy of the rows, which the page shows while the pointer is on a list with boxes to tick
 
 /** problem says why the rows are out of date; current says that they are of this view. */
 export const connection = { problem: '', current: false };
 
-export const row = key => rows.get(key);
-export const all = kind => [...rows].filter(([key]) => key.startsWith(`${kind}/`)).map(([, value]) => value);
+export const isHeld = () => Boolean(held);
+export const row = key => (key === 'status' ? rows : held ?? rows).get(key);
+export const all = kind => [...held ?? rows].filter(([key]) => key.startsWith(`${kind}/`)).map(([, value]) => value);
 
 /** Says whether the console has 'kafka' or 'zookeeper', or allows 'writes' or 'faults'. */
 export const offers = feature => Boolean(row('console')?.[feature]);
 
+/** Returns a text that says that something does not exist, unless the console cannot know that now. */
+export function unlessUnread(text, ...problems) {
+  const status = row('status');
+  return status?.problem || problems.some(name => status?.[name]) ? 'This cannot be read now.' : text;
+}
+
+function hold(wanted) {
+  if (wanted === isHeld()) return;
+  held = wanted ? new Map(rows) : null;
+  redraw();
+}
+
+/** Keeps the page still while the viewer aims at a box, so that a click cannot hit the neighbour. */
+export function holdRowsUnderPointer() {
+  addEventListener('pointermove', event => hold(Boolean(event.target.closest?.('table:has(input)'))));
+  addEventListener('pointerout', event => event.relatedTarget || hold(false));
+  addEventListener('keydown', () => hold(false));
+}
+
 /** Replaces the stream. With refine the view stays the same, and keeps its detail until the new one comes. */
 export function watch(query, { refine = false } = {}) {
+  hold(false);
   watching?.abort();
   watching = new AbortController();
   connection.current &&= refine;

@@ -12,9 +12,9 @@ export class Table {
   #sorted;
 
   /**
-   * A column has a title, cell(item), and may have order(a, b) and classes: 'number', and 'wide' if a phone leaves it out.
+   * A column has a title, cell(item), and may have order(a, b) and classes: 'number', 'wide' if a narrow window leaves it out, and 'medium' if only a phone does.
    * The first column's order is the default, and breaks ties; it ascends unless the column has descends.
-   * text(item) is what the filter looks at; below(item) gives further rows.
+   * text(item) is what the filter looks at; below(item) gives further rows; none is the text for an empty table, or returns it.
    */
   constructor({ columns, key, text = key, below = () => [], none }) {
     Object.assign(this, { columns, key, text, below, none });
@@ -43,7 +43,7 @@ export class Table {
 
   draw(items) {
     const found = this.#found(items);
-    if (found.length === 0) return empty(items.length ? 'Nothing matches the filter.' : this.none);
+    if (found.length === 0) return empty(items.length ? 'Nothing matches the filter.' : this.#noneText());
     const first = this.#page * pageRows;
     const bodies = found.slice(first, first + pageRows).map(item =>
       h('tbody', { key: this.key(item) }, this.row(this.columns.map(column => column.cell(item))), this.below(item)));
@@ -55,6 +55,10 @@ export class Table {
 
   row(cells, attributes = {}) {
     return h('tr', attributes, this.columns.map((column, i) => h('td', { class: column.classes }, [cells[i]])));
+  }
+
+  #noneText() {
+    return typeof this.none === 'function' ? this.none() : this.none;
   }
 
   #turnTo(page) {

@@ -4,7 +4,7 @@ import { Action } from './action.js';
 import { h } from './dom.js';
 import { byText, count, offset, plural } from './format.js';
 import { resetForm, settingForm } from './forms.js';
-import { all, offers, row, watch } from './store.js';
+import { all, offers, row, unlessUnread, watch } from './store.js';
 import { most, Table } from './table.js';
 import { badge, card, empty, heading, href, link, notice, partitionColumn, settings, sparkline, stall, tile } from './widgets.js';
 
@@ -15,7 +15,7 @@ function nextRecord({ topic, partition, offset: at }) {
 function positionTable(offsetTitle, ...columns) {
   return new Table({
     key: p => `${p.topic}/${p.partition}`,
-    none: 'The group has no partitions and no offsets.',
+    none: () => unlessUnread('The group has no partitions and no offsets.', 'groupsProblem'),
     columns: [
       partitionColumn,
       { title: offsetTitle, classes: 'number', cell: nextRecord },
@@ -29,7 +29,7 @@ function positionTable(offsetTitle, ...columns) {
 
 const memberTable = () => new Table({
   key: member => member.id,
-  none: 'The group has no member.',
+  none: () => unlessUnread('The group has no member.', 'groupsProblem'),
   columns: [
     { title: 'Client', cell: m => m.client, order: (a, b) => byText(a.client + a.id, b.client + b.id) },
     { title: 'Host', cell: m => m.host },
@@ -67,7 +67,7 @@ export function group(query) {
   watch({ view: 'group', name });
   return () => {
     const shown = row('group');
-    if (!shown) return [heading(name), empty('There is no such group.')];
+    if (!shown) return [heading(name), empty(unlessUnread('There is no such group.', 'groupsProblem'))];
     const { queue } = shown;
     const positions = all('position');
     return [

@@ -1,7 +1,7 @@
 // All consumer groups and queues.
 
 import { byText, count } from './format.js';
-import { all, watch } from './store.js';
+import { all, unlessUnread, watch } from './store.js';
 import { most, Table } from './table.js';
 import { card, groupLink, heading, lag, link, progress } from './widgets.js';
 
@@ -10,7 +10,7 @@ export function groupTable(none, ...columns) {
   return new Table({
     key: group => group.name,
     text: group => [group.name, ...group.topics ?? []].join('\n'),
-    none,
+    none: () => unlessUnread(none, 'groupsProblem'),
     columns: [
       { title: 'Group', cell: groupLink, order: (a, b) => byText(a.name, b.name) },
       ...columns,

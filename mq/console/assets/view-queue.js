@@ -14,18 +14,21 @@ import { badge, card, empty, heading, link, loading, notice, tile } from './widg
 
 const earliestFirst = (a, b) => a.time - b.time || byText(a.ref, b.ref);
 
-/** A list of messages. tools(button, refs) gives the buttons for those that are chosen. */
+// A new cluster or topic uses the same refs again.
+const identity = m => `${m.ref} ${m.stored}`;
+
+/** A list of messages. tools(button, messages) gives the buttons for those that are chosen. */
 function messageCard(queue, title, none, columns, tools, { descends = false } = {}) {
   let chosen = new Set();
   const outcome = new Action();
-  const box = ({ ref }) => {
+  const box = m => {
     const onchange = event => {
-      if (event.target.checked) chosen.add(ref);
-      else chosen.delete(ref);
+      if (event.target.checked) chosen.add(identity(m));
+      else chosen.delete(identity(m));
       redraw();
     };
-    const text = h('span.short.name', ref);
-    return offers('writes') ? h('label.check', h('input', { type: 'checkbox', checked: chosen.has(ref), onchange }), text) : text;
+    const text = h('span.short.name', m.ref);
+    return offers('writes') ? h('label.check', h('input', { type: 'checkbox', checked: chosen.has(identity(m)), onchange }), text) : text;
   };
   const table = new Table({
     key: m => m.ref,
@@ -43,10 +46,10 @@ function messageCard(queue, title, none, columns, tools, { descends = false } = 
   return (list, total = 0) => {
     const { messages = [], problem } = total > 0 ? list : {}; // a list may be older than its count
     const missing = messages.length === 0 && (total > 0 || row('detail').queue.problem); // an incomplete count of 0 proves nothing
-    // A message that leaves the page loses its tick, so that a button acts only on what the viewer sees.
-    chosen = new Set(table.visible(messages).map(m => m.ref).filter(ref => chosen.has(ref)));
+    const ticked = messages.filter(m => chosen.has(identity(m))); // also on other pages
+    chosen = new Set(ticked.map(identity));
     return card(title,
-      offers('writes') && h('span.buttons', tools(button, [...chosen])),
+      offers('writes') && h('span.buttons', tools(button, ticked)),
       h('div.outcomes', notice(problem), outcome.draw()),
       missing ? !problem && loading() : h('div.messages', table.draw(messages)),
       messages.length > 0 && total > messages.length && h('footer', `${count(messages.length)} of ${count(total)}. The command vivarium queues lists all.`));
@@ -61,8 +64,8 @@ const attemptColumns = [
   { title: 'Reason', classes: 'name', cell: m => (m.reason ? inline(m.reason) : '–') },
 ];
 
-const cancelButton = (button, refs) => button('Cancel these', 'cancelListed', answer => `Cancelled ${plural(answer.count, 'message')}.`,
-  `Cancel ${plural(refs.length, 'message')}?`, refs);
+const cancelButton = (button, chosen) => button('Cancel these', 'cancelListed', answer => `Cancelled ${plural(answer.count, 'message')}.`,
+  `Cancel ${plural(chosen.length, 'message')}?`, chosen);
 
 const waitingCard = queue => messageCard(queue, 'Waiting', 'No message is ready or blocked.',
   [{ title: 'State', classes: 'whole', cell: m => badge(m.state) }, ...attemptColumns], cancelButton);
@@ -72,23 +75,23 @@ const runningCard = queue => messageCard(queue, 'Running', 'No receiver holds a 
 
 const retryingCard = queue => messageCard(queue, 'Retrying', 'No message waits for a retry.',
   [{ title: 'Next attempt', classes: 'whole', cell: m => ['in ', span(m, 1)] }, ...attemptColumns],
-  (button, refs) => {
+  (button, chosen) => {
     const success = answer => `Made ${plural(answer.count, 'message')} ready.`;
-    return [button('Retry chosen now', 'retry', success, null, refs), cancelButton(button, refs), button('Retry all now', 'retryAll', success)];
+    return [button('Retry chosen now', 'retry', success, null, chosen), cancelButton(button, chosen), button('Retry all now', 'retryAll', success)];
   });
 
 const delayedCard = queue => messageCard(queue, 'Delayed messages', 'No message is delayed.',
   [{ title: 'Due', classes: 'whole', cell: m => time(m.time, true) }, { title: 'Repeat', classes: 'name', cell: m => m.repeat ?? '–' }],
-  (button, refs) => button('Cancel chosen', 'cancel', answer => `Cancelled ${plural(answer.count, 'message')}.`,
-    `Cancel ${plural(refs.length, 'message')}, for all readers of the topic?`, refs));
+  (button, chosen) => button('Cancel chosen', 'cancel', answer => `Cancelled ${plural(answer.count, 'message')}.`,
+    `Cancel ${plural(chosen.length, 'message')}, for all readers of the topic?`, chosen));
 
 const lettersCard = queue => messageCard(queue, 'Dead letters', 'The queue has no dead letters.', [
   { title: 'Dead-lettered', classes: 'wide whole', cell: m => time(m.time, true) },
   { title: 'Deliveries', classes: 'number wide', cell: m => count(m.deliveries) },
   { title: 'Reason', classes: 'name', cell: m => inline(m.reason) },
-], (button, refs) => [
-  redriveButton(button, 'Redrive chosen', refs),
-  dropButton(button, 'Drop chosen', refs),
+], (button, chosen) => [
+  redriveButton(button, 'Redrive chosen', chosen),
+  dropButton(button, 'Drop chosen', chosen),
   button('Redrive all', 'redriveAll', sentBack, `Send all dead letters of ${queue} back to the queue?`),
 ], { descends: true });
 

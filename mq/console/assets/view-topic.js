@@ -5,7 +5,7 @@ import { count, offset, plural, rate } from './format.js';
 import { settingForm } from './forms.js';
 import { produceForm } from './produce.js';
 import { recordsCard } from './records.js';
-import { all, offers, row, watch } from './store.js';
+import { all, offers, row, unlessUnread, watch } from './store.js';
 import { most, Table } from './table.js';
 import { groupTable } from './view-groups.js';
 import { badge, card, empty, heading, leader, notice, replicas, settings, topicHealth } from './widgets.js';
@@ -31,7 +31,7 @@ export function topic(query, signal) {
   watch({ view: 'topic', name });
   return () => {
     const shown = row('topic');
-    if (!shown) return [heading(name), empty('There is no such topic.')];
+    if (!shown) return [heading(name), empty(unlessUnread('There is no such topic.'))];
     return [
       heading(name, badge(plural(shown.partitions, 'partition')), badge(plural(shown.replicas, 'replica')),
         badge(plural(shown.records, 'record')), badge(`${rate(shown.rate)} a second`), topicHealth(shown)),

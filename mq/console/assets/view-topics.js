@@ -5,7 +5,7 @@ import { byText, count, plural, rate } from './format.js';
 import { createForm } from './forms.js';
 import { journal, replication } from './journal.js';
 import { brokerList, machineCards, serverList } from './machines.js';
-import { all, offers, row, watch } from './store.js';
+import { all, offers, row, unlessUnread, watch } from './store.js';
 import { most, Table } from './table.js';
 import { badge, card, groupLink, lag, link, progress, sparkline, tile, topicHealth } from './widgets.js';
 
@@ -18,7 +18,7 @@ const show = { internal: false, troubleOnly: false };
 const table = new Table({
   key: topic => topic.name,
   text: topic => [topic, ...readers(topic)].map(item => item.name).join('\n'),
-  none: 'No topics to show.',
+  none: () => unlessUnread('No topics to show.'),
   below: readerRows,
   columns: [
     { title: 'Topic', cell: t => [h('b', link('topic', t.name)), t.internal && [' ', badge('internal')]], order: (a, b) => byText(a.name, b.name) },

@@ -1,7 +1,7 @@
 // Small parts that several views use.
 
 import { h } from './dom.js';
-import { byText, count, plural } from './format.js';
+import { byText, count, plural, settingValue } from './format.js';
 
 export const href = (view, query) => `#${view}${query ? `?${new URLSearchParams(query)}` : ''}`;
 export const link = (view, name, text = name) => h('a.name', { href: href(view, { name }) }, text || '(no name)');
@@ -53,7 +53,7 @@ export function progress(reader) {
   if (reader.stall) return stall(reader.stall);
   if (reader.members === 0) return badge(reader.lag > 0 ? 'no member' : 'idle');
   if (reader.lag < 0) return h('div.state', badge('no commits'), h('span.why', plural(reader.members, 'member')));
-  return h('div.state', badge('active', 'good'), h('span.why', plural(reader.members, 'member')));
+  return h('div.state', reader.checking ? badge('checking') : badge('active', 'good'), h('span.why', plural(reader.members, 'member')));
 }
 
 export function topicHealth(topic) {
@@ -74,5 +74,9 @@ export function replicas({ replicas: ids = [], isr = [] }) {
 }
 
 export function settings(list) {
-  return facts(list.map(s => [s.name, s.default ? s.value || '–' : [h('b', s.value), ' ', badge('set')]]));
+  return facts(list.map(s => {
+    const value = s.value ? settingValue(s.name, s.value) : '–';
+    if (s.default) return [s.name, value];
+    return [s.name, s.inherited ? [value, ' ', badge('inherited')] : [h('b', value), ' ', badge('set')]];
+  }));
 }
