@@ -65,7 +65,7 @@ func TestRuleCancelledKeysStayCancelled(t *testing.T) {
 				}
 			}
 
-			for range 2500 {
+			for range 5000 { // outlasts a durable lock
 				s.step()
 			}
 			for _, r := range s.log {
