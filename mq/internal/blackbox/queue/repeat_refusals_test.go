@@ -8,15 +8,21 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	amqpframe "github.com/vivarium-go/vivarium/internal/amqp/frame"
 	"github.com/vivarium-go/vivarium/internal/base/queueseam"
+	"github.com/vivarium-go/vivarium/internal/testtools/testamqp"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/amqp"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/mq/periodic"
 )
 
@@ -101,7 +107,7 @@ func TestBrokersCheckThePlainProducersSchedule(t *testing.T) {
 			scheduleHeaders("every 1ms"), scheduleHeaders("* * * * * *"), scheduleHeaders("@daily in ../../x"), scheduleHeaders(""),
 			append(slices.Clip(valid), mq.Header{Key: delay.HeaderRepeat, Value: []byte("every 1s")}),
 		}
-		for _, reserved := range []string{delay.HeaderLast, delay.HeaderDue, delay.HeaderFirst, delay.HeaderAt, delay.HeaderWait} {
+		for _, reserved := range []string{delay.HeaderLast, delay.HeaderDue, delay.HeaderFirst, delay.HeaderTicked, delay.HeaderAt, delay.HeaderWait} {
 			invalid = append(invalid, append(slices.Clip(valid), harness.NumberHeader(reserved, 1)))
 		}
 		for i := range valid {
@@ -136,6 +142,29 @@ func TestHeadersOfAScheduleMeanNothingInAnOrdinaryTopic(t *testing.T) {
 			return nil
 		})
 		require.Equal(t, []string{"plain/1"}, got)
+	})
+}
+
+func TestAMQPHeadersMakeNoSchedule(t *testing.T) {
+	const definitions = `{
+		"exchanges": [{"name": "later", "type": "x-delayed-message", "arguments": {"x-delayed-type": "fanout"}}],
+		"queues": [{"name": "q"}],
+		"bindings": [{"source": "later", "destination": "q", "destination_type": "queue"}]
+	}`
+	synctest.Test(t, func(t *testing.T) {
+		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		gateway := cluster.AMQP(amqp.Config{Definitions: []byte(definitions)})
+		publisher := testamqp.Connect(t, harness.Must(cluster.Dial("tcp", gateway.Addr())), "guest", "guest")
+		properties := amqpfield.Properties{Headers: amqpfield.Table{{Name: "x-delay", Value: amqpfield.Int(10_000)}}}
+		for _, h := range scheduleHeaders("every 1m") {
+			properties.Headers = append(properties.Headers, amqpfield.Entry{Name: h.Key, Value: amqpfield.String(string(h.Value))})
+		}
+		publisher.SendMessage(&amqpframe.Publish{Exchange: "later"}, properties.Append(nil), "once")
+		publisher.Close()
+
+		waiting := harness.Must(cluster.Connect().DelayedMessages(t.Context(), func(string) bool { return true }))
+		require.Len(t, waiting, 1)
+		require.Nil(t, waiting[0].Repeat)
 	})
 }
 

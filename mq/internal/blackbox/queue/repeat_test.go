@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -212,15 +213,20 @@ func TestScheduleThatIsSentAgainAtItsTicksRunsOnceForEach(t *testing.T) {
 	}
 }
 
+func delayReplication(cluster *mqtest.Cluster, latency time.Duration) {
+	for _, link := range [][2]int32{{1, 2}, {1, 3}, {2, 3}} {
+		cluster.Network.Delay(mqtest.Host(link[0]), mqtest.Host(link[1]), latency)
+	}
+}
+
 // The leader sends the old version's tick while the new version is not replicated yet.
 func TestScheduleThatIsSentAgainOverSlowReplicationTicksOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 3})
 		q := harness.Must(cluster.Connect().NewQueue(mq.JobQueue("reports")))
+		passTick(0)
 		require.NoError(t, q.Send(t.Context(), minutely("v")))
-		for _, link := range [][2]int32{{1, 2}, {1, 3}, {2, 3}} {
-			cluster.Network.Delay(mqtest.Host(link[0]), mqtest.Host(link[1]), 20*time.Millisecond)
-		}
+		delayReplication(cluster, 20*time.Millisecond)
 		for n := 1; n <= 8; n++ {
 			testwait.Sleep(time.Until(minute(n).Add(time.Duration(10*n-60) * time.Millisecond)))
 			require.NoError(t, q.Send(t.Context(), minutely("v")))
@@ -230,20 +236,53 @@ func TestScheduleThatIsSentAgainOverSlowReplicationTicksOnce(t *testing.T) {
 	})
 }
 
+// A tick takes several writes, and the calls of Cancel and CancelKey fall between all of them.
+func TestScheduleThatIsCancelledDuringItsTickLeavesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 3})
+		q := harness.Must(cluster.Connect().NewQueue(mq.JobQueue("reports")))
+		require.NoError(t, q.Declare(t.Context()))
+		passTick(0)
+		var cancelling sync.WaitGroup
+		for i := range 40 {
+			name := strconv.Itoa(i)
+			require.NoError(t, q.Send(t.Context(), &mq.Message{ID: name, Key: []byte(name), Repeat: &mq.Schedule{Every: time.Minute}}))
+			cancelling.Go(func() {
+				time.Sleep(time.Until(minute(1).Add(time.Duration(3*i-30) * time.Millisecond)))
+				var n int
+				var err error
+				if i%2 == 0 {
+					n, err = q.Cancel(t.Context(), name)
+				} else {
+					n, err = q.CancelKey(t.Context(), name)
+				}
+				assert.NoError(t, err)
+				assert.Contains(t, []int{1, 2}, n)
+			})
+		}
+		delayReplication(cluster, 5*time.Millisecond)
+		cancelling.Wait()
+
+		passTick(3)
+		info := harness.Must(q.Info(t.Context()))
+		require.Zero(t, info.Schedules)
+		require.Zero(t, info.Unfinished())
+	})
+}
+
 func TestEachTickArrivesOnceWhileBrokersAreKilled(t *testing.T) {
 	for _, seed := range sim.Seeds(t, "0-1", "0") {
 		synctest.Test(t, func(t *testing.T) {
 			cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 3})
 			q := harness.Must(cluster.Connect().NewQueue(mq.JobQueue("reports")))
+			passTick(0)
 			const schedules = 12 // some in each partition of delayed messages
 			for i := range schedules {
 				m := minutely(strconv.Itoa(i))
 				m.ID = string(m.Value)
 				require.NoError(t, q.Send(t.Context(), m))
 			}
-			for _, link := range [][2]int32{{1, 2}, {1, 3}, {2, 3}} { // so that a kill can fall between the steps of a tick
-				cluster.Network.Delay(mqtest.Host(link[0]), mqtest.Host(link[1]), 2*time.Millisecond)
-			}
+			delayReplication(cluster, 2*time.Millisecond) // so that a kill can fall between the steps of a tick
 
 			rng := rand.New(rand.NewPCG(seed, 7))
 			for n := 1; n <= 12; n++ {

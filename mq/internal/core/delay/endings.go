@@ -31,7 +31,7 @@ func EndedID(r *batch.Record) []byte {
 // PlainID returns the id of a message without a name, or nil. It leaves out a schedule's tick, which is due.
 func PlainID(r *share.Record) []byte {
 	id := r.ID()
-	if id == nil || share.ReplacingID(&r.Record) != nil || lastHeader(&r.Record, HeaderTicked) != nil {
+	if id == nil || share.ReplacingID(&r.Record) != nil || IsTick(&r.Record) {
 		return nil
 	}
 	return id

@@ -202,11 +202,14 @@ func (n *Names) Decide(l *Leaving, calendar Calendar, now int64) {
 	l.AddedBytes += len(l.Raw) + 2*tickGrowthMax
 }
 
+// IsTick reports whether a record has HeaderTicked.
+func IsTick(r *batch.Record) bool { return lastHeader(r, HeaderTicked) != nil }
+
 // IsOutdatedTick reports whether a message is a tick that has not reached its topic by the time of its name's next one.
 // The caller drops it, or an outage of that topic would make the ticks pile up in this log.
 func (n *Names) IsOutdatedTick(l *Leaving) bool {
 	r := &l.Record.Record
-	if len(n.lastTicks) == 0 || lastHeader(r, HeaderTicked) == nil {
+	if len(n.lastTicks) == 0 || !IsTick(r) {
 		return false
 	}
 	tick := parseNumber(lastHeader(r, share.HeaderTick), millisMax)
