@@ -57,6 +57,10 @@ var scenes = []struct {
 		"listen job:a/a,results; send job:a/a,results shared; send job:a/a,results shared; look; send job:a/a,results late named; look; send job:a/a,results late shared; look",
 	},
 	{
+		"a retry counts no deleted record", inFiles,
+		"produce a; receive event:x/a fail; trim a; retry event:x/a",
+	},
+	{
 		"a deploy changes the filter", inMemory,
 		"declare job:a/a,odd; receive job:a/a,even; send job:a/a; receive job:a/a,even; look; receive job:a/a,odd; wait; look",
 	},

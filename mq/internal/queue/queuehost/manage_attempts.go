@@ -122,6 +122,7 @@ func (t *task) retryNow(ctx context.Context, rights backend.Rights) {
 		return found || len(t.q.Chosen) == 0 // a request that names no offsets means all
 	}
 	t.asGuest(ctx, rights, func(p *partition) { // joins as a member that takes no records
+		p.finishRemoved(t.start) // a deleted record cannot be retried
 		p.lock()
 		retried, change := p.mu.core.RetryNow(p.nowLocked(), chosen)
 		p.unlock()
