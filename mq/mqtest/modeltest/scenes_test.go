@@ -29,6 +29,10 @@ var scenes = []struct {
 		"send job:a/a named; receive job:a/a fail; kill; send job:a/a named; receive job:a/a; look; month; receive job:a/a",
 	},
 	{
+		"CancelKey ends a key's dead, delayed and waiting jobs and its schedule, and spares another key's", inFiles,
+		"send job:a/a key1 apart; receive job:a/a reject; send job:a/a key1 late apart; send job:a/a key1 repeat; send job:a/a key1 apart; look; cancel job:a/a key1; kill; look; receive job:a/a",
+	},
+	{
 		"ticks pass a window and pile up, Purge spares their schedule, and Cancel ends it for a subscriber too", inMemory,
 		"declare event:x/a; send job:a/a,once repeat; month; look; receive job:a/a,once fail; purge job:a/a,once; month; look; cancel job:a/a,once; month; look",
 	},

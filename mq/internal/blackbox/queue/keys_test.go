@@ -137,10 +137,13 @@ func TestCancelKeyEndsAScheduleWithItsTicks(t *testing.T) {
 
 func TestCancelKeyDropsALongBacklogForGood(t *testing.T) {
 	const jobs = 50_000
-	for name, cfg := range map[string]mq.QueueConfig{"turns": {TurnsByKey: true}, "order": {OrderByKey: true, Concurrency: 2}, "neither": {}} {
+	for _, name := range []string{"turns", "order", "neither"} {
 		t.Run(name, func(t *testing.T) {
 			harness.WithQueues(t, 1, func(t *harness.QueueTest) {
-				cfg.Concurrency = max(cfg.Concurrency, 1)
+				cfg := mq.JobQueue("orders")
+				cfg.TurnsByKey = name == "turns"
+				cfg.OrderByKey = name == "order"
+				cfg.Concurrency = 1 + harness.Btoi(cfg.OrderByKey) // a free handler has the leader read on
 				q := t.Queue(cfg)
 				require.NoError(t, q.Send(t.Ctx, manyOfKeys(jobs, "A")...))
 				receiver := t.Start(cfg, untilInterrupted)
@@ -197,7 +200,9 @@ func TestCancelKeySparesAKeyWithTheSameHash(t *testing.T) {
 		t.Run(strconv.Itoa(c.jobs), func(t *testing.T) {
 			harness.WithQueues(t, 1, func(t *harness.QueueTest) {
 				require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: "orders", Partitions: 1}))
-				q := t.Queue(mq.QueueConfig{OrderByKey: true})
+				cfg := mq.JobQueue("orders")
+				cfg.OrderByKey = true
+				q := t.Queue(cfg)
 				require.NoError(t, q.Declare(t.Ctx))
 				require.NoError(t, q.Send(t.Ctx, manyOfKeys(c.jobs, twinKey, otherTwinKey)...))
 

@@ -11,11 +11,20 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
+// These two keys have the same share.KeyHash.
+const twinKey, otherTwinKey = "8yn0iYCKYHlIj4-BwPqk", "GReLUrM4wMqfg9yzV3KQ"
+
+func (s *succession) readToEnd() {
+	end := int64(len(s.log))
+	for from, behind := s.leader.ReadAheadOffset(end); behind; from, behind = s.leader.ReadAheadOffset(end) {
+		s.leader.ReadAhead(s.now, s.log.page(s.rng, from), end)
+	}
+}
+
 // cancelKey cancels a key's records as a leader does. The leader may be replaced before it has saved that.
 func (s *succession) cancelKey(key string) {
-	end := int64(len(s.log))
 	found := share.NewKeyRecords([]byte(key))
-	found.ReadTo = end
+	found.ReadTo = int64(len(s.log))
 	for i := range s.log {
 		r := &s.log[i]
 		if string(r.Key) != key {
@@ -24,9 +33,7 @@ func (s *succession) cancelKey(key string) {
 			found.Own = found.Own.Append(r.Offset, r.Offset+1)
 		}
 	}
-	for from, behind := s.leader.ReadAheadOffset(end); behind; from, behind = s.leader.ReadAheadOffset(end) {
-		s.leader.ReadAhead(s.now, s.log.page(s.rng, from), end)
-	}
+	s.readToEnd()
 
 	c := s.leader.CancelKey(s.now, &found, nil)
 	confirmed := sim.Chance(s.rng, 0.7)
@@ -42,7 +49,7 @@ func (s *succession) cancelKey(key string) {
 
 // The partition is small, so that its keys have backlogs. Two of the keys have the same hash.
 func TestRuleCancelledKeysStayCancelled(t *testing.T) {
-	keys := []string{"a", "a", "a", "b", "b", "c", "8yn0iYCKYHlIj4-BwPqk", "GReLUrM4wMqfg9yzV3KQ"}
+	keys := []string{"a", "a", "a", "b", "b", "c", twinKey, otherTwinKey}
 	for seed := range uint64(80) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			s := &succession{T: t, rng: rand.New(rand.NewPCG(seed, 3)), store: share.NewStore(), now: 1e9, finished: map[int64]bool{}}
@@ -74,6 +81,34 @@ func TestRuleCancelledKeysStayCancelled(t *testing.T) {
 			}
 			tally := s.leader.Tally(s.now, 0)
 			require.Zero(t, tally.Ready+tally.Locked+tally.Blocked+tally.Retrying)
+		})
+	}
+}
+
+// The chain keeps a blocked entry before the cancelled record. From four entries on, a busy key gets a backlog.
+func TestRuleNewBacklogRevivesNoCancelledRecord(t *testing.T) {
+	for name, keys := range map[string][]string{
+		"in a backlog": {"a", "b", otherTwinKey, otherTwinKey, twinKey},
+		"in the chain": {"a", otherTwinKey, otherTwinKey, twinKey},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := &succession{T: t, rng: rand.New(rand.NewPCG(1, 3)), store: share.NewStore(), now: 1e9, cancelled: map[int64]bool{}}
+			s.settings = share.Settings{DeliveriesMax: 100, LockDuration: 30_000, LocksMax: 100, Ordered: true, EntriesMax: 8}
+			s.startLeader()
+			for _, key := range keys {
+				s.log.add(s.now, []byte(key), nil)
+			}
+			s.cancelKey(twinKey)
+			s.saveAll()
+
+			for _, key := range []string{"c", otherTwinKey, otherTwinKey} {
+				s.log.add(s.now, []byte(key), nil)
+			}
+			s.readToEnd()
+			s.saveAll()
+			s.startLeader()
+			status, _ := s.leader.StatusOf(s.now, s.settings.TargetOf(group, "", &s.log[len(keys)-1]))
+			require.Equal(t, share.StatusFinished, status)
 		})
 	}
 }

@@ -1,0 +1,108 @@
+package queuehost
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+)
+
+var keyA = queueadmin.Queue{Key: "A"}
+
+func jobOfKey(key, value string) message {
+	m := job(value)
+	m.key = []byte(key)
+	return m
+}
+
+// startBacklog has a member hold the first of n jobs with the key A, most of which are in a backlog. Each job fills a
+// page.
+func (c *fakeCluster) startBacklog(n int) *fakeMember {
+	c.declare("q", func(set *share.Settings) {
+		set.Ordered = true
+		set.EntriesMax = 6
+	})
+	c.send(jobOfKey("A", "first"))
+	for range n - 1 {
+		c.send(message{key: []byte("A"), value: []byte(strings.Repeat("x", pageBytes))})
+	}
+	m := c.member("q", "holder")
+	require.Equal(c, "first", m.fetch(9))
+	return m
+}
+
+func TestSlowSearchForAKeyGoesOnInTheNextRequest(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		const jobs = 20
+		m := t.startBacklog(jobs)
+		t.logs["jobs"].beforeRead.Store(new(func() { elapse(changeTime / 4) }))
+		var parts []queueadmin.Part
+		for range jobs {
+			parts = append(parts, t.manage(queueadmin.Cancel, keyA))
+			if !parts[len(parts)-1].Unfinished {
+				break
+			}
+		}
+		t.logs["jobs"].beforeRead.Store(nil)
+
+		require.Greater(t, len(parts), 2)
+		require.Less(t, len(parts), jobs/2)
+		require.EqualValues(t, jobs, parts[len(parts)-1].Changed, "all are cancelled in one step")
+		m.ack(share.Release, 0)
+		require.Empty(t, m.fetch(9))
+	})
+}
+
+func TestBacklogThatGrowsDuringTheSearchIsReadToItsEnd(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		const jobs = 8
+		t.startBacklog(jobs)
+		log := t.logs["jobs"]
+		log.beforeRead.Store(new(func() {
+			log.beforeRead.Store(nil)
+			for range 3 {
+				t.send(message{key: []byte("A"), value: []byte(strings.Repeat("y", pageBytes))})
+			}
+			t.s.livePartitions()[0].readAhead(jobs + 3) // as a fetch does
+		}))
+
+		part := t.manage(queueadmin.Cancel, keyA)
+		require.Nil(t, part.Refusal)
+		require.EqualValues(t, jobs+3, part.Changed)
+	})
+}
+
+func TestUnsavedCancellationOfAKeyStaysUnfinished(t *testing.T) {
+	withCluster(t, other, func(t *fakeCluster) {
+		t.startBacklog(8)
+		sparing := queueadmin.Queue{Key: "A", Spared: queueadmin.ByPartition[[]int64]{"jobs": {0: {0, 99}}}}
+		t.otherIsDown.Store(true)
+		require.True(t, t.manage(queueadmin.Cancel, sparing).Unfinished)
+		require.True(t, t.manage(queueadmin.Cancel, sparing).Unfinished)
+
+		t.otherIsDown.Store(false)
+		part := t.manage(queueadmin.Cancel, sparing)
+		require.False(t, part.Unfinished)
+		require.Equal(t, []int64{0}, part.Offsets)
+		t.reelect("jobs")
+		require.Len(t, t.manage(queueadmin.Find, keyA).Messages, 1)
+	})
+}
+
+func TestKeysOwnMessagesMakeRoomForItsLaterOnes(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		t.declare("q", func(set *share.Settings) { set.EntriesMax = 3 })
+		t.send(jobOfKey("B", "b"))
+		t.send(slices.Repeat([]message{jobOfKey("A", "a")}, 7)...)
+		t.send(jobOfKey("B", "b"), jobOfKey("B", "b"), jobOfKey("A", "beyond"))
+
+		part := t.manage(queueadmin.Cancel, keyA)
+		require.EqualValues(t, 7, part.Changed)
+		require.Contains(t, fmt.Sprint(part.Refusal), "not among the first 3")
+	})
+}
