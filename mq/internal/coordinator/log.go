@@ -24,7 +24,7 @@ type Log interface {
 	Read(dst []byte, from int64, bytesMax int, upTo int64) ([]byte, error)
 	// Append appends a batch in this leader epoch only, and calls done, on any goroutine, once it is replicated or has
 	// failed. guard is the token that lets the batch begin its transaction in the log, or 0 outside a transaction.
-	// Append does not retain records.
+	// A batch that is marked with batch.LogAppendTime keeps its timestamp. Append does not retain records.
 	Append(epoch int32, records []byte, guard uint64, done func(offset int64, code kerr.Code))
 	// Replicated calls done, on any goroutine, once the log is replicated up to end; with false if the epoch ends
 	// first.

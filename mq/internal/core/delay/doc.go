@@ -36,7 +36,11 @@
 //
 //   - When most of the log's bytes are delivered. A log is trimmed only at its start, so a message that waits for a
 //     year would otherwise keep a year of log.
+//   - When the first waiting message is five days old, and a delivered or cancelled one lies behind it, whose bytes
+//     must leave the disk (rewrite.go).
 //   - After the clock was set back or corrected. The copies get timestamps by the new clock (steps.go).
 //   - When a transaction has committed. Its messages were only "staged", and rounds ignore them. The copies are
 //     ordinary delayed messages (Staging).
+//
+// A move changes neither a message's due time nor its place among those of the same due time (order.go).
 package delay

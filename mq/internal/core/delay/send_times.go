@@ -28,12 +28,13 @@ const (
 	sendIntervalsMax = 256
 )
 
-// Index adds the send times of a page: some consecutive records of Topic, where delayed messages wait.
-func (s SendTimes) Index(page *share.Page) {
+// Index adds the send times of a page: some consecutive records of Topic, where delayed messages wait. It leaves out
+// the messages that are cancelled, and the named ones, which no queue takes for duplicates.
+func (s SendTimes) Index(page *share.Page, cancellations *Cancellations) {
 	for i := range page.Records {
 		r := &page.Records[i]
 		sent, hasID := share.DelayedSince(r)
-		if !hasID {
+		if !hasID || share.ReplacingID(&r.Record) != nil || cancellations.cancelled[r.Offset] {
 			continue
 		}
 		a, ok := AddressOf(&r.Record)

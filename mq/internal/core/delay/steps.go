@@ -51,17 +51,17 @@ func (l *Levels) Observe(level, end, floor int64) (back bool) {
 
 // Remaining returns how long a message still has to wait, at a date and level of the clock. deadline is the HeaderDue
 // for the moved message, or share.Never if it needs none. The wait never exceeds the original one, unless the sender
-// has named an absolute time (HeaderAt).
+// has named an absolute time (HeaderAt). addressOf adds a millisecond to each wait, so Remaining takes one off.
 func (l *Levels) Remaining(r *batch.Record, date share.Date, level int64) (wait, deadline int64) {
 	due := DueOf(r)
 	if hasAbsoluteTime(r) {
-		return max(due-date.Now, 0), share.Never
+		return max(due-date.Now-1, 0), share.Never
 	}
 
 	deadline = deadlineOf(r, due, date)
 	wholeWait := due - r.Timestamp
 	waitEnd := l.appendedAt(r, date, level) + wholeWait // by the present clock
-	wait = max(min(waitEnd, deadline)-date.Now, 0)
+	wait = max(min(waitEnd, deadline)-date.Now-1, 0)
 
 	// If the new due time is the deadline itself, and the clock is not suspected of being slow, no header is needed.
 	endsAtDeadline := deadline <= waitEnd && !date.History.Suspect()

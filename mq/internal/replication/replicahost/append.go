@@ -81,12 +81,17 @@ func (p *Replica) appendInspected(epoch int32, in partition.Inspected, acks int1
 
 // appendToLog appends records as the leader. The log is locked.
 func (p *Replica) appendToLog(epoch int32, in partition.Inspected) (partition.Appended, error) {
+	return p.appendToLogAt(epoch, in, p.shared.cfg.Clock.Now())
+}
+
+// appendToLogAt is appendToLog with the time of the append, in milliseconds.
+func (p *Replica) appendToLogAt(epoch int32, in partition.Inspected, now int64) (partition.Appended, error) {
 	if p.dir.Load().Refuses(p.topic) {
 		return partition.Appended{}, logdir.ErrFull
 	}
 
 	end := p.log.LEO()
-	a, err := p.log.AppendAsLeader(epoch, in, p.shared.cfg.Clock.Now())
+	a, err := p.log.AppendAsLeader(epoch, in, now)
 	if err != nil || a.Duplicate {
 		return a, err
 	}

@@ -2,6 +2,7 @@ package replicahost
 
 import (
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
@@ -62,6 +63,9 @@ func (l StateLog) Append(epoch int32, records []byte, guard uint64, done func(of
 	write := func(epoch int32) (partition.Appended, error) {
 		if l.fenced() { // checked while the log is locked, so that no new coordinator starts before the write
 			return partition.Appended{}, partition.ErrFencedEpoch
+		}
+		if h, err := batch.ParseHeader(records); err == nil && h.IsLogAppendTime() {
+			return p.appendToLogAt(epoch, inspected.Guarded(guard), h.MaxTimestamp)
 		}
 		return p.appendToLog(epoch, inspected.Guarded(guard))
 	}
