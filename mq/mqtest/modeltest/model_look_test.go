@@ -39,7 +39,8 @@ func (m *model) checkLetterTopic(q *queue, found []recordID) {
 		m.giveUp(emptyLetter)
 	}
 	mustBeEmpty := len(q.letters) == 0 && (q.lettersCleared.IsZero() || m.isOverdue(q.lettersCleared))
-	if mustBeEmpty && len(found) > 0 {
+	hasCleared := m.mustBeErased(q.lettersCleared) && len(found) > len(q.letters)
+	if hasCleared || (mustBeEmpty && len(found) > 0) {
 		m.disagree("dead letters stay", "%s has %v", q.name, found)
 	}
 }
@@ -58,7 +59,7 @@ func (m *model) checkLog(topic string, level int, found []recordID) {
 		case !slices.Contains(found, r.recordID):
 			r.exists = no
 		case want[r.recordID].most > 1: // two copies of one redrive look alike
-		case m.isOverdue(r.doomedSince):
+		case m.isOverdue(r.doomedSince) || m.mustBeErased(r.endedSince):
 			m.disagree("a record stays", "%s still has %s", topic, r.recordID)
 		default:
 			r.exists = surely

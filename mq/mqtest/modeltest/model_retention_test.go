@@ -33,6 +33,7 @@ func (m *model) applyRetention(name string, t *topic) {
 			r.exists = perhaps
 			m.dropForPlaceholders(name)
 		}
+		m.noteEnd(t, r)
 		// A log is cut from its start, so a record that is kept spares the later ones.
 		if slices.ContainsFunc(kept, func(k *record) bool { return k == r || (k.level == r.level && mayChangePlaces(k, r)) }) {
 			spared[r.level] = true
@@ -43,6 +44,21 @@ func (m *model) applyRetention(name string, t *topic) {
 			r.doomedSince = m.now
 		}
 	}
+}
+
+// noteEnd notes since when a record is a finished job, which no other record keeps for long.
+func (m *model) noteEnd(t *topic, r *record) {
+	hasEnded := t.logs[r.level].deletes && m.hasHolder(r.topic) && m.isHeld(r) == no
+	if !hasEnded {
+		r.endedSince = time.Time{}
+	} else if r.endedSince.IsZero() {
+		r.endedSince = m.now
+	}
+}
+
+// mustBeErased reports whether the brokers have run for ten minutes since a start, which has followed a job's end.
+func (m *model) mustBeErased(ended time.Time) bool {
+	return !ended.IsZero() && m.upSince.After(ended) && m.now.Sub(m.upSince) > 10*time.Minute
 }
 
 // dropForPlaceholders notes that a topic may have deleted an event before its subscriber's declaration. Info.Dropped

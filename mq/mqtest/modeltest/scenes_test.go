@@ -65,6 +65,24 @@ var scenes = []struct {
 		"produce a; receive event:x/a fail; trim a; retry event:x/a",
 	},
 	{
+		"finished jobs go from behind one that awaits its retry", withDefaults,
+		"send job:a/a; receive job:a/a fail; send job:a/a key1; receive job:a/a,even; restart; wait; look; month; receive job:a/a",
+	},
+	{
+		"finished jobs stay for a second queue and for a group", onThreeBrokers,
+		"declare job:a/a; declare event:x/a; send job:a/a; consume ga/a; send job:a/a; receive job:a/a fail; bounce; wait; wait; wait; look; " +
+			"receive event:x/a; kill; wait; wait; wait; look; consume ga/a; month; receive job:a/a",
+	},
+	{
+		"a dropped dead letter goes from behind an open one", withDefaults,
+		"send job:a/a; send job:a/a; send job:a/a; receive job:a/a reject; drop job:a/a; send job:a/a; receive job:a/a reject; drop job:a/a; " +
+			"restart; wait; look; redrive job:a/a; receive job:a/a",
+	},
+	{
+		"a rewrite keeps the delayed jobs around a cancelled one", inFiles,
+		"send job:a/a late; send job:a/a late; undelay job:a/a; send job:a/a late named; days; wait; days; wait; look; kill; month; receive job:a/a",
+	},
+	{
 		"a deploy changes the filter", inMemory,
 		"declare job:a/a,odd; receive job:a/a,even; send job:a/a; receive job:a/a,even; look; receive job:a/a,odd; wait; look",
 	},

@@ -47,7 +47,7 @@
 //	headers.go      the headers that mean something to a queue; filter.go and duplicates.go go by them
 //	clock.go        the times of sending and of the append; steps.go follows steps of the clock
 //	upkeep.go       expiry and losses without a fetch
-//	needs.go        what groups still need of a log; needs_offsets.go has that for thinning
+//	needs.go        what groups still need of a log; needs_offsets.go and needs_records.go have that for thinning
 //	counts.go       counts; purge.go purges
 //	attempts.go     lists of running and retrying records, and retries ahead of time
 //	last_errors.go  how the errors of records are saved; store_erasure.go erases them

@@ -55,6 +55,7 @@ type fakeCluster struct {
 	mu       sync.Mutex
 	logText  strings.Builder
 	produced []batch.Header // of all attempts
+	marks    []share.LetterMarks
 }
 
 // withCluster runs a test in virtual time, with the store on a given broker.
@@ -119,6 +120,12 @@ func (c *fakeCluster) Positions(_ map[string]int32, _ string, keep func(string, 
 		keep("readers", "jobs", 0, *offset)
 	}
 	return []int32{0}
+}
+
+func (c *fakeCluster) LetterMarks(string, share.Part) []share.LetterMarks {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Clone(c.marks)
 }
 
 func (c *fakeCluster) Ask(_ context.Context, broker int32, req kmsg.Request) (kmsg.Response, error) {

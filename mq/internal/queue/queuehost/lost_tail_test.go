@@ -11,7 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // TestMutants checks that the tests of lost tails find planted bugs:
@@ -93,5 +95,27 @@ func TestLostTailDoesNotUndoALaterReset(t *testing.T) {
 		require.Zero(t, t.s.Call(t.Context(), reset).Code)
 		require.Equal(t, "z", t.member("q", "m").fetch(9))
 		require.NotContains(t, t.logged(), "has lost its last records")
+	})
+}
+
+func TestLostTailCutsTheMarksOfDeadLetters(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		log := t.logs["dead"]
+		log.add(t.batchOf(batch.NewSpec(), job("dropped", share.LetterGroup, "q")))
+		t.marks = []share.LetterMarks{{Queue: []byte("q"), Offsets: intervals.Of(0, 3), SavedIn: wire.EpochOf(0)}}
+		t.endEpoch("dead")
+		log.add(t.batchOf(batch.NewSpec(), job("new", share.LetterGroup, "q")))
+		t.configureTopic("dead", share.KeyDeleteLetters, "true")
+		dead := t.Image().Topics.Get("dead").ID
+
+		unneeded, err := t.s.UnneededRecords(dead, 0)
+		require.NoError(t, err)
+		require.True(t, unneeded.IsEmpty(), "no queue has created the topic")
+
+		t.configureTopic("dead", share.KeyOwned, "true")
+		unneeded, err = t.s.UnneededRecords(dead, 0)
+		require.NoError(t, err)
+		require.Empty(t, unneeded.Offsets)
+		require.Equal(t, intervals.Of(0, 1), unneeded.Candidates)
 	})
 }

@@ -3,6 +3,7 @@ package queuehost
 import (
 	"context"
 	"encoding/json"
+	"slices"
 	"sync"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -103,7 +104,15 @@ func (s *Service) QueryNeeds(q *share.NeedsQuery) *share.Needs {
 		}
 	}
 	if len(q.Positions) > 0 {
-		n.Covered[topicname.Offsets] = s.cfg.Cluster.Positions(partitions, string(q.Except), n.Keep)
+		if q.Letters && q.Progress != nil && names[q.Progress.Topic] != "" {
+			n.Marks = s.cfg.Cluster.LetterMarks(names[q.Progress.Topic], *q.Progress)
+		}
+		n.Covered[topicname.Offsets] = s.cfg.Cluster.Positions(partitions, string(q.Except), func(group, topic string, index int32, offset int64) {
+			holdsMarks := slices.ContainsFunc(n.Marks, func(m share.LetterMarks) bool { return group == string(m.Queue)+share.RedriveSuffix })
+			if !holdsMarks {
+				n.Keep(group, topic, index, offset)
+			}
+		})
 		s.addStoreNeeds(names, q, n)
 	}
 
@@ -140,7 +149,7 @@ func (s *Service) addStoreNeeds(names map[zklayout.ID]string, q *share.NeedsQuer
 	for _, shard := range s.Stores.Shards() {
 		code := shard.Do(func(store *share.Store, _ int64) {
 			if q.Progress != nil { // the query wants detail on one partition: all that each group has not finished
-				n.Groups = append(n.Groups, store.GroupNeeds(*q.Progress)...)
+				n.Groups = append(n.Groups, store.GroupNeeds(*q.Progress, q.Records)...)
 			} else if len(names) > 0 { // report only the lowest offset that is needed of each partition
 				store.EachNeed(selected, func(group string, part share.Part, offset int64) {
 					n.Keep(group, names[part.Topic], part.Index, offset)

@@ -7,13 +7,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/intervals"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/control/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
@@ -64,7 +64,7 @@ type Config struct {
 	Find func(logdir.Key) *Replica
 	// Finished returns the offsets of the messages that all queues have finished. A log may lack those without having
 	// lost anything. Finished may wait for other brokers.
-	Finished func(logdir.Key) (intervals.Set, error)
+	Finished func(logdir.Key) (batch.Selection, error)
 	// AmendSoon asks the broker to write the amendments that Due returns.
 	AmendSoon func()
 	// ApplySoon asks the broker to call QuarantineGranted and DiscardJournals.

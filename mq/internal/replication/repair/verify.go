@@ -149,13 +149,13 @@ func (r *Repairer) compareOldFiles(c *newCopy, p *Replica) (done bool, err error
 
 	// Gaps are records that are missing from the middle of the copy. Queues remove finished messages from a log, which
 	// is no loss. So a comparison that has found gaps is repeated once, without the finished offsets.
-	firstComparison := !old.saved && len(old.missing.Finished) == 0
+	firstComparison := !old.saved && old.missing.Finished.IsEmpty()
 	if old.missing.Gaps && firstComparison {
 		finished, err := r.cfg.Finished(c.key)
 		if err != nil {
 			return false, err
 		}
-		if len(finished) > 0 {
+		if !finished.IsEmpty() {
 			old.missing = damagedlog.Missing{Finished: finished}
 			old.comparedOffset = 0
 			return false, nil

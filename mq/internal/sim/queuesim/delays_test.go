@@ -3,6 +3,7 @@ package queuesim
 import (
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -11,11 +12,20 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-var limits = delay.Limits{Spans: 8, SlackBytes: 6000}
+// drawLimits returns limits under which rewrites are frequent, or do not occur.
+func drawLimits(rng *rand.Rand) delay.Limits {
+	limits := delay.Limits{Spans: 8, SlackBytes: 6000, RewriteAge: 24 * 3_600_000, SliceBytes: 1 + rng.Int64N(1000)}
+	if sim.Chance(rng, 0.6) {
+		limits.RewriteAge = 500 + rng.Int64N(1000)
+		limits.SlackBytes <<= rng.IntN(6)
+	}
+	return limits
+}
 
 // delays is one partition of the topic of delayed messages.
 type delays struct {
 	*world
+	limits      delay.Limits
 	log         topic
 	schedule    *delay.Schedule
 	outbox      *delay.Outbox
@@ -43,6 +53,7 @@ type delayed struct {
 
 func newDelays(w *world) *delays {
 	d := &delays{world: w, own: producers{}, orders: producers{}, messages: map[string]*delayed{}, open: map[int64]bool{}, names: newNames(w)}
+	d.limits = drawLimits(w.engine.Rand("rewrite"))
 	d.load()
 	w.every(20*time.Millisecond, func() {
 		if w.faultsEnded {
@@ -133,7 +144,7 @@ func (d *delays) load() {
 	if last.At > 0 {
 		d.engine.Mark("round resumed")
 	}
-	d.schedule, d.outbox, d.inRound = delay.New(limits, last.Progress), delay.NewOutbox(d.now(), share.FirstBatchID(d.rng.Uint64()), last.Pending), false
+	d.schedule, d.outbox, d.inRound = delay.New(d.limits, last.Progress), delay.NewOutbox(d.now(), share.FirstBatchID(d.rng.Uint64()), last.Pending), false
 	d.schedule.Cancellations, d.levels = cancellations, delay.Levels{}
 	d.schedule.Names.Index(whole)
 }
@@ -177,7 +188,12 @@ func (d *delays) step() {
 		d.cancelReplaced()
 		d.cancelSome()
 		d.adopt()
+		d.schedule.MoveInSlices(d.limits.SliceBytes%2 == 0)
+		movedTo := d.schedule.MovedTo()
 		d.inRound = d.schedule.BeginRound(d.clock())
+		if d.schedule.MovedTo() > movedTo {
+			d.engine.Mark("slice moved")
+		}
 	}
 }
 
@@ -201,6 +217,7 @@ func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 				d.put(r.Key, max(wait, s.MinWait(d.clock())), append(d.skipHeaders(&r), d.nameHeaders(&r, s)...)...)
 				if s.NotBefore == 0 {
 					d.engine.Mark("moved")
+					d.checkDueTime(&r, &d.log[len(d.log)-1])
 				}
 			}
 		})
@@ -218,6 +235,13 @@ func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 			d.assert(m.arrivals == 1, "message %s arrives twice", r.Key)
 		}
 	})
+}
+
+// checkDueTime checks that a move under a steady clock has kept the due time of a message that still waits.
+func (d *delays) checkDueTime(original, moved *share.Record) {
+	before, after := delay.DueOf(&original.Record), delay.DueOf(&moved.Record)
+	wasDue := min(before, delay.KeptDeadline(&original.Record)) <= d.clock()
+	d.assert(before == after || wasDue || d.names.steps > 0, "a move makes message %s due %d ms later", moved.Key, after-before)
 }
 
 func (d *delays) final() {

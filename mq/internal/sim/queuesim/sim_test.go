@@ -33,6 +33,7 @@ func TestSim(t *testing.T) {
 			"duplicate", "filtered", "behind its key", "round resumed", "moved", "clock set back", "batch id fenced", "batch id repeated", "lock inherited",
 			"confirmed", "coalesced", "copy reclaimed", "copy exhausted",
 			"requeued", "adopted", "staged aborted", "answered", "unheard", "dropped", "late answer",
+			"thinned by key", "letter thinned", "slice moved",
 			"thinned", "purged", "purge spared", "cancelled", "hidden", "replaced", "named and due",
 			"suspect waited", "alone", "alone after a leader", "retired", "backlog",
 			"worker crashed", "connection broke", "leader moved", "reclaimed", "last try", "suspect retried",
@@ -92,7 +93,7 @@ func run(e *sim.Engine) error {
 	if sim.Chance(w.rng, 0.2) { // these have fewer ways to go wrong
 		h := newRelays(w)
 		u := newPurges(w)
-		finals, faults = []func(){h.final, u.final}, []sim.Fault{
+		finals, faults = []func(){h.final, u.final, newSharedLetters(w).final}, []sim.Fault{
 			faultOf("purged leader", time.Second, u.elect), faultOf("purged store", time.Second, u.store.failOver),
 			faultOf("hub", time.Second/2, h.move), faultOf("connection", time.Second, h.disconnect),
 		}

@@ -19,6 +19,7 @@ type thinning struct {
 	*queue
 	horizon share.Horizon
 	ids     map[string]share.IDNeeds
+	passes  int
 }
 
 func newThinning(q *queue, d *delays) *thinning {
@@ -62,7 +63,7 @@ func (q *queue) sendTimes() intervals.Set {
 }
 
 func (t *thinning) thin() {
-	if p := t.leaders[0].partition; p != nil && len(t.reminders) > 0 {
+	if p := t.leaders[0].partition; p != nil && (len(t.reminders) > 0 || p.HasBacklog()) {
 		if ids, ok := p.IDNeeds(t.horizon); ok {
 			p.ForgetIDsBefore(ids)
 			t.ids[group] = ids
@@ -70,16 +71,20 @@ func (t *thinning) thin() {
 		}
 	}
 
+	t.passes++ // every second one judges single records
 	needs := share.NewNeeds()
-	needs.Groups = t.store.machine.GroupNeeds(share.Part{})
-	needed := needs.Unfinished(topicName, 0, []string{group}).Union(needs.Remembered(t.ids))
+	needs.Groups = t.store.machine.GroupNeeds(share.Part{}, t.passes%2 == 0)
+	unneeded := needs.Finished(topicName, 0, []string{group}).Without(needs.Remembered(t.ids))
 
 	kept, unsettled := 0, 0
 	for offset, f := range t.facts {
 		r := &t.log[offset]
-		if r.Raw != nil && !needed.Contains(int64(offset)) {
+		if r.Raw != nil && unneeded.Has(&r.Record) {
 			t.assert(f.finished || !f.wanted, "%d is thinned away, and is not finished", offset)
 			t.engine.Mark("thinned")
+			if unneeded.Candidates.Contains(r.Offset) {
+				t.engine.Mark("thinned by key")
+			}
 			*r = share.Record{}
 		}
 		kept += len(r.Raw)
@@ -118,6 +123,22 @@ func idOf(r *share.Record) string {
 	return ""
 }
 
+// checkRewrite checks that no message that has arrived or is cancelled lies behind one that has waited for too long.
+func (d *delays) checkRewrite() {
+	var oldest *share.Record
+	for _, r := range d.log[d.schedule.Floor:d.schedule.Indexed()] {
+		m := d.messages[string(r.Key)]
+		if m == nil {
+			continue
+		}
+		if oldest == nil { // a leader that has nothing to do has its Floor at a waiting message
+			oldest = &r
+		}
+		isOverdue := d.clock() > oldest.Timestamp+d.limits.RewriteAge && d.clock() >= d.schedule.Done.Time
+		d.assert(m.arrivals == 0 || !isOverdue, "message %s has arrived, and stays behind message %s", r.Key, oldest.Key)
+	}
+}
+
 // checkBytes bounds the log whenever its leader has nothing to do.
 func (d *delays) checkBytes() {
 	wakeAt := d.schedule.WakeAt(d.clock())
@@ -125,6 +146,7 @@ func (d *delays) checkBytes() {
 		return
 	}
 
+	d.checkRewrite()
 	var kept, waiting int64
 	for _, r := range d.log[d.schedule.Floor:d.schedule.Indexed()] {
 		size := int64(len(r.Raw)) + 64
@@ -135,5 +157,5 @@ func (d *delays) checkBytes() {
 			kept += size
 		}
 	}
-	d.assert(kept <= 2*(waiting+limits.SlackBytes), "the log of delayed messages keeps %d bytes for %d that wait", kept, waiting)
+	d.assert(kept <= 2*(waiting+d.limits.SlackBytes), "the log of delayed messages keeps %d bytes for %d that wait", kept, waiting)
 }

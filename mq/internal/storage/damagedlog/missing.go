@@ -5,7 +5,6 @@ import (
 	"math"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/internal/base/intervals"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
@@ -35,8 +34,8 @@ type Missing struct {
 	// Gaps says that some are missing from the middle of the new copy. Otherwise all lie beyond its end, or where it
 	// has another leader epoch.
 	Gaps bool
-	// Finished has the offsets that thinning may have removed. The caller sets it before the comparison.
-	Finished intervals.Set
+	// Finished has the records that thinning may have removed. The caller sets it before the comparison.
+	Finished batch.Selection
 
 	// absent maps a key to the offset of its last old record that the new copy lacks. search removes the key when it
 	// finds a later record.
@@ -154,7 +153,7 @@ func (m *Missing) explainsMarker(log *partition.Partition, old, copied *storedBa
 	}
 	if copied == nil {
 		compacted := compacts && old.BaseOffset < log.Erased()
-		return compacted || m.Finished.Contains(old.BaseOffset)
+		return compacted || m.Finished.MayHave(old.BaseOffset)
 	}
 
 	other, err := batch.ParseMarker(copied.Header, copied.raw)
@@ -195,7 +194,7 @@ func (m *Missing) explainsEachRecord(log *partition.Partition, old, copied *stor
 	}
 	explained := true
 	readable := eachRecord(&old.Header, old.raw, func(rec batch.Record) {
-		if held[rec.Offset] || rec.Offset < start || m.Finished.Contains(rec.Offset) {
+		if held[rec.Offset] || rec.Offset < start || m.Finished.Has(&rec) {
 			return
 		}
 		switch {

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/internal/base/intervals"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
 	"github.com/vivarium-go/vivarium/wal"
 )
@@ -31,17 +32,21 @@ type Thinner struct {
 	pins        *pinSet // held by backups, which need the log unchanged
 	lastStable  func(hw int64) int64
 
-	gaps          atomic.Pointer[intervals.Set] // as of the last pass; nil unless that was a leader's
-	passRequested atomic.Bool                   // another pass is due, however small the log is
-	measured      map[uint64]*measurement       // by the id of the segment; guarded by compactMu
+	gaps           atomic.Pointer[intervals.Set] // as of the last pass; nil unless that was a leader's
+	passRequested  atomic.Bool                   // another pass is due, however small the log is
+	measured       map[uint64]*measurement       // by the id of the segment; guarded by compactMu
+	gapsGeneration uint64                        // of the log, when gaps was stored; guarded by compactMu
 }
 
 func (th *Thinner) segmentBytes() int64 {
 	return cmp.Or(th.store.segmentBytes(th.store.settings.Load()), wal.SegmentBytesDefault)
 }
 
-// Due reports whether a pass may have work. A leader removes nothing until that frees a segment, so small logs need no
-// passes.
+// Requested reports whether a rewrite or a follower has asked for another pass since the last call.
+func (th *Thinner) Requested() bool { return th.passRequested.Swap(false) }
+
+// Due reports whether a pass may have work. AsLeader removes nothing until that frees a segment, so small logs need no
+// such passes.
 func (th *Thinner) Due() bool {
 	if th.live.leo.Load() == th.live.logStart.Load() {
 		return false
@@ -50,11 +55,10 @@ func (th *Thinner) Due() bool {
 	if err != nil {
 		return false
 	}
-	requested := th.passRequested.Swap(false)
-	return requested || l.Size() >= th.segmentBytes()/2
+	return th.Requested() || l.Size() >= th.segmentBytes()/2
 }
 
-// Gaps returns the offsets that the last pass of a leader has found missing from the log. The caller must not change
+// Gaps returns the offsets that the passes of a leader have found missing from the log. The caller must not change
 // them. Gaps makes another pass due, since a new leader knows none.
 func (th *Thinner) Gaps() intervals.Set {
 	th.passRequested.Store(true)
@@ -72,7 +76,7 @@ type ThinPass struct {
 	stableEnd  int64         // the last stable offset at Begin
 
 	log       *wal.Log
-	limit     int64 // the batches from this offset on stay as they are
+	limit     int64 // the batches from this offset on keep their headers
 	removable intervals.Set
 }
 
@@ -97,14 +101,10 @@ func (p *ThinPass) AsLeader(unneeded intervals.Set) (rewritten bool, err error) 
 	}
 
 	return p.removeOffsets(unneeded, func() ([]thinSegment, error) {
-		if newLeader := p.th.gaps.Load() == nil; newLeader {
-			p.th.measured = nil // as a follower, the log may have copied gaps since it was measured
-		}
-		segments, err := p.measure(roughly) // may underestimate the segments that are less than half removable
+		segments, err := p.measureAsLeader(roughly) // may underestimate the segments that are less than half removable
 		if err != nil {
 			return nil, err
 		}
-		p.th.gaps.Store(new(p.th.gapsOf(segments)))
 
 		worthwhile := func(s thinSegment) bool { return 2*s.freed >= s.Bytes }
 		freedMin := p.th.segmentBytes()
@@ -112,25 +112,48 @@ func (p *ThinPass) AsLeader(unneeded intervals.Set) (rewritten bool, err error) 
 	})
 }
 
-// AsFollower rewrites a run of segments that have records in the leader's gaps. As a safeguard it removes only offsets
-// that the callback finished also returns as unneeded. It calls finished only if it has found such a segment. If
+// measureAsLeader is measure, and adds to the gaps that followers get. The earlier gaps stay, since a pass reads only
+// some segments, and erasure may replace one before the followers have asked.
+func (p *ThinPass) measureAsLeader(how precision) ([]thinSegment, error) {
+	th := p.th
+	known := th.gaps.Load()
+	if newLeader := known == nil || th.gapsGeneration != p.generation; newLeader {
+		th.measured = nil // as a follower, the log may have copied gaps since it was measured
+		known = new(intervals.Set)
+	}
+	segments, err := p.measure(how)
+	if err != nil {
+		return nil, err
+	}
+	th.gaps.Store(new(known.Union(th.gapsOf(segments)).Without(intervals.Of(0, th.live.logStart.Load()))))
+	th.gapsGeneration = p.generation
+	return segments, nil
+}
+
+// AsFollower rewrites a run of segments that have records in the leader's gaps. As a safeguard it removes only records
+// that the callback finished also selects. It calls finished only if it has found such a segment. If
 // AsFollower returns true, more may be left.
-func (p *ThinPass) AsFollower(gaps intervals.Set, finished func() intervals.Set) (rewritten bool, err error) {
+func (p *ThinPass) AsFollower(gaps intervals.Set, finished func() batch.Selection) (rewritten bool, err error) {
 	p.th.gaps.Store(nil) // only a leader reports gaps
-	hasRemovable := func(s thinSegment) bool { return s.freed > 0 }
 
 	return p.removeOffsets(gaps, func() ([]thinSegment, error) {
 		segments, err := p.measure(exactly)
-		if err != nil || !slices.ContainsFunc(segments, hasRemovable) {
+		if err != nil || !slices.ContainsFunc(segments, thinSegment.hasRemovable) {
 			return nil, err
 		}
 
-		// Apply the safeguard, and measure what is left. A later pass tries again what is not finished yet.
-		p.th.passRequested.Store(true)
-		p.removable = intersect(p.removable, finished())
+		// Apply the safeguard, and measure what is left. The next pass tries again what is not finished yet, unless
+		// that means to read the records again.
+		selection := finished()
+		if len(selection.Candidates) == 0 {
+			p.th.passRequested.Store(true)
+		}
+		if p.removable, err = p.confirm(segments, selection); err != nil {
+			return nil, err
+		}
 		segments, err = p.measure(exactly)
 		const freedMin = 1
-		return chooseRun(segments, hasRemovable, freedMin, p.th.segmentBytes()), err
+		return chooseRun(segments, thinSegment.hasRemovable, freedMin, p.th.segmentBytes()), err
 	})
 }
 
@@ -151,6 +174,9 @@ func (p *ThinPass) removeOffsets(offsets intervals.Set, choose func() ([]thinSeg
 	run, err := choose()
 	if err != nil || len(run) == 0 {
 		return false, p.failure(err)
+	}
+	if run, err = p.fitToSpace(run); err != nil {
+		return false, err
 	}
 	if err := p.rewrite(run); err != nil {
 		return false, p.failure(err)
@@ -175,8 +201,8 @@ func (p *ThinPass) interrupted() bool {
 	return p.th.generation() != p.generation || p.th.pins.any()
 }
 
-// setRemovable opens the log, and limits the offsets to those that the pass may remove. The last stable batch stays, so
-// that neither a reader nor a truncation finds the log ending in a gap.
+// setRemovable opens the log, and limits the offsets to those that the pass may remove. The last stable batch keeps its
+// header, so that neither a reader nor a truncation finds the log ending in a gap.
 func (p *ThinPass) setRemovable(offsets intervals.Set) (err error) {
 	if p.log, err = p.th.store.wal(); err != nil || len(offsets) == 0 {
 		return err
@@ -186,7 +212,7 @@ func (p *ThinPass) setRemovable(offsets intervals.Set) (err error) {
 		return err
 	}
 	p.limit = int64(lastStable)
-	p.removable = intersect(offsets, intervals.Of(p.th.live.logStart.Load(), p.limit))
+	p.removable = intersect(offsets, intervals.Of(p.th.live.logStart.Load(), p.stableEnd))
 	return nil
 }
 
@@ -252,10 +278,6 @@ func (p *ThinPass) fitToSpace(run []thinSegment) ([]thinSegment, error) {
 
 // rewrite replaces neighbouring segments with a copy that lacks the removable records.
 func (p *ThinPass) rewrite(run []thinSegment) error {
-	run, err := p.fitToSpace(run)
-	if err != nil {
-		return err
-	}
 	if err := p.th.store.markDirty(); err != nil {
 		return err
 	}

@@ -8,8 +8,8 @@ import (
 // Thinning removes a queue's finished records from the middle of a log (thin.go). This file makes the copy that lacks
 // them. A replay of the copy must give the same leader epochs, producers and outcomes of transactions, so:
 //
-// A batch whose records are all removed keeps its header if it is the first of the copy or of a leader epoch, or among
-// its producer's last batches.
+// A batch whose records are all removed keeps its header if it is the first of the copy or of a leader epoch, among
+// its producer's last batches, or the last stable one of the log.
 //
 // An abort marker always stays. A commit marker is removed only if all of these hold:
 //
@@ -20,7 +20,7 @@ import (
 
 // thinCopy copies what stays of a range of batches.
 type thinCopy struct {
-	pass    *ThinPass // has the removable offsets, and the limit from which all batches stay as they are
+	pass    *ThinPass // has the removable offsets, and the limit from which all batches keep their headers
 	batches Range
 
 	lastBatches         lastBatches     // by whose headers a replay recognizes each producer's retries
@@ -83,7 +83,7 @@ func (c *thinCopy) reduce(h *batch.Header, b []byte) []byte {
 
 	kept := c.withoutRemovable(h, b)
 	emptied := len(kept) == batch.HeaderLen && c.pass.removable.Contains(h.BaseOffset)
-	if emptied && !beginsEpoch && !c.lastBatches.has(h) {
+	if emptied && !beginsEpoch && h.BaseOffset < c.pass.limit && !c.lastBatches.has(h) {
 		return nil
 	}
 	delete(c.keptNoneSinceMarker, h.ProducerID)

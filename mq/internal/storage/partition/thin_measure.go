@@ -18,8 +18,11 @@ const frameBytes = 24
 // thinSegment is a segment, with about how many bytes a rewrite would free.
 type thinSegment struct {
 	wal.SegmentInfo
-	freed int64
+	offsets Range // up to the next segment, or to the last stable offset
+	freed   int64
 }
+
+func (s thinSegment) hasRemovable() bool { return s.freed > 0 }
 
 // measurement is the result of reading a segment.
 type measurement struct {
@@ -38,7 +41,7 @@ const (
 	// roughly serves a leader, which looks for segments that are at least half removable. freed may be too low for the
 	// other segments, and is 0 for an active segment of the usual size.
 	roughly precision = iota
-	// exactly serves a follower, which rewrites every segment that has a removable record.
+	// exactly serves a follower and Thoroughly, which rewrite every segment that has a removable record.
 	exactly
 )
 
@@ -48,7 +51,7 @@ func (p *ThinPass) measure(how precision) ([]thinSegment, error) {
 	segments := make([]thinSegment, len(infos))
 	measured := map[uint64]*measurement{}
 	for i, info := range infos {
-		offsets := Range{int64(info.First), p.limit} // the batches from p.limit on are never removed
+		offsets := Range{int64(info.First), p.stableEnd}
 		if i+1 < len(infos) {
 			offsets.End = int64(infos[i+1].First)
 		}
@@ -56,7 +59,7 @@ func (p *ThinPass) measure(how precision) ([]thinSegment, error) {
 		if err != nil {
 			return nil, err
 		}
-		segments[i] = thinSegment{info, freed}
+		segments[i] = thinSegment{info, offsets, freed}
 		if m != nil {
 			measured[info.ID] = m
 		}

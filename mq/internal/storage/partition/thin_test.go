@@ -30,7 +30,7 @@ func (b *bench) thinAsFollower(gaps, finished intervals.Set) {
 	b.tb.Helper()
 	for rewritten := true; rewritten; {
 		var err error
-		rewritten, err = b.Thinner.Begin(b.LEO, &eraseMeter{}).AsFollower(gaps, func() intervals.Set { return finished })
+		rewritten, err = b.Thinner.Begin(b.LEO, &eraseMeter{}).AsFollower(gaps, func() batch.Selection { return batch.Selection{Offsets: finished} })
 		require.NoError(b.tb, err)
 	}
 }
@@ -149,11 +149,11 @@ func TestThinningOfOneLargeSegment(t *testing.T) {
 	b.Configure(Settings{SegmentBytes: 4 << 10})
 	b.thin(intervals.From(1))
 	b.eraseAll()
-	require.Equal(t, []int64{0, 199}, b.inFiles(200))
+	require.Equal(t, []int64{0}, b.inFiles(200))
 
 	b.reopen()
 	b.thin(intervals.From(1))
-	require.Equal(t, intervals.Of(1, 199), b.Thinner.Gaps(), "a follower may have been away until after the restart")
+	require.Equal(t, intervals.Of(1, 200), b.Thinner.Gaps(), "a follower may have been away until after the restart")
 }
 
 func TestFollowerKeepsWhatItsLeaderHasLost(t *testing.T) {
