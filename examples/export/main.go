@@ -103,7 +103,7 @@ func (e *exporter) start(r *http.Request) (string, error) {
 	return export, e.jobs.Send(r.Context(), &mq.Message{ID: export, Key: []byte(r.PathValue("customer"))})
 }
 
-// schedule sets or changes the customer's schedule. Its ticks are exports with its ID, so watch and cancel serve it too.
+// schedule sets or changes the customer's schedule. Its ticks have its ID, so watch and cancel serve it too.
 func (e *exporter) schedule(r *http.Request) (string, error) {
 	export := r.URL.EscapedPath()
 	repeat := &mq.Schedule{Cron: r.FormValue("cron"), Zone: r.FormValue("zone")}

@@ -55,7 +55,7 @@ func (m *model) clearLetters(q *queue, c *call) {
 	q.letters = slices.DeleteFunc(q.letters, func(l *letter) bool { return slices.Contains(chosen, l) })
 }
 
-// lettersOfKey returns the dead letters that FindKey and CancelKey cover. An EventQueue leaves out other topics' letters.
+// lettersOfKey returns the dead letters that FindKey and CancelKey cover. An EventQueue covers only its topic's.
 func (q *queue) lettersOfKey(caller target, key string) []*letter {
 	return only(q.letters, func(l *letter) bool {
 		return l.record.key == key && (caller.kind == jobQueue || l.record.topic == caller.topic)
