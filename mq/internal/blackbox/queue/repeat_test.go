@@ -650,6 +650,63 @@ func TestScheduleSurvivesMovesOfItsLog(t *testing.T) {
 	})
 }
 
+// A cancelled message lies behind the schedule, so the leader moves the schedule once that is old enough.
+func TestScheduleSurvivesTheErasureOfOtherMessages(t *testing.T) {
+	withSchedules(t, mq.JobQueue("reports"), func(s *timerService) {
+		s.send(&mq.Message{ID: "s", Key: []byte("t17"), Value: []byte("v"), Repeat: &mq.Schedule{Cron: "0 0 20 * *"}})
+		find := func() *mq.ListedMessage { return messagesOf(s, s.q.Find(s.Context(), "s"))[0] }
+		stayDownUntil := func(until time.Time) {
+			require.NoError(s, s.client.Close())
+			testwait.Sleep(time.Until(until))
+			s.open()
+			testwait.Sleep(2 * time.Minute)
+		}
+		before := find()
+		for range 2 {
+			other := harness.Must(s.client.NewQueue(mq.JobQueue("other")))
+			require.NoError(s, other.Send(s.Context(), &mq.Message{ID: "s", Delay: time.Hour})) // the same ID chooses the same log
+			require.Equal(s, 1, harness.Must(other.Cancel(s.Context(), "s")))
+			stayDownUntil(time.Now().Add(6 * 24 * time.Hour))
+
+			moved := find()
+			require.True(s, moved.Timestamp.After(before.Timestamp), "it has not moved")
+			before.Timestamp = moved.Timestamp
+			require.Equal(s, before, moved)
+		}
+
+		s.receive(acceptJob)
+		stayDownUntil(before.DeliverAt.Add(-time.Minute))
+		require.Equal(s, runsOf("v", 19*24*60, 19*24*60), s.runs.Take())
+		require.Equal(s, before.DeliverAt.AddDate(0, 1, 0), find().DeliverAt)
+	})
+}
+
+// The schedules of one round take more memory than the leader reads at once.
+func TestLargeRoundOfSchedulesTicksOnce(t *testing.T) {
+	withSchedules(t, mq.JobQueue("reports"), func(s *timerService) {
+		const schedules = 18
+		var ticks harness.Lines
+		s.receive(func(_ context.Context, m *mq.Message) error {
+			fmt.Fprint(&ticks, m.ID, "@", m.Tick.Minute())
+			return nil
+		})
+		var want []string
+		for i := 0; len(want) < 2*schedules; i++ {
+			m := minutely("")
+			m.ID = strconv.Itoa(i)
+			if mq.DefaultPartitioner(&mq.Record{Key: []byte(m.ID)}, 16, 0) != 0 { // all wait in one log
+				continue
+			}
+			m.Headers = []mq.Header{{Key: "ballast", Value: make([]byte, 500<<10)}}
+			s.send(m)
+			want = append(want, m.ID+"@1", m.ID+"@2")
+		}
+		passTick(2)
+		require.ElementsMatch(s, want, ticks.Take())
+		require.EqualValues(s, schedules, s.info().Schedules)
+	})
+}
+
 func TestScheduleOutlastsAFullDisk(t *testing.T) {
 	withFullDisks(t, 1, func(t *fullDisks) {
 		q := t.declared(mq.JobQueue("reports"))
