@@ -205,12 +205,24 @@ func TestScheduleThatIsSentAgainAtItsTicksRunsOnceForEach(t *testing.T) {
 			for n := 1; n <= 10; n++ {
 				testwait.Sleep(time.Until(minute(n).Add(offset)))
 				s.send(minutely("v"))
+				require.EqualValues(s, 1, s.info().Schedules, offset)
 			}
 			passTick(10)
 			require.Equal(s, runsOf("v", 1, 10), s.runs.Take(), offset)
 			require.EqualValues(s, 1, s.info().Schedules)
 		})
 	}
+}
+
+func TestNewScheduleBeginsAfterThePresentMillisecond(t *testing.T) {
+	withSchedules(t, mq.JobQueue("reports"), func(s *timerService) {
+		s.receive(acceptJob)
+		s.send(namedJob("other", "", time.Hour)) // creates the topics
+		testwait.Sleep(time.Until(minute(1)))
+		s.send(minutely("v"))
+		passTick(2)
+		require.Equal(s, runsOf("v", 2, 2), s.runs.Take())
+	})
 }
 
 func delayReplication(cluster *mqtest.Cluster, latency time.Duration) {

@@ -17,7 +17,7 @@ import (
 // Both keep Entry.First, so one Cancellation by that offset finds the schedule wherever it is. Three rules give each
 // tick to one version of a name:
 //
-//   - A version can be replaced up to its tick's millisecond, and the ticks of the next one begin at its timestamp.
+//   - A version can be replaced until its tick's millisecond begins. The next version's ticks follow its timestamp.
 //   - A version that is replaced later still sends its tick. Its copy then lands behind the replacement, and loses.
 //   - A replacement may be unreplicated while the leader sends the old version's tick. So Names remembers each name's
 //     last tick, and no version sends that one again.
@@ -146,9 +146,9 @@ func (n *Names) PositionOf(r *batch.Record, calendar Calendar, now int64) Positi
 
 	switch _, moved := FirstOf(r); {
 	case r.Timestamp-now > setBackMax:
-		p.resumeAfter(now-1, calendar)
-	case !moved && p.Next < r.Timestamp: // the tick has passed between its computation and the append
-		p.resumeAfter(r.Timestamp-1, calendar)
+		p.resumeAfter(now, calendar)
+	case !moved && p.Next <= r.Timestamp: // the tick has come between its computation and the append
+		p.resumeAfter(r.Timestamp, calendar)
 	}
 	wasSent := p.Next <= p.Last && p.Last-now <= setBackMax
 	if p.Next == 0 || wasSent {

@@ -60,7 +60,7 @@ func acceptSchedule(img *metadata.Image, r *batch.Record, size int, now int64) e
 	if ticks.err != nil {
 		return ticks.err
 	}
-	if err := delay.AcceptRepeat(r, ticks.After(now-1)); err != nil {
+	if err := delay.AcceptRepeat(r, ticks.After(now)); err != nil {
 		return err
 	}
 

@@ -62,7 +62,7 @@ func TestScheduleWithoutAComputedTickResumesAfterItsLast(t *testing.T) {
 	})
 }
 
-// The new version's first tick was computed in the tick's millisecond, and its append took a little longer.
+// The new version's first tick was computed just before that tick, and its append took a little longer.
 func TestScheduleBeginsAtItsTimestamp(t *testing.T) {
 	withCluster(t, self, func(t *fakeCluster) {
 		elapse(time.Minute + 2*time.Millisecond)
