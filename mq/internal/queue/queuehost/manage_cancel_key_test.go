@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
@@ -33,6 +34,7 @@ func (c *fakeCluster) startBacklog(n int) *fakeMember {
 	}
 	m := c.member("q", "holder")
 	require.Equal(c, "first", m.fetch(9))
+	c.s.livePartitions()[0].readAhead(int64(n)) // the fetch may have stopped after its first page
 	return m
 }
 
@@ -40,7 +42,7 @@ func TestSlowSearchForAKeyGoesOnInTheNextRequest(t *testing.T) {
 	withCluster(t, self, func(t *fakeCluster) {
 		const jobs = 20
 		m := t.startBacklog(jobs)
-		t.logs["jobs"].beforeRead.Store(new(func() { elapse(changeTime / 4) }))
+		t.logs["jobs"].beforeRead.Store(new(func() { _ = retry.Sleep(t.Context(), changeTime/4) }))
 		var parts []queueadmin.Part
 		for range jobs {
 			parts = append(parts, t.manage(queueadmin.Cancel, keyA))
