@@ -74,6 +74,9 @@ type ThinPass struct {
 	budget     packfs.Budget // paces the I/O, and reserves disk space
 	generation uint64        // of the log at Begin; each truncation or move raises it
 	stableEnd  int64         // the last stable offset at Begin
+	// Recheck, unless it is nil, returns the finished records once more, when a copy is ready. The copy is discarded if
+	// a reader has come meanwhile, since that reader may have begun to work on the records.
+	Recheck func() batch.Selection
 
 	log       *wal.Log
 	limit     int64 // the batches from this offset on keep their headers
@@ -189,7 +192,7 @@ func (p *ThinPass) failure(err error) error {
 	if errors.Is(err, wal.ErrPoisoned) {
 		return p.th.store.fail(err)
 	}
-	if errors.Is(err, wal.ErrGone) { // a deletion, a truncation or a backup came between
+	if errors.Is(err, wal.ErrGone) { // a deletion, a truncation, a backup or a new reader came between
 		return nil
 	}
 	return err
@@ -298,7 +301,20 @@ func (p *ThinPass) rewrite(run []thinSegment) error {
 		p.th.measured = nil
 		return wal.ErrGone // ends the pass without an error; see failure
 	}
+	if !p.isStillFinished(batches) {
+		return wal.ErrGone
+	}
 	return p.commit(r, c)
+}
+
+// isStillFinished reports whether Recheck confirms the removable offsets in a range.
+func (p *ThinPass) isStillFinished(within Range) bool {
+	if p.Recheck == nil {
+		return true
+	}
+	finished := p.Recheck()
+	removed := intersect(p.removable, intervals.Of(within.From, within.End))
+	return len(removed.Without(finished.Offsets).Without(finished.Candidates)) == 0
 }
 
 // beginReplacement seals and syncs the segments, as a replacement requires.

@@ -14,7 +14,7 @@ import (
 // the disk in any case, a leader now and then walks through its whole log with Thoroughly. That also removes the
 // records which only their content shows to be finished, and so may have to read all segments.
 
-// ErrThinningInterrupted says that a deletion, a truncation or a backup has kept a pass from its work.
+// ErrThinningInterrupted says that a deletion, a truncation, a backup or a new reader has stopped a pass.
 var ErrThinningInterrupted = errors.New("thinning was interrupted")
 
 // ThinnedAll is the offset that Thoroughly returns at the end of the log.
