@@ -4,12 +4,18 @@ package queue_test
 
 import (
 	"context"
+	"encoding/base64"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
@@ -29,13 +35,21 @@ type erasureTest struct {
 	*harness.QueueTest
 	disk *vfs.Mem
 	cfg  mq.ClusterConfig
+	// beforeChange, unless it is nil, is called before each change of the disk.
+	beforeChange atomic.Pointer[func(vfs.Op)]
 }
 
 func withErasure(t *testing.T, brokers int, properties map[string]string, fn func(t *erasureTest)) {
 	harness.InBubble(t, 3*year, func(ctx context.Context, t *testing.T) {
 		e := &erasureTest{QueueTest: &harness.QueueTest{T: t, Ctx: ctx}, disk: vfs.NewMem()}
+		watched := vfs.Inject(e.disk, func(op vfs.Op) error {
+			if hook := e.beforeChange.Load(); hook != nil && op.Changes() {
+				(*hook)(op)
+			}
+			return nil
+		})
 		e.cfg = mq.ClusterConfig{
-			Brokers: brokers, Servers: 1, DataDir: "bus", FS: opaqueFS{e.disk},
+			Brokers: brokers, Servers: 1, DataDir: "bus", FS: opaqueFS{watched},
 			Broker: mq.Config{OffsetsTopicNumPartitions: 1, Properties: properties},
 		}
 		e.start()
@@ -207,6 +221,69 @@ func TestFinishedJobLeavesFromBehindAWaitingOne(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The second queue comes while the broker copies the segment, and has begun to work when the copy is ready.
+func TestQueueThatIsDeclaredDuringAWalkLosesNoJob(t *testing.T) {
+	withErasure(t, 1, nil, func(t *erasureTest) {
+		q := t.Queue(mq.JobQueue("mail"))
+		t.send(q, &mq.Message{Key: []byte("suspended"), Value: []byte("first")}, &mq.Message{Value: []byte("second")})
+		require.Len(t, t.Receive(q, time.Minute, postponeSuspended), 2)
+
+		id := t.TopicID("mail")
+		copying, resume := make(chan struct{}), make(chan struct{})
+		var once sync.Once
+		t.beforeChange.Store(new(func(op vfs.Op) {
+			isCopy := op.Kind == vfs.OpCreate && strings.Contains(op.Name, base64.RawURLEncoding.EncodeToString(id[:])) && strings.HasSuffix(op.Name, ".seg")
+			if isCopy {
+				once.Do(func() {
+					close(copying)
+					<-resume
+				})
+			}
+		}))
+		select {
+		case <-copying:
+		case <-time.After(10 * time.Minute):
+			t.Fatal("no walk has copied the segment")
+		}
+		audit := t.Queue(mq.EventQueue("audit", "mail"))
+		require.Len(t, t.Receive(audit, time.Second, func(context.Context, *mq.Message) error { return mq.Postpone(time.Hour) }), 2)
+		close(resume)
+
+		t.Elapse(10 * time.Minute)
+		t.Changed(2)(audit.RetryAllNow(t.Ctx))
+		require.ElementsMatch(t, []string{"first/1", "second/1"}, t.Receive(audit, time.Minute, nil))
+	})
+}
+
+// Each append waits for the earlier ones, and so gets a later timestamp than its check has seen.
+func TestSlowAppendChangesNoDeliveryDate(t *testing.T) {
+	withErasure(t, 1, nil, func(t *erasureTest) {
+		date := time.Now().Add(time.Hour).Truncate(time.Second)
+		job := func() *mq.Message { return &mq.Message{Key: []byte("customer"), DeliverAt: date} }
+		var senders []*mq.Queue
+		for range 4 {
+			other, _ := t.Watched(mq.ClientConfig{})
+			senders = append(senders, other.Queue(mq.JobQueue("plans")))
+			t.send(senders[len(senders)-1], job())
+		}
+
+		t.beforeChange.Store(new(func(vfs.Op) { testwait.Sleep(5 * time.Millisecond) }))
+		var wg sync.WaitGroup
+		for _, q := range senders {
+			wg.Go(func() { assert.NoError(t, q.Send(t.Ctx, job())) })
+		}
+		wg.Wait()
+		t.beforeChange.Store(nil)
+
+		dates := map[int64]int{}
+		for m, err := range senders[0].Delayed(t.Ctx) {
+			require.NoError(t, err)
+			dates[m.DeliverAt.UnixMilli()]++
+		}
+		require.Equal(t, []int{8}, slices.Collect(maps.Values(dates)))
+	})
 }
 
 func TestFinishedJobsLeaveFromWithinABacklog(t *testing.T) {

@@ -81,7 +81,7 @@ func SetWait(now int64, r *batch.Record) bool {
 	at := int64(-1)
 	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
 		switch string(k) {
-		case HeaderWait:
+		case HeaderWait, HeaderStaged:
 			wait = v
 		case HeaderAt:
 			at = parseNumber(v, millisMax)
@@ -92,6 +92,24 @@ func SetWait(now int64, r *batch.Record) bool {
 	}
 	copy(wait, WaitText(at-now))
 	return true
+}
+
+// SetWaits calls SetWait for the records of a valid batch, with the timestamp that the batch is about to get. Otherwise
+// a message would be late by the time from its check to its append, and a later one for its date could overtake it.
+func SetWaits(now int64, records []byte) {
+	h, whole, _, err := batch.Cut(records)
+	if err != nil || h.Codec() != batch.None {
+		return
+	}
+	edited := false
+	for r := batch.NewReader(h, batch.Section(whole)); r.Next(); {
+		record := r.Record()
+		waitSet := SetWait(now, &record)
+		edited = edited || waitSet
+	}
+	if edited {
+		batch.SetProducer(whole, h.ProducerID, h.ProducerEpoch, h.BaseSequence) // the same values: this only recomputes the checksum
+	}
 }
 
 // WaitText returns a wait as WaitDigits digits.

@@ -5,6 +5,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/storage/reserve"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/core/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
@@ -76,16 +77,18 @@ func (p *Replica) AppendAlone(records []byte, budget *codec.Budget, acks int16, 
 // appendInspected appends in the given leader epoch, which may be anyEpoch. The caller has inspected the records before
 // the log is locked, so that other appends do not wait for that.
 func (p *Replica) appendInspected(epoch int32, in partition.Inspected, acks int16, done func(backend.AppendResult)) {
-	p.appendWith(epoch, acks, func(epoch int32) (partition.Appended, error) { return p.appendToLog(epoch, in) }, done)
+	write := func(epoch int32) (partition.Appended, error) {
+		now := p.shared.cfg.Clock.Now()
+		if p.topic == delay.Topic {
+			delay.SetWaits(now, in.Bytes())
+		}
+		return p.appendToLog(epoch, in, now)
+	}
+	p.appendWith(epoch, acks, write, done)
 }
 
-// appendToLog appends records as the leader. The log is locked.
-func (p *Replica) appendToLog(epoch int32, in partition.Inspected) (partition.Appended, error) {
-	return p.appendToLogAt(epoch, in, p.shared.cfg.Clock.Now())
-}
-
-// appendToLogAt is appendToLog with the time of the append, in milliseconds.
-func (p *Replica) appendToLogAt(epoch int32, in partition.Inspected, now int64) (partition.Appended, error) {
+// appendToLog appends records as the leader, at the time now in milliseconds. The log is locked.
+func (p *Replica) appendToLog(epoch int32, in partition.Inspected, now int64) (partition.Appended, error) {
 	if p.dir.Load().Refuses(p.topic) {
 		return partition.Appended{}, logdir.ErrFull
 	}

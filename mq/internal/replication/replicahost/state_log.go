@@ -64,10 +64,11 @@ func (l StateLog) Append(epoch int32, records []byte, guard uint64, done func(of
 		if l.fenced() { // checked while the log is locked, so that no new coordinator starts before the write
 			return partition.Appended{}, partition.ErrFencedEpoch
 		}
+		now := p.shared.cfg.Clock.Now()
 		if h, err := batch.ParseHeader(records); err == nil && h.IsLogAppendTime() {
-			return p.appendToLogAt(epoch, inspected.Guarded(guard), h.MaxTimestamp)
+			now = h.MaxTimestamp
 		}
-		return p.appendToLog(epoch, inspected.Guarded(guard))
+		return p.appendToLog(epoch, inspected.Guarded(guard), now)
 	}
 	p.appendWith(epoch, acksOwn, write, respond)
 }

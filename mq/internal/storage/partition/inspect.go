@@ -27,6 +27,9 @@ type Inspected struct {
 // Len is the size of the batches in bytes.
 func (in Inspected) Len() int { return len(in.records) }
 
+// Bytes returns the batches. A caller that changes them must keep them valid.
+func (in Inspected) Bytes() []byte { return in.records }
+
 // Inspect validates a producer's batches and their records before an append. It corrects a header's maximum timestamp,
 // on which retention and searches by time rely; sarama up to 1.45.0 always sends -1. now is the leader's time in
 // milliseconds. records is changed in place, and belongs to the result.
