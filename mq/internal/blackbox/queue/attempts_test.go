@@ -82,7 +82,7 @@ func TestRetryNow(t *testing.T) {
 
 		close(release)
 		t.Elapse(time.Second)
-		require.Equal(t, strings.Repeat("€", 85)+"…", listed(t, q.Retrying(t.Ctx))["high"].Reason)
+		require.Equal(t, strings.Repeat("€", 42)+"…"+strings.Repeat("€", 42), listed(t, q.Retrying(t.Ctx))["high"].Reason)
 
 		// It needs no receiver, and outlasts the leader.
 		receiver.Stop()
