@@ -1,9 +1,13 @@
 package table_test
 
 import (
+	"runtime"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -36,6 +40,41 @@ func TestSyncTakesOneRoundTrip(t *testing.T) {
 			require.NoError(s, tb.Sync(s.ctx))
 			require.Equal(s, roundTrip, time.Since(began), "in virtual time")
 		}
+	})
+}
+
+func TestConcurrentSyncsShareTheirRequests(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that all callers are ready to run when the first asks
+	withStage(t, 1, func(s *stage) {
+		s.create(1, false)
+		tb := s.openWith(s.connectService())
+		requests := 0
+		s.cluster.Inject(kmsg.ListOffsets, mqtest.Fault{When: func(*mqtest.Request) bool { requests++; return true }})
+
+		const callers = 100
+		var calling sync.WaitGroup
+		for range callers {
+			calling.Go(func() { assert.NoError(s, tb.Sync(s.ctx)) })
+		}
+		calling.Wait()
+		require.Less(s, requests, callers/2)
+	})
+}
+
+func TestSyncJoinsNoCallThatHasAskedAlready(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		s.create(1, false)
+		s.cluster.Network.Delay(serviceHost, mqtest.Host(1), 50*time.Millisecond)
+		tb := s.openWith(s.connectService())
+		require.NoError(s, tb.Sync(s.ctx))
+		var calling sync.WaitGroup
+		defer calling.Wait()
+		calling.Go(func() { assert.NoError(s, tb.Sync(s.ctx)) })
+		synctest.Sleep(75 * time.Millisecond) // the ends for that call are on their way back
+
+		s.cluster.ProduceRecords(record("k", "1"))
+		require.NoError(s, tb.Sync(s.ctx))
+		require.Equal(s, 1, must(tb.Get("k")))
 	})
 }
 
