@@ -2,6 +2,7 @@ package queuehost
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -40,6 +41,36 @@ func TestSharedPageHasNoDeletedRecordForAnotherSubscriber(t *testing.T) {
 
 		t.logs["jobs"].DeleteRecords(1)
 		require.Equal(t, "kept", late.fetch(1))
+	})
+}
+
+func TestTurnsOfManyKeysReadTheLogRarely(t *testing.T) {
+	const keys, jobsOfKey, rounds = 300, 64, 10
+	withCluster(t, self, func(t *fakeCluster) {
+		t.s.cfg.CacheBytesMax = 4 * excerptBytesMax
+		t.declare("g", func(s *share.Settings) {
+			s.Turns = true
+			s.LocksMax = keys
+		})
+		for key := range keys { // each key has a page, and together they exceed excerptBytesMax
+			jobs := make([]message, jobsOfKey)
+			for i := range jobs {
+				jobs[i] = message{key: fmt.Append(nil, key), value: fmt.Appendf(nil, "%02048d", i)}
+			}
+			t.send(jobs...)
+		}
+
+		m := t.member("g", "m")
+		for round := range rounds {
+			require.Equal(t, keys, strings.Count(m.fetch(keys), fmt.Sprintf("%02048d", round)))
+			var offsets []int64
+			for key := range keys {
+				offsets = append(offsets, int64(key*jobsOfKey+round))
+			}
+			m.ack(share.Accept, offsets...)
+		}
+		log := t.logs["jobs"]
+		log.change(func() { require.Less(t, log.reads, rounds*keys/2) })
 	})
 }
 
