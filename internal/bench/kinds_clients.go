@@ -19,6 +19,7 @@ var clientKinds = []Kind{
 	{Name: "wait-idle-topics", N: 100, Each: "WaitIdle", try: onMemory(waitUntilIdle)},
 	{Name: "table-watchers", N: 500, Each: "Put", try: onMemory(putBesideWatchers)},
 	{Name: "retry-with-backlog", N: 5000, Each: "retry", try: onMemory(retryRecord)},
+	{Name: "commit-records", N: 2000, Each: "record", try: onMemory(commitEachRecord)},
 }
 
 func onMemory(steps clientSteps) trial {
@@ -130,5 +131,42 @@ func retryRecord(ctx context.Context, client *mq.Client, n int, cost *Cost) erro
 			return errors.Join(errors.New("want the handler's error"), err)
 		}
 		return nil
+	})
+}
+
+// commitEachRecord reads n records in six partitions, and commits each in its loop body.
+func commitEachRecord(ctx context.Context, client *mq.Client, n int, cost *Cost) error {
+	if err := client.CreateTopic(ctx, mq.TopicSpec{Name: "t", Partitions: 6}); err != nil {
+		return err
+	}
+	producer, err := client.NewProducer(mq.ProducerConfig{})
+	if err != nil {
+		return err
+	}
+	records := make([]*mq.Record, n)
+	for i := range records {
+		records[i] = &mq.Record{Topic: "t", Key: fmt.Append(nil, i), Value: payload(jobBytes)}
+	}
+	if err := producer.SendSync(ctx, records...); err != nil {
+		return err
+	}
+	consumer, err := client.NewConsumer(mq.ConsumerConfig{Group: "g", Topics: []string{"t"}})
+	if err != nil {
+		return err
+	}
+
+	defer cost.share(n)
+	return cost.measure(1, func(int) error {
+		left := n
+		for r, err := range consumer.Records(ctx) {
+			if err == nil {
+				err = consumer.CommitRecords(ctx, r)
+			}
+			left--
+			if err != nil || left == 0 {
+				return err
+			}
+		}
+		return ctx.Err()
 	})
 }
