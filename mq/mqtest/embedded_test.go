@@ -113,6 +113,38 @@ func TestIdleSubscribersShareTheBeat(t *testing.T) {
 	}
 }
 
+// idleHourOfAMember returns the allocations of an idle hour on mem:, through which a group must keep its member.
+func idleHourOfAMember(t *testing.T, cfg mq.ConsumerConfig) (allocations float64) {
+	synctest.Test(t, func(t *testing.T) {
+		client := openInMemory(t)
+		require.NoError(t, client.CreateTopic(t.Context(), mq.TopicSpec{Name: "events"}))
+		cfg.Group, cfg.Topics = "g", []string{"events"}
+		consumer, err := client.NewConsumer(cfg)
+		require.NoError(t, err)
+		go consumer.Handle(t.Context(), mq.HandleConfig{}, func(context.Context, *mq.Record) error { return nil })
+		member := func() string {
+			group, err := client.DescribeGroup(t.Context(), "g")
+			require.NoError(t, err)
+			require.Len(t, group.Members, 1)
+			return group.Members[0].ID
+		}
+
+		synctest.Sleep(time.Minute)
+		first := member()
+		allocations = testing.AllocsPerRun(1, func() { synctest.Sleep(time.Hour) })
+		require.Equal(t, first, member())
+	})
+	return allocations
+}
+
+// A static member keeps its interval, since a test can see when its session ends.
+func TestIdleMembersInVirtualTimeBeatLessOften(t *testing.T) {
+	for _, protocol := range []mq.GroupProtocol{mq.GroupProtocolConsumer, mq.GroupProtocolClassic} {
+		static := idleHourOfAMember(t, mq.ConsumerConfig{GroupProtocol: protocol, InstanceID: "static"})
+		require.Less(t, idleHourOfAMember(t, mq.ConsumerConfig{GroupProtocol: protocol}), static/2)
+	}
+}
+
 func BenchmarkIdleDay(b *testing.B) {
 	run := func(name string, connect func(*testing.T) *mq.Client) {
 		b.Run(name, func(b *testing.B) {
