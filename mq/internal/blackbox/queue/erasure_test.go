@@ -223,6 +223,24 @@ func TestFinishedJobLeavesFromBehindAWaitingOne(t *testing.T) {
 	}
 }
 
+func TestRunningBrokerWalksAgainAfterADay(t *testing.T) {
+	if testing.Short() {
+		t.Skip("a virtual day of a running broker takes seconds")
+	}
+	withErasure(t, 1, nil, func(t *erasureTest) {
+		q := t.Queue(mq.JobQueue("mail"))
+		t.send(q, &mq.Message{Key: []byte("suspended")})
+		require.Len(t, t.Receive(q, 10*time.Minute, postponeSuspended), 1)
+		t.send(q, withValues("erased@example.com")...)
+		require.Len(t, t.Receive(q, time.Hour, nil), 1)
+		t.requireStored("erased@example.com")
+
+		t.Client.Close()
+		testwait.Sleep(23 * time.Hour)
+		t.requireErased("erased@example.com")
+	})
+}
+
 // The second queue comes while the broker copies the segment, and has begun to work when the copy is ready.
 func TestQueueThatIsDeclaredDuringAWalkLosesNoJob(t *testing.T) {
 	withErasure(t, 1, nil, func(t *erasureTest) {
