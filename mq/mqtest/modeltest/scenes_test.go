@@ -80,7 +80,7 @@ var scenes = []struct {
 	},
 	{
 		"a rewrite keeps the delayed jobs around a cancelled one", inFiles,
-		"send job:a/a late; send job:a/a late; undelay job:a/a; send job:a/a late named; days; wait; days; wait; look; kill; month; receive job:a/a",
+		"send job:a/a late key1; send job:a/a late key1; undelay job:a/a; send job:a/a late named; days; wait; days; wait; look; kill; month; receive job:a/a",
 	},
 	{
 		"a deploy changes the filter", inMemory,
