@@ -15,7 +15,8 @@ import (
 // visits all of them, in memory.
 
 // FindKey returns the records of the jobs with an mq.Message.Key, by ID: the unfinished jobs, the dead letters and the
-// results. Each is chosen as [Store.Get] does, among the key's jobs with that ID. Jobs without an ID are left out.
+// results. Each is chosen as [Store.Get] does, among the key's jobs with that ID. Jobs without an ID are left out, and
+// so are the results of earlier releases, which have no key.
 //
 // Errors: those of [mq.Queue.FindKey] and [table.Table.Sync].
 func (s *Store[P, R]) FindKey(ctx context.Context, key string) (map[string]Record[P, R], error) {
@@ -56,7 +57,12 @@ func (s *Store[P, R]) FindKey(ctx context.Context, key string) (map[string]Recor
 // had either. Call it after [mq.Queue.CancelKey], since a job that still runs stores them again. It needs the same
 // permissions as a handler. After an error it is safe to call again.
 //
-// Errors: mq.ErrInvalidRequest and errors.ErrUnsupported as for [mq.Queue.FindKey]; those of [table.Table.Delete].
+// Earlier releases have stored only a checksum of the key, which another key may share. So DeleteKey leaves such
+// results to expire. It deletes the others, and returns mq.ErrInvalidRecordState while one with the key's checksum
+// stays.
+//
+// Other errors: mq.ErrInvalidRequest and errors.ErrUnsupported as for [mq.Queue.FindKey]; those of
+// [table.Table.Delete].
 func (s *Store[P, R]) DeleteKey(ctx context.Context, key string) (int, error) {
 	if err := queueseam.CheckKey(ctx, s.queue, key); err != nil {
 		return 0, fmt.Errorf("results: %w", err)
@@ -77,5 +83,16 @@ func (s *Store[P, R]) DeleteKey(ctx context.Context, key string) (int, error) {
 		return 0, err
 	}
 	maps.Copy(results, progress)
-	return len(results), nil
+	return len(results), s.reportResultsWithoutKey(key)
+}
+
+// reportResultsWithoutKey returns an error if a result of release 16 may have the key. The error names no ID, which may
+// be another tenant's.
+func (s *Store[P, R]) reportResultsWithoutKey(key string) error {
+	old, err := s.rows.withOnlySumOf(key)
+	if err != nil || len(old) == 0 {
+		return err
+	}
+	return fmt.Errorf("results: %d results of an earlier release have only the checksum of this key, and stay until they expire; "+
+		"all other results are deleted: %w", len(old), mq.ErrInvalidRecordState)
 }

@@ -18,6 +18,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/mq/results"
+	"github.com/vivarium-go/vivarium/mq/table"
+	"github.com/vivarium-go/vivarium/mq/typed"
 )
 
 func keyed(key, id string) *mq.Message {
@@ -68,6 +70,32 @@ func TestFindKeyAndDeleteKey(t *testing.T) {
 		api.send(keyed(erased, "done"))
 		testwait.Sleep(keep / 2)
 		require.Equal(t, "pdf", api.get(erased+"/done").Result, "the deletion ends no later result of the ID")
+	})
+}
+
+// Release 16 has stored only the checksum of a key.
+func TestDeleteKeyReportsResultsWithoutAKey(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start().work(func(context.Context, *job) (string, error) { return "pdf", nil })
+		p.send(keyed("A", "old"))
+		testwait.Sleep(keep / 2)
+		rows := must(table.Open(t.Context(), p.client, table.Config[[]byte]{Topic: "results.exports", Codec: typed.Bytes{}}))
+		defer rows.Close()
+		old := fmt.Appendf(nil, `{"value":"pdf","keySum":%d}`, crc32.ChecksumIEEE([]byte("A")))
+		require.NoError(t, rows.Put(t.Context(), `result/"A/old"`, old))
+		p.send(keyed("A", "new"), keyed("B", "new"))
+		testwait.Sleep(5 * time.Second)
+
+		n, err := p.DeleteKey(t.Context(), "A")
+		require.ErrorIs(t, err, mq.ErrInvalidRecordState)
+		require.ErrorContains(t, err, "1 results of an earlier release")
+		require.Equal(t, 1, n)
+		p.requireNoJob("A/new")
+		require.Equal(t, "pdf", p.get("A/old").Result, "it may be another key's")
+		require.Equal(t, 1, must(p.DeleteKey(t.Context(), "B")))
+
+		testwait.Sleep(keep/2 + time.Minute)
+		require.Zero(t, must(p.DeleteKey(t.Context(), "A")))
 	})
 }
 
