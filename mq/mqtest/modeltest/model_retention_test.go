@@ -15,7 +15,7 @@ func (m *model) applyRetention(name string, t *topic) {
 	// One record can keep all others of its priority: by age a log loses only whole segments, and the model does not
 	// know the records' partitions.
 	var spared [2]bool
-	spared[0] = m.hasRunningDeletedRecord(t)
+	spared[0] = m.isHeldByDeletedRecord(t)
 	for _, r := range records {
 		deletes, byAge := m.deletes(t, r)
 		isHeld := m.isHeld(r) != no
@@ -71,11 +71,14 @@ func (m *model) dropForPlaceholders(topic string) {
 	}
 }
 
-// hasRunningDeletedRecord reports whether a handler still has a record that was trimmed. Its queue holds the later
-// ones.
-func (m *model) hasRunningDeletedRecord(t *topic) bool {
+// isHeldByDeletedRecord reports whether a handler still has a record that was trimmed, or a queue needs its ID. That
+// queue holds the later ones.
+func (m *model) isHeldByDeletedRecord(t *topic) bool {
 	for _, q := range m.queues {
-		if slices.ContainsFunc(t.records, func(r *record) bool { return r.exists == no && q.progressOf(r).running }) {
+		holds := func(r *record) bool {
+			return (r.exists == no && q.progressOf(r).running) || (r.trimmed && m.needsID(q, r) != no)
+		}
+		if slices.ContainsFunc(t.records, holds) {
 			return true
 		}
 	}

@@ -159,6 +159,19 @@ var scenes = []struct {
 		"a message that a stored result skips uses up its key's interval", inMemory,
 		"produce a key1; wait; receive event:y/a,paced,results; delete event:y/a,paced,results; receive event:y/a,paced,results",
 	},
+	{
+		"a trimmed copy of a dead letter holds later records during its window", withRetention,
+		"send event:y/a soon ttl repeat; retention a; consume gb/b; send event:z/b; listen event:z/b reject; send event:z/b late ttl; " +
+			"resend event:z/b; trim b; month; look",
+	},
+	{
+		"expired jobs before the marker of a transaction go without a receiver", onThreeBrokers,
+		"receive job:b/b; send job:b/b ttl unique commit; days; look",
+	},
+	{
+		"a kill does not count against a job that is produced after it", withLimits,
+		"listen job:a/a elsewhere; send event:z/a; kill; produce a; restart; listen job:a/a hold elsewhere; kill; listen job:a/a hold",
+	},
 }
 
 func TestScenes(t *testing.T) {
