@@ -89,23 +89,12 @@ func (c *call) chosenRefs(list iter.Seq2[*mq.ListedMessage, error]) (refs []stri
 	return refs, nil
 }
 
-// withoutSchedules leaves the schedules out of a list of delayed messages, and the ticks that have their references.
+// withoutSchedules leaves the schedules out of a list of delayed messages.
 func withoutSchedules(list messageList) messageList {
 	return func(yield func(*mq.ListedMessage, error) bool) {
-		var ticks []*mq.ListedMessage // a tick may be listed before its schedule
-		isSchedule := map[string]bool{}
 		for m, err := range list {
-			switch {
-			case err == nil && m.Repeat != nil:
-				isSchedule[m.Ref] = true
-			case err == nil && !m.Tick.IsZero():
-				ticks = append(ticks, m)
-			case !yield(m, err):
-				return
-			}
-		}
-		for _, m := range ticks {
-			if !isSchedule[m.Ref] && !yield(m, nil) {
+			isSchedule := err == nil && m.Repeat != nil
+			if !isSchedule && !yield(m, err) {
 				return
 			}
 		}

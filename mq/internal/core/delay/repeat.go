@@ -205,6 +205,17 @@ func (n *Names) Decide(l *Leaving, calendar Calendar, now int64) {
 // IsTick reports whether a record has HeaderTicked.
 func IsTick(r *batch.Record) bool { return lastHeader(r, HeaderTicked) != nil }
 
+// TickRef is a bit in the offset by which administrators name a tick. They would otherwise name its schedule too.
+const TickRef = 1 << 61
+
+// RefOf returns the offset by which administrators name a message, given its Entry.First.
+func RefOf(r *batch.Record, first int64) int64 {
+	if IsTick(r) {
+		return first | TickRef
+	}
+	return first
+}
+
 // IsOutdatedTick reports whether a message is a tick that has not reached its topic by the time of its name's next one.
 // The caller drops it, or an outage of that topic would make the ticks pile up in this log.
 func (n *Names) IsOutdatedTick(l *Leaving) bool {

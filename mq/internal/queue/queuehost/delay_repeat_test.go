@@ -91,6 +91,24 @@ func TestOnlyTheLatestTickWaitsForAnUnavailableTopic(t *testing.T) {
 	})
 }
 
+func TestCancellingAListedTickSparesItsSchedule(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		t.produceCode.Store(int32(kerr.NotEnoughReplicas))
+		t.storeSchedule("s", "every 1m0s", time.Minute)
+		elapse(90 * time.Second)
+		waiting := t.manage(queueadmin.ListDelayed, queueadmin.Queue{}).Messages
+		tick := waiting[len(waiting)-1]
+		require.Empty(t, tick.Repeat)
+
+		require.EqualValues(t, 1, t.manage(queueadmin.CancelDelayed, queueadmin.Queue{Cancel: map[int32][]int64{0: {tick.First}}}).Changed)
+		t.produceCode.Store(0)
+		elapse(20 * time.Second)
+		require.Empty(t, t.valuesIn("jobs"))
+		elapse(20 * time.Second)
+		require.Equal(t, "s", t.valuesIn("jobs"))
+	})
+}
+
 // The first version is due when the second is sent, so both wait for the next leader, and have the same latest tick.
 func TestTwoOverdueVersionsSendOneTick(t *testing.T) {
 	withCluster(t, self, func(t *fakeCluster) {
