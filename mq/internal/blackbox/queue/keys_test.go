@@ -289,6 +289,13 @@ func TestCancelKeyWaitsForADyingJob(t *testing.T) {
 		defer cancel()
 		_, err := q.CancelKey(short, "A")
 		require.ErrorIs(t, err, context.DeadlineExceeded)
+		t.Elapse(10 * time.Second) // for the requests that the call has abandoned
+
+		require.NoError(t, q.Send(t.Ctx, keyedJob("ready", "A")))
+		n, err := q.CancelKey(t.Ctx, "A")
+		require.ErrorIs(t, err, mq.ErrInvalidRecordState)
+		require.ErrorContains(t, err, "cannot be written to dlq.")
+		require.Equal(t, 1, n)
 
 		time.AfterFunc(20*time.Second, func() { takeLetters("true") })
 		t.Changed(1)(q.CancelKey(t.Ctx, "A"))
@@ -358,6 +365,39 @@ func TestCancelKeyIsForOneQueue(t *testing.T) {
 		t.Changed(3)(t.Queue(queueseam.Bare(mq.QueueConfig{})).CancelKey(t.Ctx, key)) // it learns the dead letters' topic
 		require.Equal(t, "ready=1", t.Counts(mail))
 		require.Equal(t, []string{"dead", "delayed", "ready"}, statesOfKey(t, audit, key))
+	})
+}
+
+func TestCancelKeyCoversJobsBeyondTheFilterOfAQueueThatHasHadNoReceiver(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		cfg := mq.JobQueue("orders")
+		cfg.Filter = mq.Filter{Subjects: []string{"mail"}}
+		q := t.Queue(cfg)
+		key := []byte("A")
+		require.NoError(t, q.Send(t.Ctx,
+			&mq.Message{Key: key, Subject: "pdf"},
+			&mq.Message{Key: key, Subject: "pdf", Delay: time.Minute},
+			&mq.Message{Key: key, Subject: "pdf", ID: "s", Repeat: &mq.Schedule{Every: time.Minute}},
+		))
+		require.Equal(t, []string{"delayed", "delayed", "ready"}, statesOfKey(t, q, "A"))
+		t.Changed(3)(q.CancelKey(t.Ctx, "A"))
+		require.Empty(t, t.Receive(t.Queue(mq.JobQueue("orders")), 70*time.Second, nil))
+	})
+}
+
+func TestCancelKeySaysHowManyScatteredDeadLettersStay(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		const jobs = 10_000
+		q := t.Queue(mq.JobQueue("orders"))
+		require.NoError(t, q.Send(t.Ctx, manyOfKeys(jobs, "A", "B")...))
+		t.Receive(q, 20*time.Second, harness.RejectAll)
+		require.NoError(t, q.Send(t.Ctx, keyedJob("ready", "A")))
+
+		n, err := q.CancelKey(t.Ctx, "A")
+		require.ErrorIs(t, err, mq.ErrOffsetMetadataTooLarge)
+		left := jobs + 1 - n
+		require.ErrorContains(t, err, fmt.Sprintf(" %d dead letters with the key stay", left))
+		require.Equal(t, slices.Repeat([]string{"dead"}, left), statesOfKey(t, q, "A"))
 	})
 }
 

@@ -15,9 +15,16 @@ import (
 // A key may have millions of messages, and its later ones must not start while a client cancels the earlier ones. So a
 // request that cancels by key names no offsets. The leader replaces step 1 of manage_cancel.go by a search of its own
 // (manage_find.go), and marks all that it has found at once (share/cancel_key.go).
+//
+// A short job may send its successor and succeed before its receiver learns of the cancellation, and the successor may
+// do the same. So the result says whether the key is still active. The client then asks for a "hold", during which the
+// partition hands out nothing, and its next request finds the last successor waiting.
 
 // keyRangesMax bounds the ranges of offsets that such a search collects, which take 16 bytes each.
 const keyRangesMax = 1 << 24
+
+// holdMax ends a hold whose client has not come back.
+const holdMax = 5 * time.Second
 
 // keySearchID names a search that is kept for the client's next request, because its task has not finished.
 type keySearchID struct {
@@ -31,6 +38,7 @@ type keySearchID struct {
 func (t *task) cancelKey(ctx context.Context, rights backend.Rights) {
 	if t.highWatermark == 0 { // the log has never had a record
 		t.part.Unfinished = false
+		t.part.End = new(int64(0))
 		return
 	}
 	id := keySearchID{partitionKey{t.q.name, t.Part}, t.epoch, t.q.Key}
@@ -47,6 +55,64 @@ func (t *task) cancelKey(ctx context.Context, rights backend.Rights) {
 
 func (t *task) cancelKeyIn(ctx context.Context, p *partition, found *share.KeyRecords) {
 	p.finishRemoved(t.start)
+	if t.q.Hold {
+		p.beginHold(t.q.Key)
+	}
+	t.searchAndCancelKey(ctx, p, found)
+	if t.part.Unfinished {
+		return
+	}
+	if !t.q.Hold {
+		p.endHold(t.q.Key)
+	}
+
+	t.part.End = new(found.ReadTo)
+	if from, isRepeated := t.q.From[t.topic][t.Index]; isRepeated {
+		t.deadline = time.Now().Add(changeTime)
+		t.part.KeyIsActive = t.mayHaveKeyFrom(from)
+	}
+}
+
+// beginHold stops all deliveries until endHold, or for holdMax.
+func (p *partition) beginHold(key queueadmin.Name) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.holds == nil {
+		p.mu.holds = map[queueadmin.Name]*time.Timer{}
+	}
+	if p.mu.holds[key] == nil {
+		p.mu.holds[key] = time.AfterFunc(holdMax, func() { p.endHold(key) })
+	}
+}
+
+func (p *partition) endHold(key queueadmin.Name) {
+	p.mu.Lock()
+	timer := p.mu.holds[key]
+	delete(p.mu.holds, key)
+	p.mu.Unlock()
+	if timer != nil {
+		timer.Stop()
+		p.waitQueue.wakeAll()
+	}
+}
+
+// mayHaveKeyFrom reports whether the log has a record with the key between an offset and t.end, even a finished one. It
+// also returns true if it cannot read them all by the deadline.
+func (t *task) mayHaveKeyFrom(from int64) (found bool) {
+	readTo := max(from, t.start)
+	t.ledPartition.scan(readTo, t.deadline, func(pg *share.Page) bool {
+		records := pg.Since(readTo)
+		for i := 0; i < len(records) && !found; i++ {
+			found = t.q.Selects(&records[i])
+		}
+		readTo = pg.To
+		return !found
+	})
+	return found || readTo < t.end
+}
+
+// searchAndCancelKey cancels the key's records below t.end.
+func (t *task) searchAndCancelKey(ctx context.Context, p *partition, found *share.KeyRecords) {
 	unstable, complete := t.searchKey(ctx, found)
 	if complete && unstable >= 0 {
 		t.deadline = time.Now().Add(changeTime)

@@ -108,3 +108,26 @@ func TestKeysOwnMessagesMakeRoomForItsLaterOnes(t *testing.T) {
 		require.Contains(t, fmt.Sprint(part.Refusal), "not among the first 3")
 	})
 }
+
+func TestHoldEndsWithTheKeysNextRequestOrByItself(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		t.declare("q", func(*share.Settings) {})
+		t.send(jobOfKey("B", "first"))
+		m := t.member("q", "worker")
+		require.Equal(t, "first", m.fetch(9))
+		hold := queueadmin.Queue{Key: "A", Hold: true}
+
+		t.manage(queueadmin.Cancel, hold)
+		t.send(jobOfKey("A", "successor"), jobOfKey("B", "second"))
+		t.manage(queueadmin.Cancel, queueadmin.Queue{Key: "C"})
+		require.Empty(t, m.fetch(9))
+		require.EqualValues(t, 1, t.manage(queueadmin.Cancel, keyA).Changed)
+		require.Equal(t, "second", m.fetch(9))
+
+		t.manage(queueadmin.Cancel, hold)
+		t.send(jobOfKey("A", "later"))
+		require.Empty(t, m.fetch(9))
+		elapse(holdMax)
+		require.Equal(t, "later", m.fetch(9))
+	})
+}
