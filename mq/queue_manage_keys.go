@@ -19,8 +19,6 @@ import (
 const (
 	// keyPassesMax keeps CancelKey from chasing a sender that does not stop.
 	keyPassesMax = 6
-	// holdRequestMax bounds the attempts to stop the deliveries, each of which delays the other keys.
-	holdRequestMax = 10 * time.Second
 	// dyingWaitMax is how long CancelKey waits for dead letters to be written.
 	dyingWaitMax = time.Minute
 )
@@ -141,14 +139,11 @@ func (c *canceller) cancelKey(ctx context.Context, key string) error {
 // then cannot start before the next pass has cancelled them.
 func (c *canceller) holdAndCancel(ctx context.Context) (err error) {
 	queue := c.queue
-	queue.Hold = true
 	queue.Spared, err = parseRefsWithTopic(c.q.callersRefs(ctx))
 	if err != nil {
 		return err
 	}
-	attempt, cancel := context.WithTimeout(ctx, holdRequestMax)
-	defer cancel()
-	_, _ = c.cancelAtLeaders(attempt, queue) // the next pass meets any failure that lasts
+	c.requestHold(ctx, queue, true)
 	return nil
 }
 

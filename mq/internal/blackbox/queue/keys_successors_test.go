@@ -55,6 +55,31 @@ func TestCancelKeyEndsAChainOfShortJobs(t *testing.T) {
 	}
 }
 
+func TestCancelEndsAChainOfShortJobs(t *testing.T) {
+	for _, named := range []bool{false, true} {
+		withSchedules(t, mq.JobQueue("orders"), func(s *timerService) {
+			const work = 300 * time.Millisecond
+			s.receive(func(ctx context.Context, m *mq.Message) error {
+				if m.ID == "" {
+					return nil
+				}
+				testwait.Sleep(work)
+				return s.q.Send(ctx, &mq.Message{ID: m.ID, Replace: named})
+			})
+			s.send(&mq.Message{ID: "pages"})
+			testwait.Sleep(time.Second)
+
+			harness.Must(s.q.Cancel(s.Context(), "pages"))
+			s.runs.Take()
+			s.send(&mq.Message{})
+			testwait.Sleep(work)
+			require.Len(s, s.runs.Take(), 1, "deliveries go on at once")
+			testwait.Sleep(10 * time.Second)
+			require.Empty(s, s.runs.Take())
+		})
+	}
+}
+
 func TestCancelKeyReturnsWhileASenderGoesOn(t *testing.T) {
 	withSchedules(t, mq.JobQueue("orders"), func(s *timerService) {
 		s.receive(func(context.Context, *mq.Message) error {

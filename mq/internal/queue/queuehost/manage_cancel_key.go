@@ -16,15 +16,10 @@ import (
 // request that cancels by key names no offsets. The leader replaces step 1 of manage_cancel.go by a search of its own
 // (manage_find.go), and marks all that it has found at once (share/cancel_key.go).
 //
-// A short job may send its successor and succeed before its receiver learns of the cancellation, and the successor may
-// do the same. So the result says whether the key is still active. The client then asks for a "hold", during which the
-// partition hands out nothing, and its next request finds the last successor waiting.
+// The result says whether messages with the key still arrive. The client then asks for a hold (manage_hold.go).
 
 // keyRangesMax bounds the ranges of offsets that such a search collects, which take 16 bytes each.
 const keyRangesMax = 1 << 24
-
-// holdMax ends a hold whose client has not come back.
-const holdMax = 5 * time.Second
 
 // keySearchID names a search that is kept for the client's next request, because its task has not finished.
 type keySearchID struct {
@@ -56,43 +51,20 @@ func (t *task) cancelKey(ctx context.Context, rights backend.Rights) {
 func (t *task) cancelKeyIn(ctx context.Context, p *partition, found *share.KeyRecords) {
 	p.finishRemoved(t.start)
 	if t.q.Hold {
-		p.beginHold(t.q.Key)
+		p.beginHold(t.q.Selector)
 	}
 	t.searchAndCancelKey(ctx, p, found)
 	if t.part.Unfinished {
 		return
 	}
 	if !t.q.Hold {
-		p.endHold(t.q.Key)
+		p.endHold(t.q.Selector)
 	}
 
 	t.part.End = new(found.ReadTo)
 	if from, isRepeated := t.q.From[t.topic][t.Index]; isRepeated {
 		t.deadline = time.Now().Add(changeTime)
 		t.part.KeyIsActive = t.mayHaveKeyFrom(from)
-	}
-}
-
-// beginHold stops all deliveries until endHold, or for holdMax.
-func (p *partition) beginHold(key queueadmin.Name) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.mu.holds == nil {
-		p.mu.holds = map[queueadmin.Name]*time.Timer{}
-	}
-	if p.mu.holds[key] == nil {
-		p.mu.holds[key] = time.AfterFunc(holdMax, func() { p.endHold(key) })
-	}
-}
-
-func (p *partition) endHold(key queueadmin.Name) {
-	p.mu.Lock()
-	timer := p.mu.holds[key]
-	delete(p.mu.holds, key)
-	p.mu.Unlock()
-	if timer != nil {
-		timer.Stop()
-		p.waitQueue.wakeAll()
 	}
 }
 
