@@ -95,7 +95,7 @@ func (m *model) checkFindKey(q *queue, f *queueSeen) {
 	want := expectation[int]{}
 	for _, r := range m.managed(q, f.queue) {
 		if r.key == string(key1) {
-			want.add(r.number, m.isPending(q, r, f.queue.filter))
+			want.add(r.number, m.isPending(q, r, f.queue.filterByKey()))
 		}
 	}
 	for _, l := range q.lettersOfKey(f.queue, string(key1)) {
