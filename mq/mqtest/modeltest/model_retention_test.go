@@ -76,7 +76,8 @@ func (m *model) dropForPlaceholders(topic string) {
 func (m *model) isHeldByDeletedRecord(t *topic) bool {
 	for _, q := range m.queues {
 		holds := func(r *record) bool {
-			return (r.exists == no && q.progressOf(r).running) || (r.trimmed && m.needsID(q, r) != no)
+			isRemembered := r.trimmed && q.subscriptions[r.topic] != nil && m.needsID(q, r) != no
+			return isRemembered || (r.exists == no && q.progressOf(r).running)
 		}
 		if slices.ContainsFunc(t.records, holds) {
 			return true
