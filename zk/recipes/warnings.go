@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -35,6 +36,36 @@ func warnOfHolder(c *zk.Client, path string) (stop func()) {
 		c.Logger().Warn("recipes: waiting for a lock or a permit that is still held", "path", path, "for", waited,
 			"cure", "look for a holder that hangs or has not called Release; the znodes below the path name its session")
 	})
+}
+
+// warnOfForgottenGrant logs once that a grant has outlasted its holder's work by a minute, unless stop is called.
+func warnOfForgottenGrant(c *zk.Client, path string) (stop func()) {
+	logged := false
+	return retry.WhileWaiting(func(waited time.Duration) {
+		if logged || waited < time.Minute || c.State() != zk.StateConnected {
+			return
+		}
+		logged = true
+		c.Logger().Warn("recipes: a grant is still held, although its context has ended with a lost connection", "path", path, "for", waited,
+			"cure", "call Release when the context of Grant.Context ends; LeaderSelector and WithLock do that for you")
+	})
+}
+
+// briefTermsMax is how often in a row a leader may return at once, without an error, before that is logged.
+const briefTermsMax = 10
+
+// briefTerms counts the consecutive terms of a LeaderSelector in which its function has returned at once.
+type briefTerms int
+
+func (n *briefTerms) note(log *slog.Logger, took time.Duration) {
+	*n++
+	if took >= time.Millisecond {
+		*n = 0
+	}
+	if *n == briefTermsMax {
+		log.Warn("recipes: the leader keeps returning at once, and so resigns",
+			"cure", "do the work within the function, and return when its context ends")
+	}
 }
 
 // staleReads times the warnings about a Cache that is read while it is stale.

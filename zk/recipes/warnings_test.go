@@ -1,12 +1,15 @@
 package recipes_test
 
 import (
+	"context"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk"
@@ -96,4 +99,44 @@ func TestExpiryBlamesNoMajority(t *testing.T) {
 		require.Contains(w.t, log.String(), "the session has expired")
 		require.NotContains(w.t, log.Take(), "majority")
 	})
+}
+
+func TestGrantThatOutlastsItsContextIsLogged(t *testing.T) {
+	for _, goesOn := range []bool{false, true} {
+		bubble(t, func(w *world) {
+			var log testlog.Buffer
+			c := w.ConnectConfig(zk.ClientConfig{Logger: log.Logger()})
+			g, err := recipes.NewElection(c, "/leader").Campaign(w.ctx)
+			require.NoError(t, err)
+			leading, cancel := g.Context(w.ctx)
+			defer cancel()
+			w.Reset(c)
+			<-leading.Done()
+			require.NoError(t, g.Confirm(w.ctx))
+			if goesOn {
+				_, cancel := g.Context(w.ctx)
+				defer cancel()
+			}
+
+			testwait.Sleep(time.Hour)
+			require.Equal(t, !goesOn, log.Count("a grant is still held") == 1)
+		})
+	}
+}
+
+func TestLeaderThatReturnsAtOnceIsLogged(t *testing.T) {
+	log := testlog.Default(t)
+	for term, warnings := range map[time.Duration]int{0: 1, time.Second: 0} {
+		bubble(t, func(w *world) {
+			selector := recipes.NewLeaderSelector(w.connectService, "/leader")
+			defer w.service(func(ctx context.Context) error {
+				return selector.Run(ctx, func(ctx context.Context, _ *zk.Client, _ *recipes.Grant) error {
+					_ = retry.Sleep(ctx, term)
+					return nil
+				})
+			})()
+			testwait.Sleep(5 * time.Minute)
+			require.Equal(t, warnings, strings.Count(log.Take(), "keeps returning at once"))
+		})
+	}
 }
