@@ -113,7 +113,8 @@ func Watch(fn func(Event)) ReadOption {
 	return ReadOption{&watcher{fn}}
 }
 
-// AddWatchMode is the kind of a persistent watch. Its values are [WatchPersistent] and [WatchRecursive].
+// AddWatchMode is the kind of a persistent watch. Its values are [WatchPersistent], for one znode and the list of its
+// children, and [WatchRecursive], for a whole subtree with its data.
 type AddWatchMode int32
 
 // The kinds of persistent watches.
