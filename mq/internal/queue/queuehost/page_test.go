@@ -74,6 +74,34 @@ func TestTurnsOfManyKeysReadTheLogRarely(t *testing.T) {
 	})
 }
 
+func TestKeyThatOutrunsItsExcerptsKeepsItsOrder(t *testing.T) {
+	const keys, batches, jobsOfBatch = 512, 8, 12
+	const jobBytes = excerptBytesMax / keys / 3 // a key's share has room for two
+	withCluster(t, self, func(t *fakeCluster) {
+		t.s.cfg.CacheBytesMax = 4 * excerptBytesMax
+		t.declare("g", func(s *share.Settings) {
+			s.Turns = true
+			s.LocksMax = 2 * keys
+		})
+		var want []string
+		for range batches {
+			jobs := make([]message, jobsOfBatch)
+			for i := range jobs {
+				want = append(want, fmt.Sprint(len(want)))
+				jobs[i] = message{key: []byte("busy"), value: fmt.Appendf(nil, "%-*s", jobBytes, want[len(want)-1])}
+			}
+			t.send(jobs...)
+		}
+		for key := range keys - 1 { // these also push the busy key's pages out of the cache
+			t.send(message{key: fmt.Appendf(nil, "%1024d", key)})
+		}
+
+		m := t.member("g", "m")
+		require.Equal(t, want[:1], strings.Fields(m.fetch(keys)))
+		require.Equal(t, want[1:1+scatteredRecordsMin], strings.Fields(m.fetch(scatteredRecordsMin)))
+	})
+}
+
 func TestShortPageDisplacesNoLongOne(t *testing.T) {
 	withCluster(t, self, func(t *fakeCluster) {
 		t.send(make([]message, longPageRecordsMin)...)
