@@ -175,6 +175,55 @@ func TestDeletionSparesTheJobsOfAQueueThatBeginsMeanwhile(t *testing.T) {
 	}
 }
 
+// The controller is far from ZooKeeper. A topic that it had only marked for deletion would accept jobs for a while.
+func TestDeletionSparesTheJobsOfAQueueThatRegistersJustTooLate(t *testing.T) {
+	for _, lag := range []time.Duration{0, 20 * time.Millisecond, 100 * time.Millisecond} {
+		withTwoClients(t, mq.ClusterConfig{Brokers: 3}, func(cluster *mqtest.Cluster, admin, service *keepTest) {
+			old, successor := mq.JobQueue("mail"), renamedJobQueue("mailers", "mail")
+			admin.declare(old)
+			service.send(old, &mq.Message{}) // so that its producer is ready
+			controller := cluster.Controller()
+			other := controller%3 + 1
+			cluster.MoveLeader("mail", 0, other)
+			cluster.MoveCoordinator(successor.Name, other)
+			require.Equal(t, 1, admin.work(old))
+
+			finishDeletion := holdRequest(cluster, kmsg.DeleteTopics, nil, func() {
+				_, err := admin.queue(old).Delete(admin.ctx)
+				assert.NoError(t, err)
+			})
+			finishSend := holdRequest(cluster, kmsg.IncrementalAlterConfigs, nil, func() {
+				assert.NoError(t, service.queue(successor).Send(service.ctx, &mq.Message{}))
+			})
+			cluster.Network.Delay(mqtest.Host(controller), "zk-1", 100*time.Millisecond)
+			var deleting sync.WaitGroup
+			deleting.Go(finishDeletion)
+			service.pass(lag)
+			finishSend()
+			deleting.Wait()
+
+			require.Equal(t, 1, service.work(successor), "it registers %v later", lag)
+		})
+	}
+}
+
+func TestDeletionOutlastsTheSessionOfItsController(t *testing.T) {
+	withTwoClients(t, mq.ClusterConfig{Brokers: 3}, func(cluster *mqtest.Cluster, admin, _ *keepTest) {
+		admin.declare(mq.JobQueue("mail"))
+		finish := holdRequest(cluster, kmsg.DeleteTopics, nil, func() {
+			kept, err := admin.queue(mq.JobQueue("mail")).Delete(admin.ctx)
+			assert.NoError(t, err)
+			assert.Empty(t, kept)
+		})
+		cluster.Network.Partition(mqtest.Host(cluster.Controller()), "zk-1")
+		defer time.AfterFunc(3*time.Second, cluster.Network.Heal).Stop()
+		finish()
+
+		_, err := admin.client.DescribeTopic(admin.ctx, "mail")
+		require.ErrorIs(t, err, mq.ErrUnknownTopicOrPartition)
+	})
+}
+
 func TestQueueDoesNotBeginToDeleteWhereASenderHasBegunToKeepAll(t *testing.T) {
 	withTwoClients(t, briefRetention, func(cluster *mqtest.Cluster, admin, service *keepTest) {
 		admin.create("mail")

@@ -16,7 +16,7 @@ import (
 // This file changes a topic on a condition, which holds at the moment of the change.
 //
 // The condition of a deletion may concern any group's configuration. So each write of such a configuration also raises
-// the version of their parent znode, and one multi checks that version and marks the topic for deletion.
+// the version of their parent znode, and the controller checks that version in the multi that deletes the topic.
 
 var outdated = backend.Outcome{Code: kerr.InvalidUpdateVersion, Text: "another client has begun to use the topic"}
 
@@ -39,16 +39,19 @@ func (a *Admin) DeleteTopicIf(ctx context.Context, topic string, holds func(*met
 	if session == nil {
 		return backend.Outcome{Code: kerr.NotController}
 	}
-	if !a.cfg.DeleteTopicEnable {
-		return a.DeleteTopic(ctx, topic, zklayout.ID{}) // for its refusal
-	}
 
 	for {
 		checks, err := readVersions(ctx, session.ZK, zklayout.GroupConfigsPath, zklayout.TopicConfigPath(topic))
+		if err != nil && session.ZK.Err() != nil { // nothing is deleted, so the client may ask the next controller
+			return backend.Outcome{Code: kerr.NotController}
+		}
 		if err != nil {
 			return backend.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
 		}
-		session.Flush(ctx) // the image is now at least as new as the versions; without it, the multi fails too
+		session.Flush(ctx) // the image is now at least as new as the versions
+		if ctx.Err() != nil {
+			return backend.Outcome{Code: kerr.RequestTimedOut}
+		}
 		img := a.Image()
 		t := img.Topics.Get(topic)
 		if t == nil {
@@ -59,23 +62,16 @@ func (a *Admin) DeleteTopicIf(ctx context.Context, topic string, holds func(*met
 		}
 
 		// The id tells the topic from a successor, whose configuration may have the same version.
-		isSameTopic := zk.CheckOp(zklayout.TopicIDPath(topic, t.ID), zk.AnyVersion)
-		mark := zksession.CreateOp(a.cfg, zklayout.DeleteTopicPath(topic), nil, zk.Persistent)
-		_, err = session.ZK.Multi(ctx, append(checks, isSameTopic, mark)...)
-		switch {
-		case err == nil, errors.Is(err, zk.ErrNodeExists):
-			a.awaitTopicGone(ctx, topic)
-			return backend.Outcome{}
-		case errors.Is(err, zk.ErrQuotaExceeded): // a full ensemble takes no new queue either, and a deletion frees space
-			return a.DeleteTopic(ctx, topic, t.ID)
-		case !errors.Is(err, zk.ErrBadVersion) && retry.Sleep(ctx, zksession.RetryPause) != nil:
-			return backend.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
+		out := a.deleteTopic(ctx, topic, t.ID, checks...)
+		if out.Code != kerr.InvalidUpdateVersion {
+			return out
 		}
+		_ = retry.Sleep(ctx, zksession.RetryPause) // the next read reports the end of ctx
 	}
 }
 
 // readVersions returns the operations that fail if a znode has changed since. It leaves out a missing znode.
-func readVersions(ctx context.Context, c *zk.Client, paths ...string) (checks []zk.Op, _ error) {
+func readVersions(ctx context.Context, c *zk.Client, paths ...string) (checks []zklayout.Op, _ error) {
 	for _, path := range paths {
 		_, stat, err := c.Get(ctx, path)
 		if errors.Is(err, zk.ErrNoNode) {
@@ -84,7 +80,7 @@ func readVersions(ctx context.Context, c *zk.Client, paths ...string) (checks []
 		if err != nil {
 			return nil, err
 		}
-		checks = append(checks, zk.CheckOp(path, stat.Version))
+		checks = append(checks, zklayout.Check(path, stat.Version))
 	}
 	return checks, nil
 }

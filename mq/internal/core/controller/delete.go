@@ -25,16 +25,16 @@ func (c *Controller) planRequestedDeletions(names []string) {
 		r := c.deletions[name]
 		t := c.topics[name]
 		deletable := t != nil && t.exists && !t.deleting // exists: its znode is there and readable
-		if r == nil || !deletable || !t.isIdle() {
+		if r == nil || r.isSpent() || !deletable || !t.isIdle() {
 			continue
 		}
 		r.tries++
 		if r.tries == 1 && c.deletableAtOnce(t) { // after a failed attempt, the mark suffices to reply to the client
-			c.planDeletion(t)
+			c.planDeletion(t, r.checks...)
 			continue
 		}
-		c.writeTopic(t, "mark topic "+name+" for deletion",
-			zklayout.Check(zklayout.TopicPath(name), t.version), zklayout.Create(zklayout.DeleteTopicPath(name), nil))
+		mark := []zklayout.Op{zklayout.Check(zklayout.TopicPath(name), t.version), zklayout.Create(zklayout.DeleteTopicPath(name), nil)}
+		c.writeTopic(t, "mark topic "+name+" for deletion", slices.Concat(r.checks, mark)...)
 	}
 }
 
@@ -47,8 +47,8 @@ func (c *Controller) deletableAtOnce(t *topic) bool {
 }
 
 // planDeletion replaces a topic by its tombstone. A large topic takes several multis, of which the last deletes the
-// topic's own znode.
-func (c *Controller) planDeletion(t *topic) {
+// topic's own znode. The multi begins with checks.
+func (c *Controller) planDeletion(t *topic, checks ...zklayout.Op) {
 	if t.partitionWrites > 0 {
 		return
 	}
@@ -70,7 +70,7 @@ func (c *Controller) planDeletion(t *topic) {
 	}
 
 	id := t.value.ID
-	var ops []zklayout.Op
+	ops := slices.Clone(checks)
 	if !c.znodeExists(zklayout.TombstonePath(id)) {
 		ops = append(ops, zklayout.Create(zklayout.TombstonePath(id), zklayout.EncodeTombstone(zklayout.Tombstone{Topic: t.name, ID: id, Replicas: t.value.Replicas})))
 	}

@@ -51,7 +51,12 @@ type deletion struct {
 	token uint64
 	id    zklayout.ID
 	tries int
+	// checks are part of the first write, which is then the only one.
+	checks []zklayout.Op
 }
+
+// isSpent reports whether a deletion with checks has made its attempt.
+func (r *deletion) isSpent() bool { return len(r.checks) > 0 && r.tries > 0 }
 
 type election struct {
 	token       uint64
@@ -144,8 +149,12 @@ func (c *Controller) notController(token uint64) {
 
 // DeleteTopic deletes a topic, if it has this id or id is zero. The reply comes when the deletion is certain; local
 // data is removed later (R12).
-func (c *Controller) DeleteTopic(token uint64, topic string, id zklayout.ID) {
+//
+// With checks, the topic is deleted only if they hold at that moment. The reply kerr.InvalidUpdateVersion says that they
+// may be outdated, and that the topic is still there.
+func (c *Controller) DeleteTopic(token uint64, topic string, id zklayout.ID, checks ...zklayout.Op) {
 	t := c.topics[topic]
+	pending := c.deletions[topic]
 	switch {
 	case !c.role.Active:
 		c.notController(token)
@@ -153,10 +162,15 @@ func (c *Controller) DeleteTopic(token uint64, topic string, id zklayout.ID) {
 		c.refuse(token, kerr.TopicDeletionDisabled, "delete.topic.enable is false")
 	case t == nil || !t.exists, !id.IsZero() && t.value.ID != id:
 		c.refuse(token, kerr.UnknownTopicOrPartition, "topic %q does not exist", topic)
-	case t.deleting || c.deletions[topic] != nil: // a deletion is under way already
+	case t.deleting:
+		c.reply(Reply{Token: token})
+	case pending != nil && len(pending.checks) > 0 && len(checks) > 0:
+		c.refuse(token, kerr.InvalidUpdateVersion, "another deletion of topic %q is being tried", topic)
+	case pending != nil: // it serves this request too, so it must not depend on checks
+		pending.checks = nil
 		c.reply(Reply{Token: token})
 	default:
-		c.deletions[topic] = &deletion{token: token, id: t.value.ID}
+		c.deletions[topic] = &deletion{token: token, id: t.value.ID, checks: checks}
 		c.recheck(topic)
 	}
 }
@@ -247,7 +261,7 @@ func (c *Controller) NoSpace(id uint64) {
 			delete(c.growths, p.topic)
 			c.refuse(g.token, kerr.KafkaStorageError, "partitions of topic %q %s", p.topic, why)
 		}
-		if r := c.deletions[p.topic]; r != nil && r.tries >= refusalsMax {
+		if r := c.deletions[p.topic]; r != nil && (r.tries >= refusalsMax || r.isSpent()) {
 			delete(c.deletions, p.topic)
 			c.refuse(r.token, kerr.KafkaStorageError, "the deletion of topic %q %s", p.topic, why)
 		}
