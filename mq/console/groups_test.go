@@ -227,3 +227,14 @@ func TestLagCountsPartitionsWithoutACommit(t *testing.T) {
 		v.until("group/g", `'lag':'255'`)
 	})
 }
+
+func TestSumsThatLackAPartitionAreUnknown(t *testing.T) {
+	onCluster(t, 3, func(b *bench) {
+		require.NoError(b, b.client.CreateTopic(b.Context(), mq.TopicSpec{Name: "t", Partitions: 3, Replicas: 1}))
+		b.commit("g", "t", 0)
+		b.cluster.Stop(b.cluster.Leader("t", 1))
+		row := b.watch("topics").until("topic/t", `'name':'g'`)
+		require.Contains(b, row, `"records":"-1"`)
+		require.Contains(b, row, `"lag":"-1"`)
+	})
+}

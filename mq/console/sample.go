@@ -293,6 +293,9 @@ func (s *sample) computeTotals(before *sample) {
 				appended += max(p.End-p.endBefore, 0)
 			}
 		}
+		if slices.ContainsFunc(t.partitionList, func(p *partition) bool { return p.Start == unknown }) {
+			t.Records = unknown
+		}
 		t.Rate = math.Round(10*float64(appended)/seconds) / 10
 		all.Offline += t.Offline
 		all.UnderReplicated += t.UnderReplicated

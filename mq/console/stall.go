@@ -190,6 +190,13 @@ func (s *sample) diagnose(g, before *group) {
 		g.Stall = cmp.Or(g.Stall, p.Stall)
 	}
 
+	for _, p := range positions {
+		if p.End == unknown { // the sums lack a part
+			g.Lag = unknown
+			g.byTopic[p.Topic].Lag = unknown
+		}
+	}
+
 	// Lags is the history of Lag over the samples.
 	g.Lags = before.Lags.appended(float64(max(g.Lag, 0)))
 	for name, inTopic := range g.byTopic {

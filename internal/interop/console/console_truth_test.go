@@ -114,6 +114,10 @@ func TestConsoleOpenedInAnOutage(t *testing.T) {
 	s.create("orders")
 	s.produce(&mq.Record{Topic: "orders"})
 	require.NoError(t, s.client.CommitOffsets(t.Context(), "billing", map[mq.TopicPartition]mq.CommittedOffset{{Topic: "orders"}: {}}))
+	q, err := s.client.NewQueue(mq.JobQueue("mail"))
+	require.NoError(t, err)
+	require.NoError(t, q.Declare(t.Context()))
+	require.NoError(t, q.Send(t.Context(), &mq.Message{}))
 	for id := range int32(3) {
 		require.NoError(t, s.cluster.Kill(id+1))
 	}
@@ -125,6 +129,11 @@ func TestConsoleOpenedInAnOutage(t *testing.T) {
 		require.NotContains(t, strings.ToLower(s.eval(`all('.mode')[0].innerText`).(string)), "live")
 		s.visit("group", "billing")
 		s.sees(".empty", "cannot be read now")
+		s.visit("queue", "mail")
+		s.sees(".tile", "Ready", "–")
+		s.sees("[aria-label=Waiting]", "cannot be read now")
+		require.Empty(t, s.eval(`all('main', '0 receivers')`))
+		s.visit("group", "billing")
 
 		require.NoError(t, s.cluster.Restart(t.Context(), 2))
 		require.NoError(t, s.cluster.Restart(t.Context(), 3))

@@ -9,7 +9,7 @@ import { findCard, labelColumn } from './queue-find.js';
 import { QueueHistory } from './queue-history.js';
 import { offers, row, watch } from './store.js';
 import { Table } from './table.js';
-import { queueState } from './view-queues.js';
+import { figure, queueState } from './view-queues.js';
 import { badge, card, empty, heading, link, loading, notice, tile } from './widgets.js';
 
 const earliestFirst = (a, b) => a.time - b.time || byText(a.ref, b.ref);
@@ -45,13 +45,16 @@ function messageCard(queue, title, none, columns, tools, { descends = false } = 
   const button = buttons(queue, outcome, () => chosen.clear());
   return (list, total = 0) => {
     const { messages = [], problem } = total > 0 ? list : {}; // a list may be older than its count
-    const missing = messages.length === 0 && (total > 0 || row('detail').queue.problem); // an incomplete count of 0 proves nothing
+    const isUnread = total === 0 && row('detail').queue.problem; // an incomplete count of 0 proves nothing
+    const missing = messages.length === 0 && total > 0;
     const ticked = messages.filter(m => chosen.has(identity(m))); // also on other pages
     chosen = new Set(ticked.map(identity));
     return card(title,
       offers('writes') && h('span.buttons', tools(button, ticked)),
       h('div.outcomes', notice(problem), outcome.draw()),
-      missing ? !problem && loading() : h('div.messages', table.draw(messages)),
+      isUnread && empty('This cannot be read now.'),
+      missing && !problem && loading(),
+      !isUnread && !missing && h('div.messages', table.draw(messages)),
       messages.length > 0 && total > messages.length && h('footer', `${count(messages.length)} of ${count(total)}. The command vivarium queues lists all.`));
   };
 }
@@ -104,20 +107,27 @@ function controls({ name, paused }, button) {
 }
 
 /** A count, whose label leads to the card that lists its messages. */
-function countTile(label, n, list = label) {
+function countTile(label, text, list = label) {
   const onclick = () => {
     const section = document.querySelector(`section[aria-label="${list}"]`);
     section.tabIndex = -1;
     section.focus();
     section.scrollIntoView();
   };
-  return tile(h('button', { onclick }, label), count(n ?? 0));
+  return tile(h('button', { onclick }, label), text);
 }
 
 const tiles = q => h('div.tiles',
-  countTile('Ready', q.ready, 'Waiting'), countTile('Running', q.locked), countTile('Retrying', q.retrying), countTile('Blocked', q.blocked, 'Waiting'),
-  countTile('Delayed', q.delayed, 'Delayed messages'), q.deadLetters ? countTile('Dead', q.dead, 'Dead letters') : tile('Dead', count(0)),
-  q.schedules > 0 && countTile('Schedules', q.schedules, 'Delayed messages'), tile('Oldest', age(q.oldestMs)));
+  countTile('Ready', figure(q, 'ready'), 'Waiting'),
+  countTile('Running', figure(q, 'locked')),
+  countTile('Retrying', figure(q, 'retrying')),
+  countTile('Blocked', figure(q, 'blocked'), 'Waiting'),
+  countTile('Delayed', figure(q, 'delayed'), 'Delayed messages'),
+  q.deadLetters ? countTile('Dead', figure(q, 'dead'), 'Dead letters') : tile('Dead', figure(q, 'dead')),
+  q.schedules > 0 && countTile('Schedules', count(q.schedules), 'Delayed messages'),
+  tile('Oldest', age(q.oldestMs)));
+
+const receivers = q => `${figure(q, 'receivers')} ${q.receivers === 1 ? 'receiver' : 'receivers'}`;
 
 /** Says what the alerts mean that no list explains. */
 function advice({ dropped, deadLetters, atLimit }) {
@@ -145,10 +155,10 @@ export function queue(query, signal) {
     const isQueue = shown && !shown.ofTable; // the group of a table has only dead letters and timers
     if (shown) history.add(page.at, shown);
     return [
-      heading(name, shown && [badge(isQueue ? plural(shown.receivers, 'receiver') : 'of a table'), shown.priorities > 1 && badge(`${shown.priorities} priorities`), queueState(shown)]),
+      heading(name, shown && [badge(isQueue ? receivers(shown) : 'of a table'), shown.priorities > 1 && badge(`${shown.priorities} priorities`), queueState(shown)]),
       notice(row('problem') || shown?.problem),
       shown && advice(shown),
-      shown && h('p', 'Reads ', (shown.topics ?? []).map(topic => [link('topic', topic), ', ']),
+      shown?.topics && h('p', 'Reads ', shown.topics.map(topic => [link('topic', topic), ', ']),
         shown.deadLetters && ['dead-letters to ', link('topic', shown.deadLetters), ', '], 'and is ', link('group', name, 'a group'), ' with partitions, members and settings.'),
       h('div', isQueue && offers('writes') && controls(shown, buttons(name, outcome)), outcome.draw()),
       shown && [

@@ -17,7 +17,10 @@ export function queueState(queue) {
   ].filter(Boolean).map(item => [item, ' ']);
 }
 
-const column = (title, name, classes = 'number wide') => ({ title, classes, cell: q => count(q[name] ?? 0), order: most(q => q[name]) });
+/** One of a queue's counts. An incomplete count of 0 proves nothing. */
+export const figure = (queue, name) => (queue.problem && !queue[name] ? '–' : count(queue[name] ?? 0));
+
+const column = (title, name, classes = 'number wide') => ({ title, classes, cell: q => figure(q, name), order: most(q => q[name]) });
 
 const table = new Table({
   key: queue => queue.name,
