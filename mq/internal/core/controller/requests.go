@@ -150,8 +150,8 @@ func (c *Controller) notController(token uint64) {
 // DeleteTopic deletes a topic, if it has this id or id is zero. The reply comes when the deletion is certain; local
 // data is removed later (R12).
 //
-// With checks, the topic is deleted only if they hold at that moment. The reply kerr.InvalidUpdateVersion says that they
-// may be outdated, and that the topic is still there.
+// With checks, the topic is deleted only if they hold at that moment. The reply kerr.InvalidUpdateVersion says that
+// they may be outdated, and that the topic is still there.
 func (c *Controller) DeleteTopic(token uint64, topic string, id zklayout.ID, checks ...zklayout.Op) {
 	t := c.topics[topic]
 	pending := c.deletions[topic]
