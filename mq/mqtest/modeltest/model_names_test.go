@@ -80,7 +80,8 @@ func (m *model) newerVersions(q *queue, r *record) []*record {
 
 // isHeldBack reports whether a record surely waits for its key. Before its first receiver a queue orders nothing.
 func (m *model) isHeldBack(q *queue, r *record) bool {
-	return m.isBlocked(q, r) == surely && !q.subscriptions[r.topic].placeholder
+	s := q.subscriptions[r.topic]
+	return s != nil && !s.placeholder && m.isBlocked(q, r) == surely
 }
 
 // applyVersions notes that a version may end without its run, because a newer one is due.

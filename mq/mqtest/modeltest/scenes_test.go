@@ -25,6 +25,10 @@ var scenes = []struct {
 		"listen job:a/a hold; send job:a/a named; send job:a/a named; bounce; bounce; bounce; send job:a/a named; look; finish job:a/a; look",
 	},
 	{
+		"the Cancel that declares a queue does not count a version that a newer one has ended", inMemory,
+		"send event:x/b named; send event:x/b named; send event:x/b named; cancel event:x/b; receive event:x/b",
+	},
+	{
 		"a version that awaits its retry makes way after a kill", inFiles,
 		"send job:a/a named; receive job:a/a fail; kill; send job:a/a named; receive job:a/a; look; month; receive job:a/a",
 	},
