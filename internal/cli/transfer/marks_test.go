@@ -170,3 +170,29 @@ func TestMarksOfLostLettersHideNoNewOnes(t *testing.T) {
 		p.requireLetters(target, "bc")
 	})
 }
+
+func TestBrokersRemoveDroppedLettersAfterACopy(t *testing.T) {
+	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
+		p.Groups = func(name string) bool { return name == "mail" }
+		source, target := p.queue(p.Source, mq.JobQueue("t")), p.queue(p.Target, mq.JobQueue("t"))
+		reject := func(values ...string) {
+			for _, value := range values {
+				p.post(source, 0, value)
+				p.receive(source, func(*mq.Message) error { return mq.Reject(nil) })
+			}
+		}
+		reject("a", "b", "c", "d")
+		p.copy()
+		p.drop(source, "b")
+		p.drop(source, "d")
+		testwait.Sleep(4 * time.Minute) // the source's walk leaves an empty last batch
+
+		p.copy()
+		sum, err := Verify(t.Context(), p.Config)
+		require.NoError(t, err)
+		require.Zero(t, sum.Behind)
+		reject("e")
+		p.copy()
+		p.requireLetters(target, "ace")
+	})
+}
