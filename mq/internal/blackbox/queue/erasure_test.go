@@ -4,12 +4,10 @@ package queue_test
 
 import (
 	"context"
-	"encoding/base64"
 	"fmt"
 	"maps"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -248,26 +246,10 @@ func TestQueueThatIsDeclaredDuringAWalkLosesNoJob(t *testing.T) {
 		t.send(q, &mq.Message{Key: []byte("suspended"), Value: []byte("first")}, &mq.Message{Value: []byte("second")})
 		require.Len(t, t.Receive(q, time.Minute, postponeSuspended), 2)
 
-		id := t.TopicID("mail")
-		copying, resume := make(chan struct{}), make(chan struct{})
-		var once sync.Once
-		t.beforeChange.Store(new(func(op vfs.Op) {
-			isCopy := op.Kind == vfs.OpCreate && strings.Contains(op.Name, base64.RawURLEncoding.EncodeToString(id[:])) && strings.HasSuffix(op.Name, ".seg")
-			if isCopy {
-				once.Do(func() {
-					close(copying)
-					<-resume
-				})
-			}
-		}))
-		select {
-		case <-copying:
-		case <-time.After(10 * time.Minute):
-			t.Fatal("no walk has copied the segment")
-		}
+		resume := t.stopWalkAt("mail", ".seg")
 		audit := t.Queue(mq.EventQueue("audit", "mail"))
 		require.Len(t, t.Receive(audit, time.Second, func(context.Context, *mq.Message) error { return mq.Postpone(time.Hour) }), 2)
-		close(resume)
+		resume()
 
 		t.Elapse(10 * time.Minute)
 		t.Changed(2)(audit.RetryAllNow(t.Ctx))

@@ -40,6 +40,7 @@ type dispatcher struct {
 	users atomic.Int32    // running partitions; changed under Service.mu
 	// sharedPage is a cache for the groups that are awake (page.go). It has no part in the sleep.
 	sharedPage atomic.Pointer[page]
+	sharesFrom atomic.Int64 // a page that was read earlier, by the steady clock, may have records that are removed now
 
 	mu struct {
 		sync.Mutex

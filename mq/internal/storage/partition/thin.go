@@ -32,10 +32,15 @@ type Thinner struct {
 	pins        *pinSet // held by backups, which need the log unchanged
 	lastStable  func(hw int64) int64
 
-	gaps           atomic.Pointer[intervals.Set] // as of the last pass; nil unless that was a leader's
-	passRequested  atomic.Bool                   // another pass is due, however small the log is
-	measured       map[uint64]*measurement       // by the id of the segment; guarded by compactMu
-	gapsGeneration uint64                        // of the log, when gaps was stored; guarded by compactMu
+	gaps          atomic.Pointer[foundGaps] // as of the last pass; nil unless that was a leader's
+	passRequested atomic.Bool               // another pass is due, however small the log is
+	measured      map[uint64]*measurement   // by the id of the segment; guarded by compactMu
+}
+
+// foundGaps holds for one generation of the log, since new records take the offsets that a truncation has freed.
+type foundGaps struct {
+	offsets    intervals.Set
+	generation uint64
 }
 
 func (th *Thinner) segmentBytes() int64 {
@@ -62,8 +67,8 @@ func (th *Thinner) Due() bool {
 // them. Gaps makes another pass due, since a new leader knows none.
 func (th *Thinner) Gaps() intervals.Set {
 	th.passRequested.Store(true)
-	if gaps := th.gaps.Load(); gaps != nil {
-		return *gaps
+	if gaps := th.gaps.Load(); gaps != nil && gaps.generation == th.generation() {
+		return gaps.offsets
 	}
 	return nil
 }
@@ -75,8 +80,9 @@ type ThinPass struct {
 	generation uint64        // of the log at Begin; each truncation or move raises it
 	stableEnd  int64         // the last stable offset at Begin
 	// Recheck, unless it is nil, returns the finished records once more, when a copy is ready. The copy is discarded if
-	// a reader has come meanwhile, since that reader may have begun to work on the records.
-	Recheck func() batch.Selection
+	// a reader has come meanwhile, since that reader may have begun to work on the records. Later readers must wait
+	// until the pass calls release.
+	Recheck func() (finished batch.Selection, release func())
 
 	log       *wal.Log
 	limit     int64 // the batches from this offset on keep their headers
@@ -120,16 +126,16 @@ func (p *ThinPass) AsLeader(unneeded intervals.Set) (rewritten bool, err error) 
 func (p *ThinPass) measureAsLeader(how precision) ([]thinSegment, error) {
 	th := p.th
 	known := th.gaps.Load()
-	if newLeader := known == nil || th.gapsGeneration != p.generation; newLeader {
+	if newLeader := known == nil || known.generation != p.generation; newLeader {
 		th.measured = nil // as a follower, the log may have copied gaps since it was measured
-		known = new(intervals.Set)
+		known = new(foundGaps)
 	}
 	segments, err := p.measure(how)
 	if err != nil {
 		return nil, err
 	}
-	th.gaps.Store(new(known.Union(th.gapsOf(segments)).Without(intervals.Of(0, th.live.logStart.Load()))))
-	th.gapsGeneration = p.generation
+	offsets := known.offsets.Union(th.gapsOf(segments)).Without(intervals.Of(0, th.live.logStart.Load()))
+	th.gaps.Store(&foundGaps{offsets, p.generation})
 	return segments, nil
 }
 
@@ -301,20 +307,24 @@ func (p *ThinPass) rewrite(run []thinSegment) error {
 		p.th.measured = nil
 		return wal.ErrGone // ends the pass without an error; see failure
 	}
-	if !p.isStillFinished(batches) {
-		return wal.ErrGone
+	if p.Recheck != nil {
+		finished, release := p.Recheck()
+		defer release()
+		if err := p.checkStillFinished(finished, Range{batches.From, c.readTo}); err != nil {
+			return err
+		}
 	}
 	return p.commit(r, c)
 }
 
-// isStillFinished reports whether Recheck confirms the removable offsets in a range.
-func (p *ThinPass) isStillFinished(within Range) bool {
-	if p.Recheck == nil {
-		return true
-	}
-	finished := p.Recheck()
+// checkStillFinished returns wal.ErrGone unless all removable records in a range are finished.
+func (p *ThinPass) checkStillFinished(finished batch.Selection, within Range) error {
 	removed := intersect(p.removable, intervals.Of(within.From, within.End))
-	return len(removed.Without(finished.Offsets).Without(finished.Candidates)) == 0
+	confirmed, err := p.resolve(finished.Without(removed.Complement()), within)
+	if err == nil && len(removed.Without(confirmed)) > 0 {
+		return wal.ErrGone
+	}
+	return err
 }
 
 // beginReplacement seals and syncs the segments, as a replacement requires.

@@ -28,6 +28,7 @@ type thinCopy struct {
 	keptNoneSinceMarker map[int64]bool  // by producer; false before its first marker in the range
 	epoch               int32           // the leader epoch of the previous batch
 
+	readTo     int64 // the offset after the last batch; batches.End only follows that batch's first offset
 	written    int64 // bytes
 	removedAny bool
 }
@@ -58,6 +59,7 @@ func (c *thinCopy) fill(r *wal.Replacement) error {
 	}
 
 	return eachBatch(p.log, c.batches, p.th.store.isClosed, p.budget.Pace, func(h *batch.Header, b []byte) (bool, error) {
+		c.readTo = h.NextOffset()
 		kept := c.reduce(h, b)
 		if kept == nil {
 			return true, nil

@@ -84,3 +84,33 @@ func TestFollowerJudgesSingleRecordsItself(t *testing.T) {
 	b.eraseAll()
 	require.Equal(t, []int64{0, 1, 70, 190, 198, 199}, b.inFiles(200))
 }
+
+func TestCopyIsDiscardedIfARemovedRecordIsNeededAgain(t *testing.T) {
+	for name, finished := range map[string]batch.Selection{
+		"by its content":              allBut(70),
+		"inside the log's last batch": {Offsets: intervals.Of(0, 201)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := valuesLog(t, vfs.NewMem(), 1<<20)
+			b.add(0, numbered(batch.NewSpec(), 200, 3))
+			released := 0
+			pass := b.Thinner.Begin(b.LEO, &eraseMeter{})
+			pass.Recheck = func() (batch.Selection, func()) { return finished, func() { released++ } }
+
+			_, err := pass.Thoroughly(0, allBut(0, 200))
+			require.ErrorIs(t, err, ErrThinningInterrupted)
+			require.Equal(t, 1, released)
+			require.Len(t, b.committed(), 203)
+		})
+	}
+}
+
+// Followers would otherwise remove the new records that take those offsets.
+func TestTruncationEndsTheReportedGaps(t *testing.T) {
+	b := valuesLog(t, vfs.NewMem(), 1<<20)
+	b.walk(batch.Selection{Offsets: intervals.Of(195, 198)})
+	require.Equal(t, intervals.Of(195, 198), b.Thinner.Gaps())
+	_, err := b.follow(1).TruncateTo(1, 190)
+	require.NoError(t, err)
+	require.Empty(t, b.Thinner.Gaps())
+}
