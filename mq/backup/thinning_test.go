@@ -190,3 +190,41 @@ func TestSmallFollowerErasesWhatWasThinnedInItsAbsence(t *testing.T) {
 		p.requireThinned(1, 2, 3)
 	})
 }
+
+// The damaged files have dropped letters that the leader has removed, the last one too. They are not set aside.
+func TestRepairOfAThinnedTopicOfDeadLetters(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := startPostponer(t)
+		for i := range 5 {
+			require.NoError(t, p.queue.Send(t.Context(), &mq.Message{Value: fmt.Append(nil, "<job>", i)}))
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		defer cancel()
+		require.NoError(t, p.queue.Receive(ctx, func(context.Context, *mq.Message) error { return mq.Reject(nil) }))
+		p.cluster.MoveLeader("dlq.mail", 0, 1)
+		testwait.Sleep(2 * time.Minute) // until only the dead letters are left
+		p.cluster.Stop(2)
+		p.damage(2)
+		require.Equal(t, 3, must(p.queue.DropLetters(t.Context(), refsOfLetters(t, p.queue, 1, 3, 4)...))(t))
+		testwait.Sleep(3 * time.Minute)
+
+		p.cluster.Restart(2)
+		testwait.Sleep(3 * time.Minute)
+		require.Equal(t, 2, p.jobsOnDisk(2))
+		p.cluster.MoveLeader("dlq.mail", 0, 2)
+		require.Equal(t, 2, must(p.queue.Redrive(t.Context()))(t))
+	})
+}
+
+// refsOfLetters returns the references of the dead letters at some places in a queue's list.
+func refsOfLetters(t *testing.T, q *mq.Queue, places ...int) (refs []string) {
+	place := 0
+	for m, err := range q.DeadLetters(t.Context()) {
+		require.NoError(t, err)
+		if slices.Contains(places, place) {
+			refs = append(refs, m.Ref)
+		}
+		place++
+	}
+	return refs
+}

@@ -19,6 +19,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/backup"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -244,5 +245,28 @@ func TestHealthSaysThatErasureIsLate(t *testing.T) {
 		require.NotContains(t, strings.Join(t.Cluster.HealthDetails(), "\n"), "erasure is late")
 		t.requireErased("erased@example.com")
 		require.EqualValues(t, 1, t.InfoOf(t.Queue(mq.JobQueue("mail"))).Delayed)
+	})
+}
+
+// Broker 1 has removed the dropped letters that it then loses, and new ones take their offsets under the old marks.
+func TestWalkAfterAnUncleanElectionRemovesNoNewLetter(t *testing.T) {
+	withErasure(t, 3, nil, func(t *erasureTest) {
+		configs := map[string]string{"min.insync.replicas": "1", share.KeyDeleteLetters: "true", share.KeyOwned: "true"}
+		require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: "dlq.mail", Assignment: [][]int32{{1, 2}}, Configs: configs}))
+		q := t.Queue(mq.JobQueue("mail"))
+		want := sendLetters(t.QueueTest, q, "kept", 1)
+		loseTail(t.QueueTest, "dlq.mail", func() {
+			sendLetters(t.QueueTest, q, "lost", 3)
+			t.drop(q, "lost0", "lost1", "lost2")
+			t.Elapse(4 * time.Minute)
+			require.Len(t, t.Records("dlq.mail"), 1)
+		})
+		want = append(want, sendLetters(t.QueueTest, q, "new", 2)...)
+		t.Elapse(10 * time.Minute)
+
+		require.NoError(t, t.Client.ElectLeaders(t.Ctx, mq.ElectPreferred, mq.TopicPartition{Topic: "dlq.mail"}))
+		t.Elapse(time.Minute)
+		t.Redrive(q, 3)
+		require.ElementsMatch(t, want, t.Receive(q, 10*time.Second, nil))
 	})
 }
