@@ -1,6 +1,7 @@
 package testkit
 
 import (
+	"context"
 	"net"
 	"testing"
 	"testing/synctest"
@@ -71,6 +72,36 @@ func TestKafkaGoInABubble(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, "tea", string(m.Value))
 		c.WaitCaughtUp("g")
+	})
+}
+
+func TestKafkaGoWaitsAtAnEmptyLastBatch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t)
+		jobs, err := c.Connect().NewQueue(mq.JobQueue("mail"))
+		require.NoError(t, err)
+		for _, id := range []string{"first", "second", "cancelled"} {
+			require.NoError(t, jobs.Send(t.Context(), &mq.Message{ID: id, Value: []byte(id)}))
+		}
+		_, err = jobs.Cancel(t.Context(), "cancelled")
+		require.NoError(t, err)
+		synctest.Sleep(4 * time.Minute) // until the broker has removed that job
+
+		dialer := &kafka.Dialer{ClientID: "audit", DialFunc: c.Network.DialContext}
+		reader := kafka.NewReader(kafka.ReaderConfig{Brokers: c.Addrs(), Topic: "mail", Dialer: dialer})
+		defer reader.Close()
+		next := func() string {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			m, err := reader.ReadMessage(ctx)
+			if err != nil {
+				require.ErrorIs(t, err, context.DeadlineExceeded)
+			}
+			return string(m.Value)
+		}
+		require.Equal(t, []string{"first", "second", ""}, []string{next(), next(), next()})
+		require.NoError(t, jobs.Send(t.Context(), &mq.Message{Value: []byte("third")}))
+		require.Equal(t, "third", next())
 	})
 }
 

@@ -253,9 +253,10 @@ func TestConsumersGetOnlyTheLastEmptyBatch(t *testing.T) {
 }
 
 func TestKafkaGoGetsNoLoneEmptyBatch(t *testing.T) {
-	require.False(t, isKafkaGo("kgo"))
+	require.False(t, mayBeKafkaGo(10, epochNewSession))
+	require.False(t, mayBeKafkaGo(11, epochNoSession))
 	for stored, served := range map[string]string{"-": "", "------": "", "--ab": "  ab", "-a--": " a -"} {
-		w := fetchWriter{version: 10, needsRecord: isKafkaGo("mailer@host (github.com/segmentio/kafka-go)")}
+		w := fetchWriter{version: 10, needsRecord: mayBeKafkaGo(10, epochNoSession)}
 		n, _ := w.partition(&fetchPart{p: &letteredLog{letters: stored}, read: backend.Read{Follower: -1}}, 1<<20, true)
 		want, _ := (&letteredLog{letters: served}).Read(slices.Clone(w.b[:len(w.b)-n]), &backend.Read{})
 		require.Equal(t, want, w.b, stored)
