@@ -12,7 +12,7 @@ import (
 
 // checkPreconditions refuses a batch if the queue of one of its senders has been deleted. The sender then declares the
 // queue again, and repeats the batch. preconditions is the value of wire.PreconditionsTag, or nil.
-func (s *Server) checkPreconditions(cl *call, preconditions []byte) backend.AppendResult {
+func (s *Server) checkPreconditions(cl *call, topic string, preconditions []byte) backend.AppendResult {
 	if preconditions == nil {
 		return backend.AppendResult{}
 	}
@@ -22,8 +22,9 @@ func (s *Server) checkPreconditions(cl *call, preconditions []byte) backend.Appe
 		if err != nil {
 			return backend.AppendResult{Code: kerr.InvalidRequest, Message: err.Error()}
 		}
+		isDoomed := img.Deleting[topic] || img.Deleting[precondition.Topic] // a marked topic goes with all its jobs
 		// A client learns nothing about a topic that it may not write to.
-		if !preconditionHolds(img, precondition) && cl.CanWrite(precondition.Topic) {
+		if (isDoomed || !preconditionHolds(img, precondition)) && cl.CanWrite(precondition.Topic) {
 			why := fmt.Sprintf("queue %.250q is not declared on topic %.250q", precondition.Queue, precondition.Topic)
 			return backend.AppendResult{Code: kerr.GroupIDNotFound, Message: why}
 		}

@@ -19,6 +19,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // These tests follow a topic of jobs through the deletion of its queue. Package topicplan walks all such cases.
@@ -205,6 +206,29 @@ func TestDeletionSparesTheJobsOfAQueueThatRegistersJustTooLate(t *testing.T) {
 			require.Equal(t, 1, service.work(successor), "it registers %v later", lag)
 		})
 	}
+}
+
+// A large topic is first marked, and then deleted in several writes.
+func TestTopicThatIsMarkedForDeletionAcceptsNoJob(t *testing.T) {
+	withTwoClients(t, mq.ClusterConfig{Brokers: 3}, func(cluster *mqtest.Cluster, admin, service *keepTest) {
+		mail := mq.JobQueue("mail")
+		admin.declare(mail)
+		controller := cluster.Controller()
+		cluster.MoveLeader("mail", 0, controller%3+1)
+		sender := service.queue(mail)
+		require.NoError(t, sender.Send(service.ctx, &mq.Message{}))
+		require.Equal(t, 1, admin.work(mail))
+
+		session := harness.Must(zk.Connect(admin.ctx, cluster.ZookeeperConfig()))
+		defer session.Close()
+		cluster.Network.Delay(mqtest.Host(controller), "zk-1", 100*time.Millisecond)
+		harness.Must(session.Create(admin.ctx, "/admin/delete_topics/mail", nil, zk.Persistent))
+		service.pass(time.Millisecond)
+		require.NoError(t, sender.Send(service.ctx, &mq.Message{}))
+
+		service.pass(10 * time.Second)
+		require.Equal(t, 1, service.work(mail))
+	})
 }
 
 func TestDeletionOutlastsTheSessionOfItsController(t *testing.T) {
