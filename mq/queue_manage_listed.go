@@ -55,9 +55,10 @@ var listedStates = map[queueadmin.Op]MessageState{
 
 // listedMessage converts a message that an operation has found in a partition.
 func listedMessage(op queueadmin.Op, place queueadmin.Place, in *queueadmin.Message) *ListedMessage {
-	m := &ListedMessage{Ref: refOf(place.Index, in.First), Reason: in.LastError, Message: Message{
+	m := &ListedMessage{
+		Ref: refOf(place.Index, in.First), Reason: in.LastError,
 		Key: in.Key, Value: in.Value, Topic: in.Topic, Partition: in.Index, Priority: levelOf(in.Topic), Deliveries: in.Deliveries,
-	}}
+	}
 	m.Repeat = scheduleOf(string(in.Repeat))
 	m.State = cmp.Or(listedStates[op], MessageState(in.Status)) // in a list of several states, the broker names each
 	if m.State != StateDelayed {

@@ -88,7 +88,7 @@ func repair(dir string, cfg RepairConfig) error {
 
 	if len(r.toAdd) > 0 { // the log has no segment that could take them
 		now := time.Now().UnixMilli()
-		empty := salvageSegment{manifestEntry: manifestEntry{firstAppend: now, lastAppend: now}}
+		empty := salvageSegment{firstAppend: now, lastAppend: now}
 		if err := r.rewrite(empty, len(r.toAdd)); err != nil {
 			return err
 		}

@@ -66,7 +66,7 @@ var deadInput = storedState{
 		defer payouts.Close()
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		defer cancel()
-		cfg := table.ProcessConfig{Input: "claims", HandleConfig: mq.HandleConfig{DeadLetters: "bad-claims", DeliveriesMax: 1}}
+		cfg := table.ProcessConfig{Input: "claims", DeadLetters: "bad-claims", DeliveriesMax: 1}
 		require.NoError(t, payouts.Process(ctx, cfg, func(*mq.Transaction, *mq.Record, *int) error { return errors.New("no policy") }))
 	},
 	check: func(t *testing.T, c gatewayCluster) {

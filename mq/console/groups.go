@@ -109,8 +109,8 @@ func (g *group) staleCopy(err error) *group {
 
 func newGroup(id, kind, state string, coordinator int32) *group {
 	return &group{
-		groupProgress: groupProgress{Name: displayName(id), Type: cmp.Or(strings.ToLower(kind), "classic"), Lag: unknown},
-		State:         state, Coordinator: coordinator, id: id, positions: map[mq.TopicPartition]*position{}, byTopic: map[string]*groupProgress{},
+		Name: displayName(id), Type: cmp.Or(strings.ToLower(kind), "classic"), Lag: unknown,
+		State: state, Coordinator: coordinator, id: id, positions: map[mq.TopicPartition]*position{}, byTopic: map[string]*groupProgress{},
 		progressing: map[*member]bool{},
 	}
 }

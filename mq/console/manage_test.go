@@ -94,7 +94,7 @@ func TestRedrivingATablesInput(t *testing.T) {
 		orders := must(table.Open(b.Context(), b.client, table.Config[int]{Topic: "orders"}))
 		ctx, cancel := context.WithTimeout(b.Context(), 2*time.Second)
 		defer cancel()
-		cfg := table.ProcessConfig{Input: "in", HandleConfig: mq.HandleConfig{DeadLetters: "dead"}}
+		cfg := table.ProcessConfig{Input: "in", DeadLetters: "dead"}
 		require.NoError(b, orders.Process(ctx, cfg, func(*mq.Transaction, *mq.Record, *int) error { return mq.Reject(errors.New("broken")) }))
 
 		b.watch("queues").until("detail", `^{'queues':\[{'name':'orders.process',[^}]*'alerts':\['dead letters'\][^}]*'dead':1}\]}$`)

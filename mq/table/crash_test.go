@@ -65,7 +65,7 @@ func countInputs(ctx context.Context, t *testing.T, p *crashtest.Process) error 
 	}
 
 	failed := map[int]bool{}
-	cfg := table.ProcessConfig{Input: "in", HandleConfig: mq.HandleConfig{DeadLetters: "dead", DeliveriesMax: -1}}
+	cfg := table.ProcessConfig{Input: "in", DeadLetters: "dead", DeliveriesMax: -1}
 	err = counts.Process(ctx, cfg, func(tx *mq.Transaction, r *mq.Record, count *int) error {
 		if err := p.Call("count"); err != nil { // a fault may stall the function until the partition has another owner
 			return err

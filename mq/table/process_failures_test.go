@@ -288,7 +288,7 @@ func TestDeadInputsAreCountedAndRedriven(t *testing.T) {
 			})
 			require.Equal(s, map[string]int{"a": 1, "b": 1}, s.processed(tb))
 			second := must(table.Open(s.ctx, s.client, table.Config[int]{Topic: "second"}))
-			process(s, second, table.ProcessConfig{Input: "in", HandleConfig: mq.HandleConfig{DeadLetters: "dead2"}}, increment)
+			process(s, second, table.ProcessConfig{Input: "in", DeadLetters: "dead2"}, increment)
 
 			testwait.Sleep(time.Second)
 			want := mq.QueueInfo{Name: "t.process", Topics: []string{"in"}, Priorities: 1, DeadLetters: "dead", Dead: 1}

@@ -25,7 +25,7 @@ import (
 
 var (
 	fromIn      = table.ProcessConfig{Input: "in"}
-	withLetters = table.ProcessConfig{Input: "in", HandleConfig: mq.HandleConfig{DeadLetters: "dead"}}
+	withLetters = table.ProcessConfig{Input: "in", DeadLetters: "dead"}
 )
 
 func increment(_ *mq.Transaction, _ *mq.Record, n *int) error {
@@ -183,7 +183,7 @@ func TestProcessRetriesAsHandleDoes(t *testing.T) {
 		})
 		tb := s.openWith(client)
 		stuck, free := keyIn(0, 2), keyIn(1, 2)
-		cfg := table.ProcessConfig{Input: "in", HandleConfig: mq.HandleConfig{DeadLetters: "dead", DeliveriesMax: 3, RetryBackoff: time.Minute}}
+		cfg := table.ProcessConfig{Input: "in", DeadLetters: "dead", DeliveriesMax: 3, RetryBackoff: time.Minute}
 		process(s, tb, cfg, func(tx *mq.Transaction, r *mq.Record, n *int) error {
 			*n++
 			if string(r.Value) == "bad" {
@@ -369,7 +369,7 @@ func TestProcessRefusesSecondWriters(t *testing.T) {
 		require.ErrorContains(s, tb.Process(s.ctx, table.ProcessConfig{}, increment), "needs an Input")
 		require.ErrorContains(s, tb.Process(s.ctx, table.ProcessConfig{Input: "t"}, increment), "of its own")
 		require.ErrorContains(s, tb.Process(s.ctx, fromIn, nil), "needs a function")
-		require.ErrorContains(s, tb.Process(s.ctx, table.ProcessConfig{Input: "in", HandleConfig: mq.HandleConfig{DeliveriesMax: -2}}, increment), "negative")
+		require.ErrorContains(s, tb.Process(s.ctx, table.ProcessConfig{Input: "in", DeliveriesMax: -2}, increment), "negative")
 
 		process(s, tb, withLetters, increment)
 		key := keyIn(0, 2)

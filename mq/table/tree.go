@@ -31,7 +31,7 @@ func (all *rows) snapshot() *rows {
 func (all *rows) get(key string) row {
 	c := all.index[key]
 	if all.index == nil {
-		c, _ = all.tree.Get(&cell{row: row{key: key}})
+		c, _ = all.tree.Get(&cell{key: key})
 	}
 	if c == nil {
 		return row{key: key}
@@ -68,5 +68,5 @@ func (all *rows) deleteTombstones() {
 
 // ascend calls visit for the rows from a key on, until it returns false.
 func (all *rows) ascend(from string, visit func(row) bool) {
-	all.tree.AscendGreaterOrEqual(&cell{row: row{key: from}}, func(c *cell) bool { return visit(c.row) })
+	all.tree.AscendGreaterOrEqual(&cell{key: from}, func(c *cell) bool { return visit(c.row) })
 }

@@ -184,7 +184,7 @@ func allTopics(c *call) (all []*topic, _ error) {
 	names, err := c.znodeChildren("/brokers/topics")
 	for _, name := range names {
 		internal := name == "__consumer_offsets" || name == "__transaction_state" || name == "__share_group_state"
-		all = append(all, &topic{TopicInfo: mq.TopicInfo{Name: name, Internal: internal}, markedForDeletion: slices.Contains(marked, name)})
+		all = append(all, &topic{Name: name, Internal: internal, markedForDeletion: slices.Contains(marked, name)})
 	}
 	return all, err
 }

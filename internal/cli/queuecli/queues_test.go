@@ -44,7 +44,7 @@ func TestDeadInputsOfATable(t *testing.T) {
 		require.NoError(t, err)
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
-		cfg := table.ProcessConfig{Input: "steps", HandleConfig: mq.HandleConfig{DeadLetters: "dead"}}
+		cfg := table.ProcessConfig{Input: "steps", DeadLetters: "dead"}
 		require.NoError(t, orders.Process(ctx, cfg, func(*mq.Transaction, *mq.Record, *int) error { return mq.Reject(errors.New("broken")) }))
 
 		for _, step := range [][2]string{

@@ -161,7 +161,7 @@ func (j *journal) applyPartition(e entry) error {
 
 // beginPartition starts a partition afresh, at an offset of the target. The caller writes the partition to the journal.
 func (j *journal) beginPartition(tp mq.TopicPartition, sourceID, targetID string, at int64) *partition {
-	p := &partition{TopicPartition: tp, offsetMap: offsetMap{targetStart: at, targetEnd: at}, sourceID: sourceID, targetID: targetID, confirmedEnd: at}
+	p := &partition{TopicPartition: tp, targetStart: at, targetEnd: at, sourceID: sourceID, targetID: targetID, confirmedEnd: at}
 	j.partitions[tp] = p
 	return p
 }

@@ -121,7 +121,7 @@ func TestMarksOfATable(t *testing.T) {
 		balances, err := table.Open(t.Context(), service, table.Config[int]{Topic: "balances"})
 		require.NoError(t, err)
 		service.Go(func(ctx context.Context) error {
-			cfg := table.ProcessConfig{Input: "t", HandleConfig: mq.HandleConfig{DeadLetters: "t.dead"}}
+			cfg := table.ProcessConfig{Input: "t", DeadLetters: "t.dead"}
 			return balances.Process(ctx, cfg, func(*mq.Transaction, *mq.Record, *int) error { return mq.Reject(nil) })
 		})
 		for i := range 6 {

@@ -142,15 +142,15 @@ const (
 // withCopier runs fn with a new copier, and with a context that also ends after Timeout without progress.
 func withCopier(ctx context.Context, cfg Config, mode runMode, fn func(context.Context, *copier) error) (Summary, error) {
 	c := &copier{
-		Config:          cfg,
-		topics:          map[string]*topic{},
-		producers:       map[int]*mq.Producer{},
-		committedByCopy: map[position]mq.CommittedOffset{},
-		finishedByCopy:  map[position]int64{},
-		leftBehind:      leftBehindCounts{},
-		verifyOnly:      mode == verifying,
-		delays:          delays{handoversRecovered: map[string]bool{}, hasQueueState: map[mq.TopicPartition]bool{}},
-		warned:          map[string]bool{},
+		Config:             cfg,
+		topics:             map[string]*topic{},
+		producers:          map[int]*mq.Producer{},
+		committedByCopy:    map[position]mq.CommittedOffset{},
+		finishedByCopy:     map[position]int64{},
+		leftBehind:         leftBehindCounts{},
+		verifyOnly:         mode == verifying,
+		handoversRecovered: map[string]bool{}, hasQueueState: map[mq.TopicPartition]bool{},
+		warned: map[string]bool{},
 	}
 
 	workCtx, giveUp := context.WithCancelCause(context.WithoutCancel(ctx))

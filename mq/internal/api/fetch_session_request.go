@@ -144,7 +144,7 @@ func (op *sessionFetch) readPart(part *followerPart, kind changeKind) {
 	partitionCountAt := op.w.topic(topicRef{id: part.key.topic})
 	op.w.setCount(partitionCountAt, 1)
 	// The code applies only if part.p is nil, which means that this broker has no such replica.
-	entry := fetchPart{partitionRef: partitionRef{index: part.key.index}, p: part.p, code: kerr.UnknownTopicID, read: part.read}
+	entry := fetchPart{index: part.key.index, p: part.p, code: kerr.UnknownTopicID, read: part.read}
 	mayExceedLimit := op.recordBytes == 0 // the first batch of a response is sent whatever its size
 	n, _ := op.w.partition(&entry, op.reservedBytes-op.recordBytes, mayExceedLimit)
 	op.w.emptyTags()

@@ -87,7 +87,7 @@ func (c *commit) add(topic string, id zklayout.ID, partition int32, o classicgro
 	default:
 		o.TopicID = c.img.OffsetTopicID(topic)
 		o.ByName = !c.byID
-		c.Offsets = append(c.Offsets, classicgroup.OffsetCommit{TopicPartition: classicgroup.TopicPartition{Topic: topic, Partition: partition}, Offset: o})
+		c.Offsets = append(c.Offsets, classicgroup.OffsetCommit{Topic: topic, Partition: partition, Offset: o})
 		c.anyExists = true
 	}
 	c.codes = append(c.codes, code)

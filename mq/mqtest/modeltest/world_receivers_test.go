@@ -54,7 +54,7 @@ func (w *world) listen(s step) {
 		})
 	}
 
-	e := w.note(&call{step: step{verb: listen, target: s.target, words: s.words}, began: time.Now()})
+	e := w.note(&call{verb: listen, target: s.target, words: s.words, began: time.Now()})
 	go func() { r.result <- q.Receive(ctx, handle) }()
 	testwait.Sleep(100 * time.Millisecond)
 	w.ended(e)
@@ -169,7 +169,7 @@ func (w *world) stopReceivers() {
 func (w *world) stopReceiver(subscription string) {
 	r := w.receivers[subscription]
 	delete(w.receivers, subscription)
-	c := &call{step: step{verb: stop, target: r.step.target}}
+	c := &call{verb: stop, target: r.step.target}
 	e := w.note(c)
 	r.end()
 	if err := <-r.result; err != nil {

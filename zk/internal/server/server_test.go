@@ -123,7 +123,7 @@ func TestKilledServerAcknowledgesNothing(t *testing.T) {
 		disk := vfs.NewMem()
 		var armed, killed atomic.Bool
 		var log testlog.Buffer
-		s := alone(t, servercfg.Config{Logger: log.Logger(), Internal: servercfg.Internal{Killed: &killed}}, disk, func(op vfs.Op) error {
+		s := alone(t, servercfg.Config{Logger: log.Logger(), Killed: &killed}, disk, func(op vfs.Op) error {
 			if op.Kind == vfs.OpSync && armed.CompareAndSwap(true, false) {
 				killed.Store(true)
 				disk.CrashClone(rand.New(rand.NewPCG(1, 1)))

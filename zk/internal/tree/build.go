@@ -49,17 +49,17 @@ func (b *Builder) Session(id int64, timeout int32) error {
 	if id == 0 || timeout < 0 || t.table.find(e.path) != nil {
 		return fmt.Errorf("session 0x%x: invalid or duplicate", uint64(id))
 	}
-	t.insert(e, &version{znode: znode{kind: kindSession, owner: int64(timeout), czxid: t.zxid}})
+	t.insert(e, &version{kind: kindSession, owner: int64(timeout), czxid: t.zxid})
 	return nil
 }
 
 // Znode adds a znode. Parents come before their children. It does not retain n.
 func (b *Builder) Znode(n *Znode) error {
 	t := b.l.t
-	v := &version{znode: znode{
+	v := &version{
 		data: bytes.Clone(n.Data), acl: openACL, czxid: n.Czxid, mzxid: n.Mzxid, pzxid: n.Pzxid, ctime: n.Ctime, mtime: n.Mtime,
 		version: n.Version, childrenCreated: n.Creates, aversion: n.Aver,
-	}}
+	}
 	switch {
 	case n.Session != 0:
 		v.kind = kindEphemeral

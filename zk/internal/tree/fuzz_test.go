@@ -183,7 +183,7 @@ func TestLoadRefusesDamage(t *testing.T) {
 func TestLoadRefusesImpossibleTrees(t *testing.T) {
 	znode := func(path string, kind nodeKind, owner int64) []byte {
 		s := &Snapshot{}
-		return s.appendZnode(nil, path, &version{znode: znode{acl: openACL, kind: kind, owner: owner}})
+		return s.appendZnode(nil, path, &version{acl: openACL, kind: kind, owner: owner})
 	}
 	session := append([]byte("S\x00\x00\x00\x00\x00\x00\x00\x01"), 0, 0, 0)
 	root := znode("/", 0, 0)

@@ -203,7 +203,7 @@ func (l *Loader) record(d *decoder) {
 func (l *Loader) session(d *decoder) {
 	l.sessions++
 	e := l.t.newEntry(sessionsRoot + string(d.bytes(8)))
-	v := &version{znode: znode{kind: kindSession, owner: d.varint(), aversion: int32(d.byte()), czxid: d.varint(), ctime: d.varint()}}
+	v := &version{kind: kindSession, owner: d.varint(), aversion: int32(d.byte()), czxid: d.varint(), ctime: d.varint()}
 	timeoutOverflows := v.sessionTimeout() != int64(int32(v.sessionTimeout()))
 	if d.err == nil && (timeoutOverflows || sessionID(e.path) == 0) {
 		d.fail("impossible session")
@@ -214,7 +214,7 @@ func (l *Loader) session(d *decoder) {
 func (l *Loader) property(d *decoder) {
 	l.properties++
 	e := l.t.newEntry(propertiesRoot + d.text())
-	v := &version{znode: znode{kind: kindProperty, data: bytes.Clone(d.blob()), mzxid: d.varint()}}
+	v := &version{kind: kindProperty, data: bytes.Clone(d.blob()), mzxid: d.varint()}
 	if d.err == nil && (len(e.path) == len(propertiesRoot) || v.data == nil) {
 		d.fail("impossible property")
 	}

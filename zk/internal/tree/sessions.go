@@ -27,7 +27,7 @@ func (t *Tree) createSession(txn *Txn) jute.Code {
 	if e == nil {
 		e = t.newEntry(string(path[:]))
 	}
-	t.insert(e, &version{znode: znode{kind: kindSession, owner: timeout, aversion: int32(txn.Owner), czxid: t.zxid, ctime: txn.Time}})
+	t.insert(e, &version{kind: kindSession, owner: timeout, aversion: int32(txn.Owner), czxid: t.zxid, ctime: txn.Time})
 	return jute.CodeOK
 }
 
@@ -80,7 +80,7 @@ func (t *Tree) setProperty(txn *Txn) jute.Code {
 		if e == nil {
 			e = t.newEntry(key)
 		}
-		t.insert(e, &version{znode: znode{kind: kindProperty, data: bytes.Clone(txn.Value), mzxid: t.zxid}})
+		t.insert(e, &version{kind: kindProperty, data: bytes.Clone(txn.Value), mzxid: t.zxid})
 	default:
 		v = t.writable(e)
 		v.data = bytes.Clone(txn.Value)

@@ -84,7 +84,7 @@ func (t *Tree) insertSpecial() {
 		if t.table.find(p) != nil {
 			continue
 		}
-		v := &version{znode: znode{data: []byte{}, acl: openACL}}
+		v := &version{data: []byte{}, acl: openACL}
 		if p == configPath {
 			v.acl = t.internACL([]jute.ACL{{Perms: jute.PermRead, ID: jute.ID{Scheme: "world", ID: "anyone"}}})
 			v.aversion = -1 // as in Apache ZooKeeper
@@ -109,7 +109,7 @@ func newEmpty(cfg Config) *Tree {
 // newHiddenRoot adds an entry that only holds a set of other entries, under a path that no client can name.
 func (t *Tree) newHiddenRoot(path string) *entry {
 	e := t.newEntry(path)
-	e.head.Store(&version{znode: znode{kind: kindRoot}})
+	e.head.Store(&version{kind: kindRoot})
 	t.table.insert(e)
 	return e
 }

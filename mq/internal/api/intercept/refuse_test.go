@@ -92,7 +92,7 @@ func TestPlacesOfTheCode(t *testing.T) {
 		want    []string
 	}{
 		{
-			Refusal{Code: 6, Selector: Selector{Topic: "a", TopicID: [16]byte{1}}},
+			Refusal{Code: 6, Topic: "a", TopicID: [16]byte{1}},
 			&kmsg.ProduceRequest{Version: 13, Acks: -1, Topics: []kmsg.ProduceRequestTopic{
 				{TopicID: [16]byte{1}, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: 1}}},
 				{TopicID: [16]byte{2}, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: 2}}},
@@ -105,14 +105,14 @@ func TestPlacesOfTheCode(t *testing.T) {
 		},
 		{Refusal{Code: 6}, fetch, kmsg.Request.ResponseKind, []string{"//0:0", "/a/3:6"}},
 		{Refusal{Code: kerr.FetchSessionIDNotFound}, fetch, nil, []string{"//0:70", "/a/3:70"}},
-		{Refusal{Code: 3, Selector: Selector{Topic: "b"}}, &kmsg.MetadataRequest{Version: 13}, metadata, []string{"//0:0", "/a/0:0", "/a/0:0", "/a/1:0", "/b/0:3"}},
+		{Refusal{Code: 3, Topic: "b"}, &kmsg.MetadataRequest{Version: 13}, metadata, []string{"//0:0", "/a/0:0", "/a/0:0", "/a/1:0", "/b/0:3"}},
 		{
-			Refusal{Code: 5, Selector: Selector{Topic: "a", Partitions: []int32{1}}},
+			Refusal{Code: 5, Topic: "a", Partitions: []int32{1}},
 			&kmsg.MetadataRequest{Version: 13, Topics: []kmsg.MetadataRequestTopic{{Topic: new("a")}}}, metadata,
 			[]string{"//0:0", "/a/0:0", "/a/0:0", "/a/1:5", "/b/0:0"},
 		},
 		{
-			Refusal{Code: 15, Selector: Selector{Group: "g"}},
+			Refusal{Code: 15, Group: "g"},
 			&kmsg.FindCoordinatorRequest{Version: 4, CoordinatorKeys: []string{"g", "h"}},
 			func(req kmsg.Request) kmsg.Response {
 				require.Equal(t, []string{"h"}, req.(*kmsg.FindCoordinatorRequest).CoordinatorKeys)
@@ -121,7 +121,7 @@ func TestPlacesOfTheCode(t *testing.T) {
 			[]string{"//0:0", "h//0:0", "g//0:15"},
 		},
 		{
-			Refusal{Code: 16, Selector: Selector{Group: "g"}},
+			Refusal{Code: 16, Group: "g"},
 			&kmsg.OffsetFetchRequest{Version: 1, Group: "g", Topics: []kmsg.OffsetFetchRequestTopic{{Topic: "a", Partitions: []int32{2}}}}, nil,
 			[]string{"//0:0", "/a/2:16"},
 		},

@@ -265,7 +265,7 @@ func (b *backup) pinLeaders() {
 		pinned := b.logs[part] != nil && b.logs[part].pin != nil
 		if epoch, _, leads := p.Leadership(); leads && !pinned {
 			pin := p.Log().Pin()
-			b.logs[part] = &pinnedLog{Log: backupwire.Log{Part: part, Epoch: epoch, Start: pin.Start, HasProducers: len(pin.Producers) > 0}, replica: p, pin: pin}
+			b.logs[part] = &pinnedLog{Part: part, Epoch: epoch, Start: pin.Start, HasProducers: len(pin.Producers) > 0, replica: p, pin: pin}
 		}
 	}
 }
@@ -283,7 +283,7 @@ func (b *backup) addUnserved() (seen backupwire.Begun) {
 			part := backupwire.Part{Topic: t.ID, Index: int32(i)}
 			leader := img.Leader(p)
 			if p.HasState() && p.State.Leader == b.cfg.BrokerID && b.logs[part] == nil {
-				b.logs[part] = &pinnedLog{Log: backupwire.Log{Part: part, Problem: "its leader does not serve it"}}
+				b.logs[part] = &pinnedLog{Part: part, Problem: "its leader does not serve it"}
 				leader = zklayout.NoLeader
 			}
 			if leader == zklayout.NoLeader && p.HasState() {

@@ -115,7 +115,7 @@ func TestImpossibleLogsLeaveNoFiles(t *testing.T) {
 
 func TestWhichOffsetsMayBeStale(t *testing.T) {
 	c := NewCatalog(new(backupfile.Header))
-	c.Topics["t"] = &Topic{Topic: zklayout.Topic{Replicas: [][]int32{{1}}}, created: 100}
+	c.Topics["t"] = &Topic{Replicas: [][]int32{{1}}, created: 100}
 	s := newOffsetScan(topicname.Offsets, c)
 	commit := func(group, topic string, at int64) string {
 		key := classicgroup.AppendOffsetKey(nil, group, classicgroup.TopicPartition{Topic: topic})

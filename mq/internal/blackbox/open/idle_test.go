@@ -196,7 +196,7 @@ func TestWaitIdleFollowsATablesProcess(t *testing.T) {
 		defer stamps.Close()
 		vouchers := t.queue(mq.JobQueue("vouchers"))
 		go vouchers.Receive(t.ctx, t.job)
-		cfg := table.ProcessConfig{Input: "purchases", HandleConfig: mq.HandleConfig{DeadLetters: "dlq.purchases"}}
+		cfg := table.ProcessConfig{Input: "purchases", DeadLetters: "dlq.purchases"}
 		go stamps.Process(t.ctx, cfg, func(tx *mq.Transaction, _ *mq.Record, n *int) error {
 			*n++
 			return vouchers.SendIn(tx, &mq.Message{})

@@ -73,7 +73,7 @@ func (t *idleTest) process(delay time.Duration, fn func(*mq.Transaction, *mq.Rec
 	sums := harness.Must(table.Open(t.ctx, t.client, table.Config[int]{Topic: "sums"}))
 	t.client.Go(func(ctx context.Context) error {
 		testwait.Sleep(delay)
-		return sums.Process(ctx, table.ProcessConfig{Input: "orders", HandleConfig: mq.HandleConfig{DeadLetters: "dlq.orders"}}, fn)
+		return sums.Process(ctx, table.ProcessConfig{Input: "orders", DeadLetters: "dlq.orders"}, fn)
 	})
 }
 

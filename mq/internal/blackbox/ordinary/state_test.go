@@ -29,7 +29,7 @@ func deposits() load {
 		},
 		serve: func(d *day, p *process) func(unit) error {
 			counts := must(table.Open(d.Context(), p.client, table.Config[int]{Topic: "counts"}))(d)
-			cfg := table.ProcessConfig{Input: "deposits", HandleConfig: mq.HandleConfig{DeadLetters: "dead"}}
+			cfg := table.ProcessConfig{Input: "deposits", DeadLetters: "dead"}
 			d.run(func() error {
 				return counts.Process(d.Context(), cfg, func(tx *mq.Transaction, r *mq.Record, count *int) error {
 					*count++

@@ -59,7 +59,7 @@ const storedRecords = 8
 
 func fillDisk(t *testing.T, replicas ...int32) *fullDisk {
 	root := t.TempDir()
-	d := &fullDisk{smallDisk: smallDisk{dir: filepath.Join(root, "mq-1")}}
+	d := &fullDisk{dir: filepath.Join(root, "mq-1")}
 	d.capacity.Store(math.MaxInt64)
 	d.Cluster = mqtest.Start(t, mq.ClusterConfig{
 		Brokers: len(replicas), Servers: 1, DataDir: root, FS: vfs.Inject(vfs.OS, d.check),

@@ -198,7 +198,7 @@ func (s *topicChaos) produce(r *rawClient, rng *rand.Rand, name string, part int
 		state := states[of]
 		if state == nil {
 			s.mu.Lock()
-			state = &stateOf{producerState: producerState{id: 1001 + int64(len(s.producers))}}
+			state = &stateOf{id: 1001 + int64(len(s.producers))}
 			s.producers[state.id] = of
 			s.mu.Unlock()
 			states[of] = state

@@ -107,7 +107,7 @@ func TestOffsetsAreCompacted(t *testing.T) {
 			var offsets []classicgroup.OffsetCommit
 			for p := range int32(50) {
 				offsets = append(offsets, classicgroup.OffsetCommit{
-					TopicPartition: classicgroup.TopicPartition{Topic: "t", Partition: p}, Offset: classicgroup.Offset{Offset: i, LeaderEpoch: -1, Metadata: metadata},
+					Topic: "t", Partition: p, Offset: classicgroup.Offset{Offset: i, LeaderEpoch: -1, Metadata: metadata},
 				})
 			}
 			b.Groups().Commit(classicgroup.Commit{Group: "g", Generation: -1, Offsets: offsets}, func(code kerr.Code) { done <- code })

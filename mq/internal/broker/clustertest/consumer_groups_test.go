@@ -151,7 +151,7 @@ func TestConsumerGroupsWaitForUpgrades(t *testing.T) {
 		cl, err := c.Ensemble().Connect(ctx)
 		require.NoError(t, err)
 		defer func() { require.NoError(t, cl.Close()) }()
-		_, err = cl.Set(ctx, zklayout.IncarnationPath(1), zklayout.EncodeIncarnation(zklayout.Incarnation{Features: zklayout.Features{Release: release.Current}}), zk.AnyVersion)
+		_, err = cl.Set(ctx, zklayout.IncarnationPath(1), zklayout.EncodeIncarnation(zklayout.Incarnation{Release: release.Current}), zk.AnyVersion)
 		require.NoError(t, err)
 		testwait.Until(t, "the broker has noticed", func() bool { return !knows() })
 		require.Equal(t, kerr.UnsupportedVersion, (&rawConsumer{r: r, id: "m"}).beat(false))

@@ -384,7 +384,7 @@ func TestCommitBehindADeletion(t *testing.T) {
 		codes := make(chan kerr.Code, 2)
 		go func() { codes <- groups.DeleteGroup(ctx, "g") }()
 		synctest.Wait()
-		commit := classicgroup.OffsetCommit{TopicPartition: classicgroup.TopicPartition{Topic: "t"}, Offset: classicgroup.Offset{Offset: 6, Metadata: "note"}}
+		commit := classicgroup.OffsetCommit{Topic: "t", Offset: classicgroup.Offset{Offset: 6, Metadata: "note"}}
 		groups.Commit(classicgroup.Commit{Group: "g", Generation: -1, Offsets: []classicgroup.OffsetCommit{commit}}, func(code kerr.Code) { codes <- code })
 		resume()
 		require.Equal(t, kerr.None, <-codes)
@@ -505,7 +505,7 @@ func TestFetchWhileCommitting(t *testing.T) {
 func commitWhileLocked(c *localcluster.Cluster, name string, offset int64, codes chan<- kerr.Code, fn func()) {
 	p := offsetsPartition(c, name)
 	defer p.Pause()()
-	commit := classicgroup.OffsetCommit{TopicPartition: classicgroup.TopicPartition{Topic: "t"}, Offset: classicgroup.Offset{Offset: offset, Metadata: "note"}}
+	commit := classicgroup.OffsetCommit{Topic: "t", Offset: classicgroup.Offset{Offset: offset, Metadata: "note"}}
 	c.Broker(1).Groups().Commit(classicgroup.Commit{Group: name, Generation: -1, Offsets: []classicgroup.OffsetCommit{commit}}, func(code kerr.Code) { codes <- code })
 	synctest.Wait()
 	fn()

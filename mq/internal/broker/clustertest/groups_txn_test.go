@@ -33,7 +33,7 @@ func TestCommitReplicatedLate(t *testing.T) {
 				c.Disk(id).Hang()
 			}
 		}
-		commit := classicgroup.OffsetCommit{TopicPartition: classicgroup.TopicPartition{Topic: "t"}, Offset: classicgroup.Offset{Offset: 6, Metadata: "note"}}
+		commit := classicgroup.OffsetCommit{Topic: "t", Offset: classicgroup.Offset{Offset: 6, Metadata: "note"}}
 		codes := make(chan kerr.Code, 1)
 		groups.Commit(classicgroup.Commit{Group: "g", Generation: -1, Offsets: []classicgroup.OffsetCommit{commit}}, func(code kerr.Code) { codes <- code })
 		testwait.Until(t, "the others leave the in-sync set", func() bool { return len(isr(c, topicname.Offsets, partition)) == 1 })

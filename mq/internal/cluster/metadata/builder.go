@@ -80,7 +80,7 @@ func NewBuilder() *Builder {
 		image: &Image{
 			Controller: zklayout.NoLeader, Brokers: map[int32]*Broker{}, Deleting: map[string]bool{},
 			Tombstones: map[zklayout.ID]*Tombstone{}, BrokerConfigs: map[string]map[string]string{}, Features: map[int32]zklayout.Features{},
-			Security:   Security{ACLs: &acl.Set{}},
+			ACLs:       &acl.Set{},
 			Drained:    map[int32]bool{},
 			suspicions: map[int32]int64{},
 			revision:   newRevision(), brokersRevision: newRevision(),

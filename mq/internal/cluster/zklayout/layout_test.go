@@ -37,8 +37,8 @@ func TestEncode(t *testing.T) {
 		},
 		{"incarnation", `{"version":1,"directories":[{"id":"yzCBLrNzQ_6jDLqZ-JcS8g"}]}`, EncodeIncarnation(Incarnation{Directories: []Directory{{ID: id}}})},
 		{"suspicion", `{"version":1,"incarnation":3,"by":2}`, EncodeSuspicion(Suspicion{Incarnation: 3, By: 2})},
-		{"a release's number", `{"version":1,"directories":[],"release":9}`, EncodeIncarnation(Incarnation{Features: Features{Release: 9}})},
-		{"consumer groups", `{"version":1,"directories":[],"consumerGroups":true}`, EncodeIncarnation(Incarnation{Features: Features{ConsumerGroups: true}})},
+		{"a release's number", `{"version":1,"directories":[],"release":9}`, EncodeIncarnation(Incarnation{Release: 9})},
+		{"consumer groups", `{"version":1,"directories":[],"consumerGroups":true}`, EncodeIncarnation(Incarnation{ConsumerGroups: true})},
 		{"no directories", `{"version":1,"directories":[]}`, EncodeIncarnation(Incarnation{})},
 		{
 			"topic", `{"version":3,"topic_id":"yzCBLrNzQ_6jDLqZ-JcS8g","partitions":{"0":[1,2],"1":[2,1]},"adding_replicas":{},"removing_replicas":{"1":[1]}}`,

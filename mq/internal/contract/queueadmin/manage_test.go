@@ -84,7 +84,7 @@ func TestABrokerThatHangsHidesOnlyItsPart(t *testing.T) {
 		defer cancel()
 		infos, err := (&Cluster{Brokers: []int32{1, 2}, Send: send}).Count(ctx, Queue{Name: "here"}, Queue{Name: "there"})
 		require.NoError(t, err)
-		require.Equal(t, &Info{Name: "here", Counts: Counts{Ready: 3}}, infos[0])
+		require.Equal(t, &Info{Name: "here", Ready: 3}, infos[0])
 		require.ErrorContains(t, infos[1].Error, "partition 0 of b (broker 2: ")
 	})
 }

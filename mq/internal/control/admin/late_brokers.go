@@ -95,7 +95,7 @@ func (a *Admin) beginMoves(ctx context.Context, moves []placement.Partition) bac
 	outcomes := make([]backend.Outcome, len(moves))
 	var wg sync.WaitGroup
 	for i, m := range moves {
-		move := controller.Move{TopicPartition: controller.TopicPartition{Topic: m.Topic, Partition: m.Index}, Replicas: m.Replicas, Grows: true}
+		move := controller.Move{Topic: m.Topic, Partition: m.Index, Replicas: m.Replicas, Grows: true}
 		wg.Go(func() { outcomes[i] = a.beginMove(ctx, move) })
 	}
 	wg.Wait()

@@ -63,7 +63,7 @@ func TestOffsetsGoWithTheirTopic(t *testing.T) {
 		for _, topic := range topics {
 			c.AddTopic(topic, 1, 1)
 			codes := make(chan kerr.Code, 1)
-			offsets := []classicgroup.OffsetCommit{{TopicPartition: classicgroup.TopicPartition{Topic: topic}}}
+			offsets := []classicgroup.OffsetCommit{{Topic: topic}}
 			g.Commit(classicgroup.Commit{Group: "g", Generation: -1, Offsets: offsets}, func(code kerr.Code) { codes <- code })
 			require.Equal(t, kerr.None, <-codes)
 		}

@@ -97,7 +97,7 @@ func TestTheLogHoldsWhatIsAnswered(t *testing.T) {
 func TestCommitThatIsNotReplicated(t *testing.T) {
 	c := carry(nil, 1)
 	for i := range 3 {
-		o := classicgroup.OffsetCommit{TopicPartition: classicgroup.TopicPartition{Topic: "t"}, Offset: classicgroup.Offset{Offset: int64(i)}}
+		o := classicgroup.OffsetCommit{Topic: "t", Offset: classicgroup.Offset{Offset: int64(i)}}
 		c.groups.Commit(1, fsm.Token(i+1), classicgroup.Commit{Group: fmt.Sprint("g", i), Generation: -1, Offsets: []classicgroup.OffsetCommit{o}})
 	}
 	c.take()
@@ -119,7 +119,7 @@ func TestCommitThatIsNotReplicated(t *testing.T) {
 func TestCommitUnderWay(t *testing.T) {
 	c := carry(nil, 1)
 	commit := func(partition int32, offset int64) {
-		o := classicgroup.OffsetCommit{TopicPartition: classicgroup.TopicPartition{Topic: "t", Partition: partition}, Offset: classicgroup.Offset{Offset: offset}}
+		o := classicgroup.OffsetCommit{Topic: "t", Partition: partition, Offset: classicgroup.Offset{Offset: offset}}
 		c.groups.Commit(1, 1, classicgroup.Commit{Group: "g", Generation: -1, Offsets: []classicgroup.OffsetCommit{o}})
 		c.take()
 	}

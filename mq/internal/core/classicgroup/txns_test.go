@@ -221,7 +221,7 @@ func offsets(g *classicgroup.Groups, name string) string {
 }
 
 func offset(topic string, partition int32, at int64) classicgroup.OffsetCommit {
-	return classicgroup.OffsetCommit{TopicPartition: classicgroup.TopicPartition{Topic: topic, Partition: partition}, Offset: classicgroup.Offset{Offset: at}}
+	return classicgroup.OffsetCommit{Topic: topic, Partition: partition, Offset: classicgroup.Offset{Offset: at}}
 }
 
 // The offsets match the log for any requests, any failed writes, and any order in which writes and markers are

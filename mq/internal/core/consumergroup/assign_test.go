@@ -19,7 +19,7 @@ func groupOf(topics testTopics, members map[string][]string) *Group {
 			}
 		}
 	}) {
-		g.add(&member{id: id, profile: profile{topics: members[id]}})
+		g.add(&member{id: id, topics: members[id]})
 	}
 	g.epoch = 1
 	return g
@@ -39,7 +39,7 @@ func TestUniformIsEvenAndMovesLittle(t *testing.T) {
 	g.computeTargets()
 	require.Equal(t, map[string]int{"m1": 5, "m2": 4}, loads(g))
 	before := [][]Partition{g.members["m1"].target, g.members["m2"].target}
-	g.add(&member{id: "m3", profile: profile{topics: []string{"a", "b"}}})
+	g.add(&member{id: "m3", topics: []string{"a", "b"}})
 	g.epoch, g.now = 2, 10
 	g.computeTargets()
 	require.Equal(t, map[string]int{"m1": 3, "m2": 3, "m3": 3}, loads(g))
@@ -67,7 +67,7 @@ func TestUniformOnRandomSubscriptions(t *testing.T) {
 						wants = append(wants, name)
 					}
 				}
-				g.add(&member{id: fmt.Sprint("m", round, i), profile: profile{topics: wants}})
+				g.add(&member{id: fmt.Sprint("m", round, i), topics: wants})
 			}
 			if len(g.sortedMembers) > 0 && rng.IntN(2) == 0 {
 				g.remove(g.sortedMembers[rng.IntN(len(g.sortedMembers))])
@@ -106,7 +106,7 @@ func checkEven(t *testing.T, g *Group, topics testTopics, seed uint64) {
 
 func TestRangeDividesTopicsAlike(t *testing.T) {
 	g := groupOf(testTopics{"a": 5, "b": 5, "c": 1}, map[string][]string{"m1": {"a", "b"}, "m2": {"a", "b", "c"}})
-	g.add(&member{id: "z", profile: profile{instance: "i", topics: []string{"a", "b"}, assignor: "range"}})
+	g.add(&member{id: "z", instance: "i", topics: []string{"a", "b"}, assignor: "range"})
 	g.computeTargets()
 	of := func(name string, indexes ...int32) (out []Partition) {
 		for _, i := range indexes {

@@ -164,7 +164,7 @@ func TestCommits(t *testing.T) {
 	commit := func(member string, epoch int32, partition int32) kerr.Code {
 		return ask[kerr.Code](s, func(token fsm.Token) {
 			s.m.Commit(s.now, token, classicgroup.Commit{Group: "g", Member: member, Generation: epoch, KnowsMemberEpochs: true, Offsets: []classicgroup.OffsetCommit{
-				{TopicPartition: classicgroup.TopicPartition{Topic: "a", Partition: partition}, Offset: classicgroup.Offset{Offset: 5}},
+				{Topic: "a", Partition: partition, Offset: classicgroup.Offset{Offset: 5}},
 			}})
 		})
 	}

@@ -12,9 +12,10 @@ import (
 // sampleGroup has something in every field of its records.
 func sampleGroup() *Group {
 	g := newGroup(&testConfig, "g", testTopics{"a": 2, "b": 1}, 1000)
-	m := &member{id: "m1", epoch: 7, previousEpoch: 6, state: revoking, profile: profile{
+	m := &member{
+		id: "m1", epoch: 7, previousEpoch: 6, state: revoking,
 		instance: "i1", rack: "r", clientID: "c", clientHost: "/127.0.0.1", rebalanceTimeout: 300000, topics: []string{"a", "b"}, regex: "a.*", assignor: "range",
-	}}
+	}
 	a, b := Partition{zklayout.ID{1}, 0}, Partition{zklayout.ID{1}, 300}
 	m.assigned, m.toRevoke = []ownedPartition{{a, 5}, {b, 7}}, []ownedPartition{{Partition{zklayout.ID{2}, 1}, 4}}
 	m.target = []Partition{a, b}

@@ -99,7 +99,7 @@ func (s *stage) run(c *script.Cmd) {
 func (s *stage) announce(broker, incarnation int32) {
 	path := zklayout.IncarnationPath(broker)
 	s.nodes[path] = Node{Version: incarnation - 1}
-	s.put(path, zklayout.EncodeIncarnation(zklayout.Incarnation{Features: zklayout.Features{Failover: true}}), 0, true)
+	s.put(path, zklayout.EncodeIncarnation(zklayout.Incarnation{Failover: true}), 0, true)
 }
 
 func (s *stage) request(c *script.Cmd) {
@@ -122,7 +122,7 @@ func (s *stage) request(c *script.Cmd) {
 		s.c.CreatePartitions(token, name, c.Int("total"), a, c.Has("validate"))
 	case "reassign":
 		to, _ := c.Lookup("to")
-		s.c.Reassign(token, Move{TopicPartition: TopicPartition{Topic: name}, Replicas: parseAssignment(c, to)[0]})
+		s.c.Reassign(token, Move{Topic: name, Replicas: parseAssignment(c, to)[0]})
 	case "delete":
 		s.c.DeleteTopic(token, name, zklayout.ID{})
 	case "elect":

@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
-	"github.com/vivarium-go/vivarium/mq/internal/core/receive"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
@@ -22,11 +21,11 @@ func eachSeed(t *testing.T, check func(seed uint64, r *rand.Rand)) {
 }
 
 func failed(wait int64, recordDeliveries int32) Failure {
-	return Failure{Outcome: receive.Outcome{Kind: share.Release, Remark: share.Remark{Wait: wait}, Failed: true}, RecordDeliveries: recordDeliveries}
+	return Failure{Kind: share.Release, Wait: wait, Failed: true, RecordDeliveries: recordDeliveries}
 }
 
 func stopped(recordDeliveries int32, suspect bool) Failure {
-	return Failure{Outcome: receive.Outcome{Kind: share.Release, Remark: share.Remark{Untouched: true}}, RecordDeliveries: recordDeliveries, Suspect: suspect}
+	return Failure{Kind: share.Release, Untouched: true, RecordDeliveries: recordDeliveries, Suspect: suspect}
 }
 
 // R40: however many deliveries do not happen, a job ends only after five runs as a suspect.
@@ -194,7 +193,7 @@ func TestNoJobIsEarlyOrLate(t *testing.T) {
 		for sent, left, writes := 0, jobs, 0; left > 0; {
 			if now == nextArrival {
 				wait := int64(sim.LogUniform(r, 1, 24*3600*second))
-				w := Waiting{Wait: Wait{Due: now + wait}, Partition: PartitionFor(wait), Timestamp: now}
+				w := Waiting{Due: now + wait, Partition: PartitionFor(wait), Timestamp: now}
 				if len(logs[w.Partition]) == 0 && r.IntN(2) == 0 {
 					w.Timestamp += 3600 * second
 				}
@@ -233,7 +232,7 @@ func TestNoJobIsEarlyOrLate(t *testing.T) {
 
 func TestWhereAJobGoes(t *testing.T) {
 	way := func(r Router, isRetry bool) (topics []string) {
-		move, _ := r.Next(Waiting{Wait: Wait{Priority: 1}, IsRetry: isRetry}, 0)
+		move, _ := r.Next(Waiting{Priority: 1, IsRetry: isRetry}, 0)
 		for more := true; more; move, more = r.Divert(move, 0) {
 			topics = append(topics, move.Topic)
 		}
@@ -247,7 +246,7 @@ func TestWhereAJobGoes(t *testing.T) {
 	require.Equal(t, all[0], mail.JobTopicOf(all[1]))
 	require.Equal(t, "other", mail.JobTopicOf("other"))
 
-	move, _ := Router{mail.Names, 2}.Next(Waiting{Wait: Wait{Due: math.MaxInt64}}, second)
+	move, _ := Router{mail.Names, 2}.Next(Waiting{Due: math.MaxInt64}, second)
 	require.EqualValues(t, 1, move.Partition, "the topic has too few partitions")
 }
 
@@ -291,7 +290,7 @@ func TestIndexCountsEachJobOnce(t *testing.T) {
 	var x Index
 	for range 2 {
 		for offset, due := range []int64{0, 0, 5, 10, 30, 40, 20} {
-			x.Add(Waiting{Wait: Wait{Due: due}, Offset: int64(offset), IsRetry: offset%2 == 0})
+			x.Add(Waiting{Due: due, Offset: int64(offset), IsRetry: offset%2 == 0})
 		}
 	}
 	x.Forget(2)

@@ -25,7 +25,7 @@ func FuzzParseRegistry(f *testing.F) {
 }
 
 func TestMembersOfTheLastCoordinatorMayHaveAnyReceiverConfig(t *testing.T) {
-	strict, lax := &ReceiverConfig{Topic: "t", Guarantees: Guarantees{Ordered: true}}, &ReceiverConfig{Topic: "t"}
+	strict, lax := &ReceiverConfig{Topic: "t", Ordered: true}, &ReceiverConfig{Topic: "t"}
 	set := &Settings{Grace: 100}
 	ordered := func(own *ReceiverConfig, unknown bool) bool {
 		var keys ReceiverConfig

@@ -15,7 +15,7 @@ type unwantedJobs struct {
 }
 
 func newUnwantedJobs(turns KeyTurns) *unwantedJobs {
-	worker := &ReceiverConfig{Topic: "t", Jobs: true, Filter: Filter{Subjects: []string{"mail"}}, Guarantees: Guarantees{KeyTurns: turns}}
+	worker := &ReceiverConfig{Topic: "t", Jobs: true, Filter: Filter{Subjects: []string{"mail"}}, KeyTurns: turns}
 	set := &Settings{DeliveriesMax: 5, LockDuration: 1000, LocksMax: 100, Grace: 1000, DeadLetters: "dlq.g"}
 	var plain ReceiverConfig
 	set.Registry, plain, _ = set.UpdateRegistry(1, worker, Membership{ReceiverConfigs: []uint64{worker.ID()}})
@@ -137,7 +137,7 @@ func TestUnwantedJobsStayForAWorkerThatHasNotFetchedYet(t *testing.T) {
 	u.fetch(5000)
 	set := *u.settings
 	set.receiverConfigs = nil
-	set.Registry.add(Listed{ReceiverConfig: ReceiverConfig{Topic: "t", Jobs: true}})
+	set.Registry.add(Listed{Topic: "t", Jobs: true})
 	u.Configure(set.For("t"))
 	u.Tick(6000)
 	require.EqualValues(t, 8, u.Tally(6000, 0).Ready)

@@ -33,7 +33,7 @@ func TestDefaultBudgetHasSpaceForEveryCountAtOnce(t *testing.T) {
 	}
 	require.NoError(t, others.Grant(cfg.BindingsMax*consumerBytes))
 
-	declared := &entry{Znode: topology.Znode{Binding: &topology.Binding{Key: rand.Text()}}}
+	declared := &entry{Binding: &topology.Binding{Key: rand.Text()}}
 	declared.stat.DataLength = 400
 	for range 2 * (cfg.QueuesMax + cfg.BindingsMax) {
 		b.catalog.memory.replace(nil, declared)

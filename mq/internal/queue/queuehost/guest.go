@@ -18,7 +18,7 @@ func (s *Service) newGuest(group string) *session {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.lastHolder++ // a holder is the number by which a core knows a session
-	guest := &session{sessionKey: sessionKey{group: group}, holder: s.mu.lastHolder}
+	guest := &session{group: group, holder: s.mu.lastHolder}
 	guest.mu.joined = map[share.Part]*partition{}
 	return guest
 }

@@ -36,8 +36,10 @@ type storedProgress struct {
 
 // readStored reads a group's state for the leader of its log. The code is UnknownTopicOrPartition if there is none.
 func (s *Service) readStored(ctx context.Context, key partitionKey, log backend.Partition, epoch int32) storedProgress {
-	stored := storedProgress{end: share.Never}
-	stored.Response = s.callStoreOnce(ctx, &share.Call{Op: share.Read, Group: key.group, Part: key.Part})
+	stored := storedProgress{
+		end:      share.Never,
+		Response: s.callStoreOnce(ctx, &share.Call{Op: share.Read, Group: key.group, Part: key.Part}),
+	}
 	if stored.Code != kerr.None {
 		return stored
 	}

@@ -105,7 +105,7 @@ func TestKeyThatOutrunsItsExcerptsKeepsItsOrder(t *testing.T) {
 func TestShortPageDisplacesNoLongOne(t *testing.T) {
 	withCluster(t, self, func(t *fakeCluster) {
 		t.send(make([]message, longPageRecordsMin)...)
-		d := &dispatcher{dispatcherKey: dispatcherKey{log: t.logs["jobs"]}}
+		d := &dispatcher{log: t.logs["jobs"]}
 		d.users.Store(dispatchGroupsMin)
 		long, _ := d.read(0, 0, true)
 
@@ -124,7 +124,7 @@ func FuzzPageOfListedRecords(f *testing.F) {
 		decode := func(b []byte, only []int64) *page {
 			h, whole, _, err := batch.Cut(b)
 			require.NoError(t, err)
-			pg := &page{Page: share.Page{Only: only}}
+			pg := &page{Only: only}
 			require.NoError(t, pg.add(h, whole, new([]batch.AbortedTxn)))
 			require.EqualValues(t, 116, pg.To)
 			return pg

@@ -15,7 +15,7 @@ import (
 )
 
 func (m *fakeMember) reclaim(offset int64) (outcome int32) {
-	lock := share.Reclaim{Part: m.c.part(), Offset: offset, Lock: share.Lock{Count: 1}}
+	lock := share.Reclaim{Part: m.c.part(), Offset: offset, Count: 1}
 	for range 10 {
 		m.finish(m.begin(backend.ShareRequest{Reclaims: []share.Reclaim{lock}}))
 		if m.last.Outcomes[0] != share.ReclaimLater {

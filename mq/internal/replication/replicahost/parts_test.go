@@ -30,7 +30,7 @@ import (
 
 // bareReplica returns a replica of broker 1 that has a core, and no log.
 func bareReplica(log replicastate.Log) *Replica {
-	p := &Replica{shared: &services{env: env{self: 1}}, topic: "t", key: logdir.Key{Topic: zklayout.ID{1}}}
+	p := &Replica{shared: &services{self: 1}, topic: "t", key: logdir.Key{Topic: zklayout.ID{1}}}
 	p.mu.core = replicastate.New(replicastate.Config{Broker: 1, Replicas: []int32{1, 2}}, log, &epochtest.Log{})
 	return p
 }

@@ -26,7 +26,7 @@ func TestUnverifiedReplicaAsksAnewInAnOpeningSession(t *testing.T) {
 	e := env{cfg: &brokercfg.Config{}, self: 1}
 	p := &Replica{}
 	p.mu.core = replicastate.New(replicastate.Config{Broker: 1, Replicas: []int32{2, 1}}, replicastate.Log{Reopened: true}, &epochtest.Log{})
-	f := newFetchLoop(&fetcher{fetchConfig: &fetchConfig{env: e, ticks: new(atomic.Int64)}, fetcherKey: fetcherKey{leader: 2}})
+	f := newFetchLoop(&fetcher{fetchConfig: &fetchConfig{env: e, ticks: new(atomic.Int64)}, leader: 2})
 	elect := func(epoch int32) {
 		p.mu.core.SetState(zklayout.PartitionState{Leader: 2, LeaderEpoch: epoch, ISR: []int32{1, 2}}, epoch)
 		f.inspect(p, true)
@@ -63,7 +63,7 @@ func TestFollowerSoonRetriesATopicThatItsLeaderLacks(t *testing.T) {
 }
 
 func TestSessionEpochWrapsAround(t *testing.T) {
-	f := newFetchLoop(&fetcher{fetchConfig: &fetchConfig{env: env{cfg: &brokercfg.Config{}}, ticks: new(atomic.Int64)}})
+	f := newFetchLoop(&fetcher{fetchConfig: &fetchConfig{cfg: &brokercfg.Config{}, ticks: new(atomic.Int64)}})
 	f.sessionEpoch = math.MaxInt32
 	require.NoError(t, f.take(&kmsg.FetchResponse{SessionID: 7}))
 	require.EqualValues(t, 1, f.request().SessionEpoch)

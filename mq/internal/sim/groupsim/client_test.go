@@ -131,7 +131,7 @@ func (c *client) commit(then func()) {
 	w := c.w
 	req := classicgroup.Commit{Group: name, Member: c.id, Instance: c.instance, Generation: c.epoch, KnowsMemberEpochs: c.usesKIP848}
 	for _, p := range c.owned() {
-		req.Offsets = append(req.Offsets, classicgroup.OffsetCommit{TopicPartition: classicgroup.TopicPartition{Topic: name, Partition: p}, Offset: classicgroup.Offset{Offset: c.positions[p]}})
+		req.Offsets = append(req.Offsets, classicgroup.OffsetCommit{Topic: name, Partition: p, Offset: classicgroup.Offset{Offset: c.positions[p]}})
 	}
 	call(c, func(t fsm.Token) { w.coordinator.Commit(w.now(), t, req) }, func(code kerr.Code) {
 		if code != kerr.None {

@@ -18,7 +18,7 @@ func (c *cluster) reassign(r *rand.Rand) bool {
 	if b == nil {
 		return false
 	}
-	m := controller.Move{TopicPartition: controller.TopicPartition{Topic: topicName, Partition: c.partitionIDs[r.IntN(len(c.partitionIDs))]}}
+	m := controller.Move{Topic: topicName, Partition: c.partitionIDs[r.IntN(len(c.partitionIDs))]}
 	if sim.Chance(r, 0.75) {
 		for _, i := range r.Perm(len(c.brokers))[:c.replicas] {
 			m.Replicas = append(m.Replicas, c.brokers[i].id)
@@ -148,7 +148,7 @@ func (c *cluster) drillMoveBesideAnOutage() error {
 	added := c.pick(c.rng, func(b *broker) bool { return t.removed(b.id) })
 	move := func() {
 		b := c.controller()
-		b.ctl.Reassign(c.token(), controller.Move{TopicPartition: controller.TopicPartition{Topic: topicName}, Replicas: []int32{old[0], old[1], added.id}})
+		b.ctl.Reassign(c.token(), controller.Move{Topic: topicName, Replicas: []int32{old[0], old[1], added.id}})
 		b.drain()
 	}
 	for _, step := range []func(){c.broker(old[0]).stop, move, c.broker(old[1]).stop, c.broker(old[2]).stop} {

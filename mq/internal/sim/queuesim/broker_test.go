@@ -288,7 +288,7 @@ func (c *connection) fetch(x *exchange) {
 func (c *connection) fetchFrom(x *exchange, p *hosted, prefers share.Preference) {
 	f := share.Fetch{
 		Holder: c.holder, Claimant: share.ClaimantOf(c.id), Mode: c.mode, Prefers: prefers, Now: c.now(),
-		Worker:  share.Worker{JobQueue: c.jobQueue, Uptime: c.clock() / 1000},
+		JobQueue: c.jobQueue, Uptime: c.clock() / 1000,
 		Records: x.req.Records - len(x.resp.Leases), Bytes: 1 << 20, Strict: true,
 	}
 	for from, ok := p.core.NextReadOffset(&f); ok && from < int64(len(p.log)); from, ok = p.core.NextReadOffset(&f) {

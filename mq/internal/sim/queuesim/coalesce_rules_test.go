@@ -95,7 +95,7 @@ func TestRuleAReclaimedRunCoversNothing(t *testing.T) {
 	b.addCopies(3, "doc")
 	member := share.ClaimantOf("m")
 	b.take(&share.Fetch{Mode: share.StopAtSuspect, Claimant: member, Records: 1})
-	_, granted := b.p.Reclaim(b.now, 1, member, share.Reclaim{Lock: share.Lock{Count: 1}})
+	_, granted := b.p.Reclaim(b.now, 1, member, share.Reclaim{Count: 1})
 	require.True(t, granted)
 	b.accept(0)
 
@@ -135,7 +135,7 @@ func TestRuleADeadLetterStandsForTheCopiesOfItsLastAttempt(t *testing.T) {
 		lower.DeliveriesMax = 1
 		lower.LocksMax = 1
 		b.p.Configure(&lower)
-		b.p.Acknowledge(b.now, 1, []share.Ack{{Verdicts: []int8{share.Release}, Remark: share.Remark{Untouched: true}}})
+		b.p.Acknowledge(b.now, 1, []share.Ack{{Verdicts: []int8{share.Release}, Untouched: true}})
 	}
 
 	for name, c := range map[string]struct {

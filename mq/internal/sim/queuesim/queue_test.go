@@ -123,7 +123,7 @@ func (q *queue) addMemberFilter() {
 	s := q.settings
 	odd := share.ReceiverConfig{
 		Topic: "orders", Filter: share.Filter{Subjects: []string{"returns"}},
-		Guarantees: share.Guarantees{Ordered: s.Ordered, DurableLocks: s.DurableLocks, DuplicateWindow: s.DuplicateWindow, FixedWindow: s.FixedWindow},
+		Ordered: s.Ordered, DurableLocks: s.DurableLocks, DuplicateWindow: s.DuplicateWindow, FixedWindow: s.FixedWindow,
 	}
 	s.Ordered, s.DurableLocks, s.DuplicateWindow, s.FixedWindow = false, false, 0, false
 	s.Registry = &share.Registry{ReceiverConfigs: []share.Listed{{ReceiverConfig: odd}}, Plain: true}
@@ -271,10 +271,12 @@ func (q *queue) fetch(l *leader, h share.Holder) {
 		closed := sim.Chance(q.rng, 0.5)
 		q.leave(l, h, closed)
 	}
-	f := share.Fetch{Holder: h, Filter: q.filters[h], Mode: q.mode(), Records: 1 + q.rng.IntN(8), Bytes: 1 << 20, Strict: sim.Chance(q.rng, 0.5)}
-	f.Now = q.now()
-	f.Uptime = q.uptime()
-	f.Prefers = []share.Preference{share.InTurn, share.InTurn, share.RetriesFirst, share.NewFirst}[q.rng.IntN(4)]
+	f := share.Fetch{
+		Holder: h, Filter: q.filters[h], Mode: q.mode(), Records: 1 + q.rng.IntN(8), Bytes: 1 << 20, Strict: sim.Chance(q.rng, 0.5),
+		Now:     q.now(),
+		Uptime:  q.uptime(),
+		Prefers: []share.Preference{share.InTurn, share.InTurn, share.RetriesFirst, share.NewFirst}[q.rng.IntN(4)],
+	}
 	var offsets []int64
 	for from, ok := l.partition.NextReadOffset(&f); ok && from < int64(len(q.log)) && l.epoch == q.epoch; from, ok = l.partition.NextReadOffset(&f) {
 		page := q.log.page(q.rng, from)

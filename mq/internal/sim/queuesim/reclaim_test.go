@@ -141,11 +141,13 @@ func (s *succession) reclaim(j *runningJob) {
 
 func (s *succession) fetch() {
 	member := share.Holder(1 + s.rng.IntN(3))
-	f := share.Fetch{Holder: member, Claimant: claimantOf(member), Records: 1 + s.rng.IntN(3), Bytes: 1 << 20, Strict: true}
-	f.Mode = []share.Mode{share.SkipSuspects, share.SkipSuspects, share.Alone}[s.rng.IntN(3)]
-	f.Now = s.now
-	f.Uptime = s.now
-	f.Prefers = share.Preference(s.rng.IntN(int(share.NewOnly)))
+	f := share.Fetch{
+		Holder: member, Claimant: claimantOf(member), Records: 1 + s.rng.IntN(3), Bytes: 1 << 20, Strict: true,
+		Mode:    []share.Mode{share.SkipSuspects, share.SkipSuspects, share.Alone}[s.rng.IntN(3)],
+		Now:     s.now,
+		Uptime:  s.now,
+		Prefers: share.Preference(s.rng.IntN(int(share.NewOnly))),
+	}
 	for from, ok := s.leader.NextReadOffset(&f); ok && from < int64(len(s.log)); from, ok = s.leader.NextReadOffset(&f) {
 		s.leader.Acquire(s.now, &f, s.log.page(s.rng, from))
 		for _, d := range f.Got {
@@ -155,7 +157,7 @@ func (s *succession) fetch() {
 			require.False(s, s.settings.Ordered && slices.ContainsFunc(s.jobs, sameKey), "%d starts while another of its key runs", d.Offset)
 			lock := share.Lock{Count: d.Count, Crashes: d.Crashes}
 			expires := s.settings.ExpiresAt(group, "", d.Record)
-			s.jobs = append(s.jobs, &runningJob{Reclaim: share.Reclaim{Offset: d.Offset, Lock: lock}, member: member, change: f.Change, expires: expires})
+			s.jobs = append(s.jobs, &runningJob{Offset: d.Offset, Lock: lock, member: member, change: f.Change, expires: expires})
 		}
 	}
 }
@@ -167,7 +169,7 @@ func (s *succession) work() {
 		if !j.begun || sim.Chance(s.rng, 0.8) {
 			return false
 		}
-		ack := share.Ack{First: j.Offset, Last: j.Offset, Verdicts: []int8{share.Release}, Remark: share.Remark{Wait: s.rng.Int64N(2) * 20}}
+		ack := share.Ack{First: j.Offset, Last: j.Offset, Verdicts: []int8{share.Release}, Wait: s.rng.Int64N(2) * 20}
 		if sim.Chance(s.rng, 0.7) {
 			ack.Verdicts[0] = share.Accept
 			s.finished[j.Offset] = true
@@ -247,7 +249,7 @@ func TestRuleRunningJobsOutliveTheirLeaders(t *testing.T) {
 
 func TestRuleAReclaimedRecordCountsNoCrash(t *testing.T) {
 	b := newBench(share.Settings{Renew: true}, share.State{Next: 1, Recall: 1, Runs: []share.Run{{Count: 1, Crashes: 3, Claimant: 7}}})
-	b.p.Reclaim(0, 1, 7, share.Reclaim{Lock: share.Lock{Count: 1, Crashes: 2}})
+	b.p.Reclaim(0, 1, 7, share.Reclaim{Count: 1, Crashes: 2})
 	b.p.Retire()
 	require.Equal(t, []share.Run{{Crashes: 2, Claimant: 7}}, b.accept().Runs)
 }

@@ -137,7 +137,7 @@ func (q *queue) mayPostponeKey(l *leader, a *share.Ack) {
 }
 
 func TestRuleKeysTakeTurns(t *testing.T) {
-	b := newBench(share.Settings{KeyTurns: share.KeyTurns{Turns: true}, EntriesMax: 40}, share.State{})
+	b := newBench(share.Settings{Turns: true, EntriesMax: 40}, share.State{})
 	for key := range 3 {
 		b.add(100, fmt.Sprint(key))
 	}
@@ -152,10 +152,10 @@ func TestRuleKeysTakeTurns(t *testing.T) {
 
 func TestRuleAnUnsavedVerdictChangesTheOrderButFreesNoSlot(t *testing.T) {
 	accepted := share.Ack{First: 100, Last: 101, Verdicts: []int8{share.Accept}}
-	expired := share.Ack{First: 100, Last: 101, Verdicts: []int8{share.Reject}, Remark: share.Remark{Reason: share.Expired.Message()}}
+	expired := share.Ack{First: 100, Last: 101, Verdicts: []int8{share.Reject}, Reason: share.Expired.Message()}
 	for _, ack := range []share.Ack{accepted, expired} {
 		for limit, want := range map[int][]int64{0: {102, 103}, 2: nil} {
-			b := newBench(share.Settings{KeyTurns: share.KeyTurns{Turns: true, KeyConcurrency: limit}}, share.State{})
+			b := newBench(share.Settings{Turns: true, KeyConcurrency: limit}, share.State{})
 			b.add(100, "slow")
 			b.add(100, "quick")
 			first, _ := b.fetch(share.StopAtSuspect, 4)
@@ -171,7 +171,7 @@ func TestRuleAnUnsavedVerdictChangesTheOrderButFreesNoSlot(t *testing.T) {
 func TestRuleStepsOfTheClockChangeNoKeysWait(t *testing.T) {
 	const hour, interval = 3_600_000, 100
 	for _, step := range []int64{-hour, hour} {
-		b := newBench(share.Settings{KeyTurns: share.KeyTurns{Turns: true, KeyInterval: interval}}, share.State{})
+		b := newBench(share.Settings{Turns: true, KeyInterval: interval}, share.State{})
 		b.now = 2 * hour
 		b.add(2, "a")
 		first, _ := b.fetch(share.StopAtSuspect, 2)
@@ -192,11 +192,11 @@ func TestRuleStepsOfTheClockChangeNoKeysWait(t *testing.T) {
 
 func TestRuleAFailingKeyLeavesEntriesToOthers(t *testing.T) {
 	const entriesMax = 1000
-	b := newBench(share.Settings{KeyTurns: share.KeyTurns{Turns: true}, EntriesMax: entriesMax}, share.State{})
+	b := newBench(share.Settings{Turns: true, EntriesMax: entriesMax}, share.State{})
 	b.add(2*entriesMax, "fails")
 	for offsets, _ := b.fetch(share.StopAtSuspect, 8); len(offsets) > 0; offsets, _ = b.fetch(share.StopAtSuspect, 8) {
 		for _, offset := range offsets {
-			b.p.Acknowledge(b.now, 1, []share.Ack{{First: offset, Last: offset, Verdicts: []int8{share.Release}, Remark: share.Remark{Wait: 3_600_000}}})
+			b.p.Acknowledge(b.now, 1, []share.Ack{{First: offset, Last: offset, Verdicts: []int8{share.Release}, Wait: 3_600_000}})
 		}
 		b.accept()
 	}

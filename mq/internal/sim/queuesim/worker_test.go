@@ -278,5 +278,5 @@ func (w *worker) finish(j *fleetJob) receive.Outcome {
 	}
 	j.failures--
 	j.available = w.now() + j.backoff
-	return receive.Outcome{Kind: share.Release, Remark: share.Remark{Wait: j.backoff}, Failed: true, Awaited: awaited}
+	return receive.Outcome{Kind: share.Release, Wait: j.backoff, Failed: true, Awaited: awaited}
 }

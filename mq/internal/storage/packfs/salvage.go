@@ -160,13 +160,13 @@ func (trees salvagedTrees) replay(name string, changes []change) {
 			delete(trees, name)
 			continue
 		case beginDir:
-			trees[name] = &salvagedTree{SalvagedDir: SalvagedDir{Name: name}}
+			trees[name] = &salvagedTree{Name: name}
 			continue
 		}
 
 		t := trees[name]
 		if t == nil { // the record that began the directory is gone
-			t = &salvagedTree{SalvagedDir: SalvagedDir{Name: name, MayLackWrites: true, MayLackTail: true}}
+			t = &salvagedTree{Name: name, MayLackWrites: true, MayLackTail: true}
 			trees[name] = t
 		}
 		if t.MayLackWrites {

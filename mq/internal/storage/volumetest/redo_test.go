@@ -61,7 +61,7 @@ func startBusyWith(t *testing.T, fault func(vfs.Op) error, disks ...*vfs.Mem) *b
 			return fault(op)
 		})})
 	}
-	c := &busyCluster{processes: startOn(t, t.Context(), slow), powerCut: powerCut{disks: disks}}
+	c := &busyCluster{processes: startOn(t, t.Context(), slow), disks: disks}
 	client, err := c.processes[0].Connect(t.Context())
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = client.Close() })

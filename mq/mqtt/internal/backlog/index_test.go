@@ -25,7 +25,7 @@ type model struct {
 
 func (m *model) append(topic string) {
 	offset := int64(len(m.log))
-	m.log = append(m.log, &session.Message{Position: session.Position{Log: partition.Log, Offset: offset}, Topic: topic, Size: 200})
+	m.log = append(m.log, &session.Message{Log: partition.Log, Offset: offset, Topic: topic, Size: 200})
 	m.scan(offset, offset+1)
 }
 

@@ -99,7 +99,7 @@ func TestSessionResumesInALogThatHasLostRecords(t *testing.T) {
 		log := fmt.Sprintf("%s@%x", info.Name, info.ID[:6])
 		s.plant(session.State{
 			ClientID: "c", Expiry: 60, Subscriptions: []session.Subscription{{Filter: "t", QoS: 1}},
-			Next: session.Offsets{log: {10}}, Sent: []session.Sent{{Position: session.Position{Log: log, Offset: 9}, ID: 1, QoS: 1}},
+			Next: session.Offsets{log: {10}}, Sent: []session.Sent{{Log: log, Offset: 9, ID: 1, QoS: 1}},
 		})
 		c := g.connect(durable("c"))
 		g.connect(clean("p")).publish("t", "new", 1)

@@ -141,8 +141,8 @@ func nameOf(r *mq.Record) string {
 // log is the name under which sessions keep their position. A record without headerQoS gets QoS 2.
 func messageOf(log, name string, r *mq.Record, clocks *dates) *session.Message {
 	m := &session.Message{
-		Position: session.Position{Log: log, Partition: r.Partition, Offset: r.Offset},
-		Topic:    name, Payload: bytes.Clone(r.Value), QoS: 2, Epoch: r.LeaderEpoch, Size: messageBytes + len(name) + len(r.Value),
+		Log: log, Partition: r.Partition, Offset: r.Offset,
+		Topic: name, Payload: bytes.Clone(r.Value), QoS: 2, Epoch: r.LeaderEpoch, Size: messageBytes + len(name) + len(r.Value),
 	}
 
 	for _, h := range r.Headers {

@@ -41,10 +41,8 @@ func (s *Session) beginFlight(d Delivery) uint16 {
 		s.lastPacketID++
 	}
 	s.flights = append(s.flights, flight{
-		Sent: Sent{
-			Position: d.Message.Position, Epoch: wire.EpochOf(d.Message.Epoch),
-			ID: s.lastPacketID, QoS: d.QoS, Retain: d.Retain, SubscriptionIDs: d.SubscriptionIDs,
-		},
+		Position: d.Message.Position, Epoch: wire.EpochOf(d.Message.Epoch),
+		ID: s.lastPacketID, QoS: d.QoS, Retain: d.Retain, SubscriptionIDs: d.SubscriptionIDs,
 		size: d.Message.Size, settle: d.Settle,
 	})
 

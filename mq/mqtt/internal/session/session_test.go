@@ -126,7 +126,7 @@ func TestDeliveryThroughCrashes(t *testing.T) {
 		m := &model{T: t, random: rand.New(rand.NewPCG(seed, 0)), stored: (&session.State{LastID: 65_500}).Encode(), taken: map[uint16]bool{}}
 		for n := range 60 {
 			m.log = append(m.log, &session.Message{
-				Position: session.Position{Log: "log", Offset: int64(n)}, Topic: "t", Payload: []byte(strconv.Itoa(n)), QoS: byte(1 + m.random.IntN(2)), Size: 200,
+				Log: "log", Offset: int64(n), Topic: "t", Payload: []byte(strconv.Itoa(n)), QoS: byte(1 + m.random.IntN(2)), Size: 200,
 			})
 		}
 		m.reconnect(false)

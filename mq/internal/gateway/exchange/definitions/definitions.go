@@ -48,9 +48,10 @@ func Parse(data []byte, vhosts []string) (*File, error) {
 	p := parser{
 		configured: vhosts, defaultHost: cmp.Or(doc.OriginalVhostName, "/"),
 		exchanges: map[topology.Name]*topology.Exchange{}, queues: map[topology.Name]*topology.Queue{},
+
+		Hosts:    map[string]*topology.Host{},
+		HasUsers: len(doc.Users)+len(doc.Permissions)+len(doc.TopicPermissions) > 0,
 	}
-	p.Hosts = map[string]*topology.Host{}
-	p.HasUsers = len(doc.Users)+len(doc.Permissions)+len(doc.TopicPermissions) > 0
 	if doc.OriginalVhostName != "" { // the file is the export of a single virtual host
 		if err := p.addHost("", hostEntry{doc.OriginalVhostName, doc.hostSettings}); err != nil {
 			return nil, err
