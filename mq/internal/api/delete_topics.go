@@ -15,6 +15,7 @@ import (
 
 // deleteTopics responds to DeleteTopics when clients no longer see the topics. Their data is deleted later.
 func (s *Server) deleteTopics(cl *call, req *kmsg.DeleteTopicsRequest) {
+	detachCondition(&req.UnknownTags)
 	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
 		topics := req.Topics
 		if cl.version < 6 { // these versions list only names

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 
@@ -16,6 +17,14 @@ import (
 )
 
 // This file serves wire.ConditionTag, by which a queue changes a topic only if no other queue has begun to use it.
+
+// detachCondition copies a condition out of the connection's buffer, which the next request overwrites. The reader
+// calls it before the request goes on in the background.
+func detachCondition(tags *kmsg.Tags) {
+	if value := wire.Tagged(tags, wire.ConditionTag); value != nil {
+		tags.Set(wire.ConditionTag, bytes.Clone(value))
+	}
+}
 
 // conditionOf returns the condition in a request's tags, or nil.
 func conditionOf(tags *kmsg.Tags) (condition *topicplan.Condition, _ backend.Outcome) {

@@ -266,3 +266,19 @@ func TestQueueDoesNotBeginToDeleteWhereASenderHasBegunToKeepAll(t *testing.T) {
 		require.Equal(t, 1, admin.work(mq.JobQueue("mail")))
 	})
 }
+
+// The requests of one client's declarations overlap on its connection, and each has a condition.
+func TestConcurrentDeclarationsKeepTheirConditions(t *testing.T) {
+	withService(t, "mem:", aWeek, func(t *keepTest) {
+		const queues = 100
+		for i := range queues {
+			t.create(fmt.Sprint("mail", i))
+		}
+		var declaring sync.WaitGroup
+		for i := range queues {
+			q := t.queue(renamedJobQueue(fmt.Sprint("mailers", i), fmt.Sprint("mail", i)))
+			declaring.Go(func() { assert.NoError(t, q.Declare(t.ctx)) })
+		}
+		declaring.Wait()
+	})
+}
