@@ -69,13 +69,14 @@ func (o *URLOpener) openEndpoint(ctx context.Context, u *url.URL) (_ *endpoint, 
 	}
 
 	e := new(endpoint)
-	name := u.Host
+	var name strings.Builder
+	name.WriteString(u.Host)
 	for option, values := range options {
 		switch value := values[0]; {
 		case len(values) > 1:
 			return nil, fmt.Errorf("%s has the option %q twice", u, option)
 		case option == "subscription" && value != "":
-			name += separator + value
+			name.WriteString(separator + value)
 		case option == "create" && (value == "true" || value == "false"):
 			e.mustCheckTopic.Store(value == "false")
 		default:
@@ -86,7 +87,7 @@ func (o *URLOpener) openEndpoint(ctx context.Context, u *url.URL) (_ *endpoint, 
 	if e.client, err = o.client(ctx); err != nil {
 		return nil, err
 	}
-	cfg := mq.EventQueue(name, u.Host)
+	cfg := mq.EventQueue(name.String(), u.Host)
 	cfg.Credit = unacknowledgedMax
 	cfg.IgnoreSuspects = true // a caller may wait for a second message before it acknowledges the first
 	e.queue, err = e.client.NewQueue(cfg)

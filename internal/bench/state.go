@@ -57,7 +57,7 @@ func processWithState(ctx context.Context, client *mq.Client, handle paymentHand
 		return nil, err
 	}
 	return func() error {
-		cfg := table.ProcessConfig{Input: paymentsTopic, HandleConfig: mq.HandleConfig{DeadLetters: "dlq." + paymentsTopic}}
+		cfg := table.ProcessConfig{Input: paymentsTopic, DeadLetters: "dlq." + paymentsTopic}
 		return accounts.Process(ctx, cfg, func(tx *mq.Transaction, r *mq.Record, a *account) error {
 			p, err := handle(tx, r)
 			a.Cents += p.Cents

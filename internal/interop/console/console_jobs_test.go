@@ -300,7 +300,7 @@ func TestConsoleActsOnDeadLetters(t *testing.T) {
 		require.NoError(t, err)
 		defer orders.Close()
 		var failed atomic.Bool
-		cfg := table.ProcessConfig{Input: "in", HandleConfig: mq.HandleConfig{DeadLetters: "dead"}}
+		cfg := table.ProcessConfig{Input: "in", DeadLetters: "dead"}
 		go orders.Process(t.Context(), cfg, func(*mq.Transaction, *mq.Record, *int) error {
 			if !failed.Swap(true) {
 				return mq.Reject(errors.New("broken"))

@@ -63,8 +63,8 @@ func startWithGateways(t *testing.T, b build, dir string) gatewayProcess {
 		addrs[protocol] = addr
 	}
 	return gatewayProcess{
-		Program:  p,
-		Gateways: gatewaystate.Gateways{MQTT: addrs["mqtt"], AMQP: addrs["amqp"], Dial: net.Dial},
-		kafka:    addrs["kafka"],
+		Program: p,
+		MQTT:    addrs["mqtt"], AMQP: addrs["amqp"], Dial: net.Dial,
+		kafka: addrs["kafka"],
 	}
 }

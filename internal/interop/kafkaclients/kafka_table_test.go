@@ -186,7 +186,7 @@ func countOnReplica(ctx context.Context, t *testing.T, client *mq.Client) (stop 
 	}
 	done := make(chan error, 1)
 	go func() {
-		done <- counts.Process(ctx, table.ProcessConfig{Input: "in", HandleConfig: mq.HandleConfig{DeadLetters: "dead"}}, apply)
+		done <- counts.Process(ctx, table.ProcessConfig{Input: "in", DeadLetters: "dead"}, apply)
 	}()
 	return func() {
 		require.NoError(t, client.Shutdown(ctx))

@@ -53,7 +53,7 @@ type link struct {
 func (d *device) connect(ctx context.Context) *link {
 	l := new(link)
 	l.conn, l.err = d.dial(ctx)
-	l.send(&packets.ConnectPacket{FixedHeader: packets.FixedHeader{MessageType: packets.Connect}, ProtocolName: "MQTT", ProtocolVersion: 4, ClientIdentifier: d.id})
+	l.send(&packets.ConnectPacket{MessageType: packets.Connect, ProtocolName: "MQTT", ProtocolVersion: 4, ClientIdentifier: d.id})
 	if ack, ok := l.receive().(*packets.ConnackPacket); ok && ack.ReturnCode == packets.Accepted {
 		d.noteSession(ack.SessionPresent)
 	} else {
@@ -71,7 +71,7 @@ func (l *link) send(p packets.ControlPacket) {
 
 // acknowledge sends a PUBACK, PUBREC, PUBREL or PUBCOMP, which differ only in their fixed headers.
 func (l *link) acknowledge(kind byte, id uint16) {
-	p := &packets.PubackPacket{FixedHeader: packets.FixedHeader{MessageType: kind}, MessageID: id}
+	p := &packets.PubackPacket{MessageType: kind, MessageID: id}
 	if kind == packets.Pubrel {
 		p.Qos = 1
 	}
@@ -133,8 +133,8 @@ func (p *publisher) transmit(l *link, m *publication, again bool) {
 		return
 	}
 	l.send(&packets.PublishPacket{
-		FixedHeader: packets.FixedHeader{MessageType: packets.Publish, Qos: p.qos, Dup: again},
-		TopicName:   p.id, MessageID: m.packetID(), Payload: []byte(strconv.Itoa(m.number)),
+		MessageType: packets.Publish, Qos: p.qos, Dup: again,
+		TopicName: p.id, MessageID: m.packetID(), Payload: []byte(strconv.Itoa(m.number)),
 	})
 }
 
@@ -176,7 +176,7 @@ func (s *subscriber) deliver(topic string, payload []byte) {
 func (s *subscriber) connection(ctx context.Context) error {
 	l := s.connect(ctx)
 	if !s.subscribed.Load() {
-		l.send(&packets.SubscribePacket{FixedHeader: packets.FixedHeader{MessageType: packets.Subscribe, Qos: 1}, MessageID: 1, Topics: []string{"#"}, Qoss: []byte{2}})
+		l.send(&packets.SubscribePacket{MessageType: packets.Subscribe, Qos: 1, MessageID: 1, Topics: []string{"#"}, Qoss: []byte{2}})
 	}
 	for l.err == nil {
 		switch p := l.receive().(type) {
