@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -47,17 +48,17 @@ func TestWalkRemovesSingleRecordsAndTheLastOne(t *testing.T) {
 }
 
 func TestWalkWithoutWorkWritesNothing(t *testing.T) {
-	changes := 0
+	var changes atomic.Int64 // the log writes its manifest on another goroutine
 	b := valuesLog(t, vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
 		if op.Changes() {
-			changes++
+			changes.Add(1)
 		}
 		return nil
 	}), 4<<10)
 	b.walk(allBut(3, 71, 150))
-	before := changes
+	before := changes.Load()
 	b.walk(allBut(3, 71, 150))
-	require.Equal(t, before, changes)
+	require.Equal(t, before, changes.Load())
 }
 
 func TestWalkThatMeetsABackupIsNotDone(t *testing.T) {
