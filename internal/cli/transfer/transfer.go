@@ -149,8 +149,9 @@ func withCopier(ctx context.Context, cfg Config, mode runMode, fn func(context.C
 		finishedByCopy:     map[position]int64{},
 		leftBehind:         leftBehindCounts{},
 		verifyOnly:         mode == verifying,
-		handoversRecovered: map[string]bool{}, hasQueueState: map[mq.TopicPartition]bool{},
-		warned: map[string]bool{},
+		handoversRecovered: map[string]bool{},
+		hasQueueState:      map[mq.TopicPartition]bool{},
+		warned:             map[string]bool{},
 	}
 
 	workCtx, giveUp := context.WithCancelCause(context.WithoutCancel(ctx))
