@@ -176,6 +176,10 @@ var scenes = []struct {
 		"a kill does not count against a job that is produced after it", withLimits,
 		"listen job:a/a elsewhere; send event:z/a; kill; produce a; restart; listen job:a/a hold elsewhere; kill; listen job:a/a hold",
 	},
+	{
+		"an invalid Send does not declare a queue that another client has deleted", withLimits,
+		"receive job:b/b elsewhere; send job:b/b; consume gb/b; delete job:b/b elsewhere; send job:b/b soon repeat; month; look",
+	},
 }
 
 func TestScenes(t *testing.T) {
