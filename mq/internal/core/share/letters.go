@@ -31,6 +31,8 @@ type GivenUp struct {
 func countGivenUp(counts []GivenUp, e *entry) []GivenUp {
 	reason := "the last delivery ended without a verdict"
 	switch {
+	case e.fateToReport == Done:
+		reason = "the record has left the log before its retry"
 	case e.fateToReport == Expired:
 		reason = ReasonExpired
 	case e.fateToReport == Rejected: // the broker rejects a record that no filter wants any more
