@@ -270,3 +270,53 @@ func TestWalkAfterAnUncleanElectionRemovesNoNewLetter(t *testing.T) {
 		require.ElementsMatch(t, want, t.Receive(q, 10*time.Second, nil))
 	})
 }
+
+// beginLateQueue has broker 1 remove the job "second", and then lets a new queue begin its work on broker 2. It returns
+// that queue's deliveries, and their retries after broker 1 has come to lead again.
+func (t *erasureTest) beginLateQueue(missesWalk bool) (audit *mq.Queue, begun, retried []string) {
+	configs := map[string]string{"min.insync.replicas": "1"}
+	require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: "mail", Assignment: [][]int32{{1, 2}}, Configs: configs}))
+	q := t.Queue(mq.JobQueue("mail"))
+	t.send(q, &mq.Message{Key: []byte("suspended"), Value: []byte("first")}, &mq.Message{Value: []byte("second")})
+	require.Len(t, t.Receive(q, time.Minute, postponeSuspended), 2)
+
+	if missesWalk {
+		require.NoError(t, t.Cluster.Stop(t.Ctx, 2))
+	}
+	t.Elapse(3 * time.Minute)
+	require.Len(t, t.Records("mail"), 1)
+	if missesWalk {
+		require.NoError(t, t.Cluster.Restart(t.Ctx, 2))
+		t.Pass(2 * time.Second) // it joins the ISR, and has yet to ask for the gaps
+	}
+
+	require.NoError(t, t.Cluster.Stop(t.Ctx, 1))
+	audit = t.Queue(mq.EventQueue("audit", "mail"))
+	begun = t.Receive(audit, 10*time.Second, func(context.Context, *mq.Message) error { return mq.Postpone(time.Hour) })
+
+	require.NoError(t, t.Cluster.Restart(t.Ctx, 1))
+	t.Elapse(time.Minute)
+	require.NoError(t, t.Client.ElectLeaders(t.Ctx, mq.ElectPreferred, mq.TopicPartition{Topic: "mail"}))
+	t.Changed(len(begun))(audit.RetryAllNow(t.Ctx))
+	return audit, begun, t.Receive(audit, time.Minute, nil)
+}
+
+func TestLateQueueGetsNoJobThatTheLastLeaderHasRemoved(t *testing.T) {
+	withErasure(t, 3, nil, func(t *erasureTest) {
+		const missesWalk = false
+		audit, begun, retried := t.beginLateQueue(missesWalk)
+		require.Equal(t, []string{"first/1"}, begun)
+		require.Equal(t, begun, retried)
+		require.Zero(t, t.InfoOf(audit).Dropped)
+	})
+}
+
+func TestRetryOfARemovedJobCountsAsDropped(t *testing.T) {
+	withErasure(t, 3, nil, func(t *erasureTest) {
+		const missesWalk = true
+		audit, begun, retried := t.beginLateQueue(missesWalk)
+		require.ElementsMatch(t, []string{"first/1", "second/1"}, begun)
+		require.Equal(t, []string{"first/1"}, retried)
+		require.EqualValues(t, 1, t.InfoOf(audit).Dropped)
+	})
+}

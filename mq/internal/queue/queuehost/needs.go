@@ -116,7 +116,7 @@ func (s *Service) QueryNeeds(q *share.NeedsQuery) *share.Needs {
 		s.addStoreNeeds(names, q, n)
 	}
 
-	// 2. Gaps: which offsets are missing from the middle of this log? Only the log's leader is asked (thinning.go).
+	// 2. Gaps: which offsets are missing from the middle of this log? Only a leader reports any (thinning.go).
 	if q.Gaps != nil {
 		if log := s.cfg.Logs.Replica(q.Gaps.Topic, q.Gaps.Index); log != nil {
 			n.Gaps = log.Gaps()

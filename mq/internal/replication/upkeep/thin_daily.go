@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
 
@@ -12,16 +13,12 @@ import (
 // dropped dead letter stay, however few they are:
 //
 //  1. The leader removes all that it can, a few segments in each pass.
-//  2. Each follower asks for the leader's gaps once a day, whatever the size of its log.
+//  2. After each pass it wakes its followers, which then ask for its gaps, whatever the size of their logs.
 //
-// No date is stored, so both also do that soon after a start. A walk that finds nothing to remove writes nothing.
+// No date is stored, so a walk also follows soon after a start. A walk that finds nothing to remove writes nothing.
 
-const (
-	// firstWalkWait gives the coordinators time to load, and the sweeper time to delete and to forget ids.
-	firstWalkWait = 3 * time.Minute
-	// firstGapCheckWait lets a leader that has started at the same time finish its walk.
-	firstGapCheckWait = 7 * time.Minute
-)
+// firstWalkWait gives the coordinators time to load, and the sweeper time to delete and to forget ids.
+const firstWalkWait = 3 * time.Minute
 
 // walkBackoff spaces the attempts of a walk that fails.
 var walkBackoff = retry.Backoff{First: time.Minute, Max: time.Hour}
@@ -77,6 +74,16 @@ func (p *Replica) walkOn(queues Queues, pass *partition.ThinPass) (more bool, _ 
 		return false, nil
 	}
 	return true, nil
+}
+
+// wakeFollowers makes a pass due on each follower in the ISR. The others make one when they join it. A follower must not
+// keep a removed record for long: if it comes to lead, it hands that record to a new queue, and the next leader lacks it.
+func (s *Scheduler) wakeFollowers(queues Queues, p *Replica, mp *metadata.Partition) {
+	for _, broker := range mp.State.ISR {
+		if broker != s.cfg.Broker.BrokerID {
+			queues.AskForGaps(broker, p.Key.Topic, p.Key.Index)
+		}
+	}
 }
 
 func (w *dailyWalk) backOff() {

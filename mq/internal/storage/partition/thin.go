@@ -47,7 +47,7 @@ func (th *Thinner) segmentBytes() int64 {
 	return cmp.Or(th.store.segmentBytes(th.store.settings.Load()), wal.SegmentBytesDefault)
 }
 
-// Requested reports whether a rewrite or a follower has asked for another pass since the last call.
+// Requested reports whether a rewrite or another replica has asked for another pass since the last call.
 func (th *Thinner) Requested() bool { return th.passRequested.Swap(false) }
 
 // Due reports whether a pass may have work. AsLeader removes nothing until that frees a segment, so small logs need no
@@ -64,7 +64,7 @@ func (th *Thinner) Due() bool {
 }
 
 // Gaps returns the offsets that the passes of a leader have found missing from the log. The caller must not change
-// them. Gaps makes another pass due, since a new leader knows none.
+// them. Gaps makes another pass due: a new leader knows none yet, and a follower is asked when its leader has new ones.
 func (th *Thinner) Gaps() intervals.Set {
 	th.passRequested.Store(true)
 	if gaps := th.gaps.Load(); gaps != nil && gaps.generation == th.generation() {
