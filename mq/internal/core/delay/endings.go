@@ -20,12 +20,8 @@ const HeaderEnds = HeaderPrefix + "ends"
 
 // EndedID returns the value of HeaderEnds, or nil.
 func EndedID(r *batch.Record) []byte {
-	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
-		if string(k) == HeaderEnds {
-			return v
-		}
-	}
-	return nil
+	id, _ := r.Headers.First(HeaderEnds)
+	return id
 }
 
 // PlainID returns the id of a message without a name, or nil. It leaves out a schedule's tick, which is due.

@@ -33,11 +33,10 @@ func EntryOf(r *batch.Record) (e Entry, a Address, ok bool) {
 
 // FirstOf returns Entry.First for a record, and whether it has a HeaderFirst.
 func FirstOf(r *batch.Record) (first int64, moved bool) {
-	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
-		if string(k) == HeaderFirst {
-			first, _ = strconv.ParseInt(string(v), 10, 64)
-			return first, true
-		}
+	text, moved := r.Headers.First(HeaderFirst)
+	if !moved {
+		return r.Offset, false
 	}
-	return r.Offset, false
+	first, _ = strconv.ParseInt(string(text), 10, 64)
+	return first, true
 }

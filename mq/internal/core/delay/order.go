@@ -35,12 +35,11 @@ func placeOf(r *batch.Record, due int64) place {
 
 // WasDue returns a message's HeaderWasDue, if it has one.
 func WasDue(r *batch.Record) (due int64, ok bool) {
-	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
-		if string(k) == HeaderWasDue {
-			return parseNumber(v, share.Never), true
-		}
+	text, ok := r.Headers.First(HeaderWasDue)
+	if !ok {
+		return 0, false
 	}
-	return 0, false
+	return parseNumber(text, share.Never), true
 }
 
 func sortForDelivery(out []Leaving) {

@@ -69,19 +69,9 @@ type Calendar interface {
 	Latest(tick, time int64) int64
 }
 
-// lastHeader returns the value of the last header with a key, or nil.
-func lastHeader(r *batch.Record, key string) (value []byte) {
-	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
-		if string(k) == key {
-			value = v
-		}
-	}
-	return value
-}
-
 // RepeatOf returns the HeaderRepeat of a schedule, and nil for any other record.
 func RepeatOf(r *batch.Record) []byte {
-	text := lastHeader(r, HeaderRepeat)
+	text := r.Headers.Last(HeaderRepeat)
 	if text == nil || share.ReplacingID(r) == nil {
 		return nil
 	}
@@ -89,10 +79,10 @@ func RepeatOf(r *batch.Record) []byte {
 }
 
 // NextTick returns the next tick of a schedule, or 0 if it has yet to be computed.
-func NextTick(r *batch.Record) int64 { return max(parseNumber(lastHeader(r, HeaderAt), millisMax), 0) }
+func NextTick(r *batch.Record) int64 { return max(parseNumber(r.Headers.Last(HeaderAt), millisMax), 0) }
 
 // TopicIDOf returns the HeaderTopicID of a schedule.
-func TopicIDOf(r *batch.Record) []byte { return lastHeader(r, HeaderTopicID) }
+func TopicIDOf(r *batch.Record) []byte { return r.Headers.Last(HeaderTopicID) }
 
 // BelongsTo reports whether a schedule was sent to the topic with an id, and not to an earlier one of the same name.
 func BelongsTo(r *batch.Record, topicID [16]byte) bool {
@@ -101,7 +91,7 @@ func BelongsTo(r *batch.Record, topicID [16]byte) bool {
 
 // ClaimsRepeat reports whether a client's record is meant as a schedule. It must then pass AcceptRepeat.
 func ClaimsRepeat(r *batch.Record) bool {
-	return lastHeader(r, HeaderRepeat) != nil || lastHeader(r, HeaderRepeatWait) != nil
+	return r.Headers.Last(HeaderRepeat) != nil || r.Headers.Last(HeaderRepeatWait) != nil
 }
 
 // AcceptRepeat gives a client's schedule its HeaderWait and its first tick, in place. SetWait and SetTopicID complete
@@ -109,12 +99,12 @@ func ClaimsRepeat(r *batch.Record) bool {
 func AcceptRepeat(r *batch.Record, firstTick int64) error {
 	renameHeader(r, HeaderRepeatWait, HeaderWait)
 	for _, reserved := range []string{HeaderLast, HeaderDue} {
-		if lastHeader(r, reserved) != nil {
+		if r.Headers.Last(reserved) != nil {
 			return fmt.Errorf("a schedule cannot have the header %s", reserved)
 		}
 	}
-	at := lastHeader(r, HeaderAt)
-	if len(at) != WaitDigits || len(lastHeader(r, HeaderWait)) != WaitDigits || len(lastHeader(r, HeaderTopicID)) != TopicIDDigits {
+	at := r.Headers.Last(HeaderAt)
+	if len(at) != WaitDigits || len(r.Headers.Last(HeaderWait)) != WaitDigits || len(r.Headers.Last(HeaderTopicID)) != TopicIDDigits {
 		return fmt.Errorf("a schedule needs the headers %s and %s with %d digits, and %s with %d",
 			HeaderRepeatWait, HeaderAt, WaitDigits, HeaderTopicID, TopicIDDigits)
 	}
@@ -124,7 +114,7 @@ func AcceptRepeat(r *batch.Record, firstTick int64) error {
 
 // SetTopicID overwrites the HeaderTopicID of a record that has passed AcceptRepeat.
 func SetTopicID(r *batch.Record, topicID [16]byte) {
-	hex.Encode(lastHeader(r, HeaderTopicID), topicID[:])
+	hex.Encode(r.Headers.Last(HeaderTopicID), topicID[:])
 }
 
 // Ticks reports whether a batch has a tick and a copy for each of its offsets.
@@ -203,7 +193,7 @@ func (n *Names) Decide(l *Leaving, calendar Calendar, now int64) {
 }
 
 // IsTick reports whether a record has HeaderTicked.
-func IsTick(r *batch.Record) bool { return lastHeader(r, HeaderTicked) != nil }
+func IsTick(r *batch.Record) bool { return r.Headers.Last(HeaderTicked) != nil }
 
 // TickRef is a bit in the offset by which administrators name a tick. They would otherwise name its schedule too.
 const TickRef = 1 << 61
@@ -223,13 +213,13 @@ func (n *Names) IsOutdatedTick(l *Leaving) bool {
 	if len(n.lastTicks) == 0 || !IsTick(r) {
 		return false
 	}
-	tick := parseNumber(lastHeader(r, share.HeaderTick), millisMax)
+	tick := parseNumber(r.Headers.Last(share.HeaderTick), millisMax)
 	return tick < n.lastTicks[nameOfID(l.ID(), l.Address)]
 }
 
 // noteLastTick takes the next message of a name.
 func (n *Names) noteLastTick(key name, r *batch.Record) {
-	text := lastHeader(r, HeaderLast)
+	text := r.Headers.Last(HeaderLast)
 	if text == nil || RepeatOf(r) == nil {
 		return
 	}

@@ -127,12 +127,8 @@ func KeptDeadline(r *batch.Record) int64 {
 }
 
 func hasAbsoluteTime(r *batch.Record) bool {
-	for k, _, rest, ok := r.Headers.Next(); ok; k, _, rest, ok = rest.Next() {
-		if string(k) == HeaderAt {
-			return true
-		}
-	}
-	return false
+	_, found := r.Headers.First(HeaderAt)
+	return found
 }
 
 // Redate makes the next round, the Schedule's pass over the waiting messages, come at once and move all of them.

@@ -104,14 +104,7 @@ func MarkedLetters(all []LetterMarks, finished batch.Selection) batch.Selection 
 
 // LetterQueue returns the name of the queue that a dead letter belongs to, or nil for another record. A message that
 // has died twice may have two such headers, and the last one counts.
-func LetterQueue(r *batch.Record) (queue []byte) {
-	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
-		if string(k) == LetterGroup {
-			queue = v
-		}
-	}
-	return queue
-}
+func LetterQueue(r *batch.Record) []byte { return r.Headers.Last(LetterGroup) }
 
 // RepeatedID has the records of an id that has had a duplicate, with the shortened hashes of their keys.
 type RepeatedID struct {

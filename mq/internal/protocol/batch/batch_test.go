@@ -288,3 +288,28 @@ func TestMarkers(t *testing.T) {
 	_, err = batch.ParseMarker(h, out)
 	require.ErrorIs(t, err, batch.ErrCorrupt)
 }
+
+// A length below 64 takes one byte, and a fast path.
+func TestHeadersOfEveryShortLength(t *testing.T) {
+	for n := range 130 {
+		text := strings.Repeat("x", n)
+		headers := []batch.RecordHeader{{Key: text, Value: []byte("first")}, {Key: "null"}, {Key: text, Value: []byte(text)}}
+		var b batch.Builder
+		require.NoError(t, b.Append(0, nil, nil, headers))
+		h, whole, _, err := batch.Cut(b.Build(batch.NewSpec()))
+		require.NoError(t, err)
+		compareRecords(t, h, batch.Section(whole))
+
+		r := b.Records()
+		require.True(t, r.Next())
+		got := r.Record().Headers
+		first, _ := got.First(text)
+		require.Equal(t, "first", string(first))
+		require.Equal(t, []byte(text), got.Last(text))
+		null, found := got.First("null")
+		require.Nil(t, null)
+		require.True(t, found)
+		_, found = got.First("other")
+		require.False(t, found)
+	}
+}

@@ -47,6 +47,12 @@ func (h Headers) Next() (key, value []byte, rest Headers, ok bool) {
 	if h.count == 0 {
 		return nil, nil, Headers{}, false
 	}
+	if key, after, isShort := cutShort(h.raw); isShort {
+		if value, after, isShort := cutShort(after); isShort {
+			return key, value, Headers{count: h.count - 1, raw: after}, true
+		}
+	}
+
 	d := decoder{b: h.raw}
 	key = d.bytes()
 	value = d.bytes()
@@ -54,6 +60,39 @@ func (h Headers) Next() (key, value []byte, rest Headers, ok bool) {
 		return nil, nil, Headers{}, false
 	}
 	return key, value, Headers{count: h.count - 1, raw: d.b}, true
+}
+
+// cutShort is the fast path of decoder.bytes, for a field of 0 to 63 bytes, whose length takes one byte.
+func cutShort(b []byte) (field, after []byte, ok bool) {
+	const longOrNegative = 0x81
+	if len(b) == 0 || b[0]&longOrNegative != 0 {
+		return nil, nil, false
+	}
+	end := 1 + int(b[0]/2)
+	if end > len(b) {
+		return nil, nil, false
+	}
+	return b[1:end:end], b[end:], true
+}
+
+// First returns the value of the first header with a key, and whether there is one.
+func (h Headers) First(key string) (value []byte, found bool) {
+	for k, v, rest, ok := h.Next(); ok; k, v, rest, ok = rest.Next() {
+		if string(k) == key {
+			return v, true
+		}
+	}
+	return nil, false
+}
+
+// Last returns the value of the last header with a key, or nil.
+func (h Headers) Last(key string) (value []byte) {
+	for k, v, rest, ok := h.Next(); ok; k, v, rest, ok = rest.Next() {
+		if string(k) == key {
+			value = v
+		}
+	}
+	return value
 }
 
 // Reader iterates over the records of a batch without allocating. It is used as
