@@ -1,10 +1,12 @@
 package queuehost
 
 import (
+	"context"
 	"fmt"
 	"math"
 	"slices"
 	"strconv"
+	"sync"
 	"testing"
 	"time"
 
@@ -32,6 +34,19 @@ func TestCountsFollowTheFilter(t *testing.T) {
 		counts := t.counts(queueadmin.CountMessages)
 		require.EqualValues(t, 30, counts.Ready)
 		require.EqualValues(t, 20, counts.Locked)
+	})
+}
+
+// The image has the settings that a declaration stores first, and lacks the filter that it has registered since.
+func TestPurgeAwaitsTheFilterOfANewQueue(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		t.send(job("a", share.HeaderSubject, "wanted"), job("b", share.HeaderSubject, "other"))
+		t.Set(zklayout.GroupConfigPath("q"), zklayout.EncodeConfig(map[string]string{share.KeyReset: "earliest"}))
+		filter := share.Filter{Subjects: []string{"wanted"}}
+		catchUp := sync.OnceFunc(func() { t.declare("q", func(set *share.Settings) { set.Filter = filter }) })
+		t.s.cfg.CatchUp = func(context.Context, string) { catchUp() }
+
+		require.EqualValues(t, 1, t.manage(queueadmin.Purge, queueadmin.Queue{Assumed: &filter}).Changed)
 	})
 }
 
