@@ -64,7 +64,9 @@ func startWithGateways(t *testing.T, b build, dir string) gatewayProcess {
 	}
 	return gatewayProcess{
 		Program: p,
-		MQTT:    addrs["mqtt"], AMQP: addrs["amqp"], Dial: net.Dial,
-		kafka: addrs["kafka"],
+		MQTT:    addrs["mqtt"],
+		AMQP:    addrs["amqp"],
+		Dial:    net.Dial,
+		kafka:   addrs["kafka"],
 	}
 }
