@@ -76,8 +76,9 @@ func (p *Replica) walkOn(queues Queues, pass *partition.ThinPass) (more bool, _ 
 	return true, nil
 }
 
-// wakeFollowers makes a pass due on each follower in the ISR. The others make one when they join it. A follower must not
-// keep a removed record for long: if it comes to lead, it hands that record to a new queue, and the next leader lacks it.
+// wakeFollowers makes a pass due on each follower in the ISR. The others make one when they join it. A follower must
+// not keep a removed record for long: if it comes to lead, it hands that record to a new queue, and the next leader
+// lacks it for a retry.
 func (s *Scheduler) wakeFollowers(queues Queues, p *Replica, mp *metadata.Partition) {
 	for _, broker := range mp.State.ISR {
 		if broker != s.cfg.Broker.BrokerID {
