@@ -197,6 +197,50 @@ func TestScheduleIsEditedInTransactionsThatSpanATick(t *testing.T) {
 	})
 }
 
+// An open transaction holds the first version beyond its tick. Another sender then sends the third.
+func TestScheduleIsEditedWhileATransactionHoldsItsTick(t *testing.T) {
+	aborted := errors.New("the edit is invalid")
+	for name, c := range map[string]struct {
+		third   *mq.Message
+		outcome error
+		want    []string
+	}{
+		"commit":              {minutely("v3"), nil, []string{"v2", "v3", "v3"}},
+		"abort":               {minutely("v3"), aborted, []string{"v1", "v3", "v3"}},
+		"commit, after a job": {namedJob("s", "job", 0), nil, []string{"job", "v2"}},
+		"abort, after a job":  {namedJob("s", "job", 0), aborted, []string{"job", "v1"}},
+	} {
+		for _, movesLeaders := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, "/", movesLeaders), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 2, Servers: 1})
+					client := cluster.Connect()
+					q := harness.Must(client.NewQueue(mq.JobQueue("reports")))
+					editor := harness.Must(client.NewProducer(mq.ProducerConfig{TransactionalID: "editor"}))
+					passTick(0)
+					require.NoError(t, q.Send(t.Context(), minutely("v1")))
+
+					testwait.Sleep(time.Until(minute(1).Add(-3 * time.Second)))
+					require.ErrorIs(t, editor.Transact(t.Context(), func(tx *mq.Transaction) error {
+						require.NoError(t, q.SendIn(tx, minutely("v2")))
+						testwait.Sleep(5 * time.Second)
+						require.NoError(t, q.Send(t.Context(), c.third))
+						passTick(1)
+						if movesLeaders {
+							cluster.MoveAllLeaders()
+						}
+						testwait.Sleep(5 * time.Second)
+						return c.outcome
+					}), c.outcome)
+
+					passTick(3)
+					require.Equal(t, c.want, mqtest.Values(cluster.Records("reports")))
+				})
+			})
+		}
+	}
+}
+
 func TestScheduleThatIsSentAgainAtItsTicksRunsOnceForEach(t *testing.T) {
 	for _, offset := range []time.Duration{-time.Millisecond, 0, time.Millisecond, 2 * time.Millisecond} {
 		withSchedules(t, mq.JobQueue("reports"), func(s *timerService) {
@@ -734,10 +778,7 @@ func TestScheduleOutlastsAFullDisk(t *testing.T) {
 		t.heal()
 		passTick(22)
 		records := t.Records("reports")
-		ticks := ticksIn(records)
-		require.IsIncreasing(t, ticks)
-		require.Equal(t, minutes(20, 22), ticks[len(ticks)-3:])
-		require.Less(t, len(ticks), 8, "ticks have piled up in the disk's reserve")
+		require.Equal(t, []int{1, 2, 20, 21, 22}, ticksIn(records), "the second was on its way")
 		require.NotContains(t, mqtest.Values(records), "refused")
 		require.EqualValues(t, 1, t.InfoOf(q).Schedules)
 	})

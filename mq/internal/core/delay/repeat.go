@@ -18,7 +18,8 @@ import (
 // tick to one version of a name:
 //
 //   - A version can be replaced until its tick's millisecond begins. The next version's ticks follow its timestamp.
-//   - A version that is replaced later still sends its tick. Its copy then lands behind the replacement, and loses.
+//   - A version that is replaced later still sends its tick, even if it is moved first. The copy that waits for the
+//     following tick lands behind the replacement, and loses. The log keeps the replacement until then.
 //   - A replacement may be unreplicated while the leader sends the old version's tick. So Names remembers each name's
 //     last tick, and no version sends that one again.
 //
@@ -192,6 +193,29 @@ func (n *Names) Decide(l *Leaving, calendar Calendar, now int64) {
 	l.AddedBytes += len(l.Raw) + 2*tickGrowthMax
 }
 
+// sparesTickOf reports whether the copy of an earlier version is a schedule that has yet to send its last tick.
+func (v *version) sparesTickOf(r *batch.Record) bool {
+	tick := NextTick(r)
+	latest := min(v.sparesTo, r.Timestamp+backdatingMax) // sparesTo lies in the future if the clock was set back
+	return RepeatOf(r) != nil && tick != 0 && tick <= latest
+}
+
+// overtakenSchedule is the copy of a schedule that lies behind a later version of its name.
+type overtakenSchedule struct {
+	Entry
+	by int64 // the offset of that version
+}
+
+// NeededFrom returns the lowest offset of a version that has overtaken a waiting schedule, or share.Never. The log must
+// keep that version even if it has left, or the schedule would count as the latest, and tick for ever.
+func (n *Names) NeededFrom() int64 {
+	from := int64(share.Never)
+	for _, o := range n.overtaken {
+		from = min(from, o.by)
+	}
+	return from
+}
+
 // IsTick reports whether a record has HeaderTicked.
 func IsTick(r *batch.Record) bool { return r.Headers.Last(HeaderTicked) != nil }
 
@@ -207,14 +231,15 @@ func RefOf(r *batch.Record, first int64) int64 {
 }
 
 // IsOutdatedTick reports whether a message is a tick that has not reached its topic by the time of its name's next one.
-// The caller drops it, or an outage of that topic would make the ticks pile up in this log.
+// The caller drops it, or an outage of that topic would make the ticks pile up in this log. Decide comes first.
 func (n *Names) IsOutdatedTick(l *Leaving) bool {
 	r := &l.Record.Record
 	if len(n.lastTicks) == 0 || !IsTick(r) {
 		return false
 	}
 	tick := parseNumber(r.Headers.Last(share.HeaderTick), millisMax)
-	return tick < n.lastTicks[nameOfID(l.ID(), l.Address)]
+	key := nameOfID(l.ID(), l.Address)
+	return n.ticking[key] || tick < n.lastTicks[key]
 }
 
 // noteLastTick takes the next message of a name.

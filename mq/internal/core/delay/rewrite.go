@@ -51,7 +51,8 @@ func (s *Schedule) WholeMoveBytes() int64 {
 	return s.waitingBytes
 }
 
-// MoveInSlices says whether the disk is too tight for WholeMoveBytes.
+// MoveInSlices says whether the waiting messages must not move in one round, as when the disk is too tight for
+// WholeMoveBytes.
 func (s *Schedule) MoveInSlices(isTight bool) { s.rewrite.isTight = isTight }
 
 // movesAllAtOnce reports whether the next round moves all waiting messages to free space.

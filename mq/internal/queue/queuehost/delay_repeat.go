@@ -85,8 +85,6 @@ func (m *mover) decideTicks(img *metadata.Image, out []delay.Leaving) []delay.Le
 	for i := range slices.Backward(out) {
 		l := &out[i]
 		switch r := &l.Record.Record; {
-		case m.Names.IsOutdatedTick(l):
-			l.Record = nil
 		case delay.RepeatOf(r) == nil:
 			continue
 		case hasOutlivedTopic(img, r, string(l.Topic)):
@@ -99,7 +97,7 @@ func (m *mover) decideTicks(img *metadata.Image, out []delay.Leaving) []delay.Le
 	for topic, n := range dropped {
 		m.s.cfg.Logger.Info("schedules of a deleted topic are dropped", "topic", topic, "schedules", n)
 	}
-	return slices.DeleteFunc(out, func(l delay.Leaving) bool { return l.Record == nil })
+	return slices.DeleteFunc(out, func(l delay.Leaving) bool { return l.Record == nil || m.Names.IsOutdatedTick(&l) })
 }
 
 // scheduleWriter adds schedules to one batch for the log that they wait in.

@@ -21,14 +21,23 @@ func (c *fakeCluster) topicIDText(topic string) string {
 	return hex.EncodeToString(c.Image().Topics.Get(topic).ID[:])
 }
 
-// storeSchedule appends a schedule as an earlier leader has accepted it, with its first tick some time from now.
-func (c *fakeCluster) storeSchedule(value, text string, first time.Duration) {
+// schedule returns a schedule as a leader has accepted it, with its first tick some time from now.
+func (c *fakeCluster) schedule(value, text string, first time.Duration) message {
 	m := named(value, max(first, 0))
 	m.add(delay.HeaderRepeat, text)
 	m.add(delay.HeaderAt, fmt.Sprint(time.Now().Add(first).UnixMilli()))
 	m.add(delay.HeaderTopicID, c.topicIDText("jobs"))
-	c.logs[delay.Topic].add(c.batchOf(batch.NewSpec(), m))
+	return m
+}
+
+// store appends to the log of delays, without a check.
+func (c *fakeCluster) store(messages ...message) {
+	c.logs[delay.Topic].add(c.batchOf(batch.NewSpec(), messages...))
 	synctest.Wait()
+}
+
+func (c *fakeCluster) storeSchedule(value, text string, first time.Duration) {
+	c.store(c.schedule(value, text, first))
 }
 
 func TestScheduleInAnUnknownZoneIsKeptAndRetried(t *testing.T) {
@@ -91,6 +100,23 @@ func TestOnlyTheLatestTickWaitsForAnUnavailableTopic(t *testing.T) {
 	})
 }
 
+// The first tick is still in the log of delays when that log becomes unavailable too.
+func TestTickThatWaitsThroughAnOutageGivesWayToTheLatest(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		log := t.logs[delay.Topic]
+		t.produceCode.Store(int32(kerr.NotEnoughReplicas))
+		t.storeSchedule("s", "every 1m0s", time.Minute)
+		elapse(90*time.Second + 500*time.Millisecond)
+		log.change(func() { log.readCode = kerr.KafkaStorageError })
+		elapse(10 * time.Minute)
+
+		t.produceCode.Store(0)
+		log.change(func() { log.readCode = kerr.None })
+		elapse(20 * time.Second)
+		require.Equal(t, "s", t.valuesIn("jobs"))
+	})
+}
+
 func TestCancellingAListedTickSparesItsSchedule(t *testing.T) {
 	withCluster(t, self, func(t *fakeCluster) {
 		t.produceCode.Store(int32(kerr.NotEnoughReplicas))
@@ -128,4 +154,43 @@ func TestTwoOverdueVersionsSendOneTick(t *testing.T) {
 		elapse(time.Minute)
 		require.Equal(t, "new new", t.valuesIn("jobs"))
 	})
+}
+
+// The leader has begun to move the old version before its tick. The edit is appended before the copy.
+func TestScheduleIsEditedWhileItMoves(t *testing.T) {
+	const tick = 6 * day
+	for name, c := range map[string]struct {
+		editAt time.Duration // since the tick
+		edit   func(*fakeCluster) message
+		want   string
+	}{
+		"after its tick":  {time.Second, func(c *fakeCluster) message { return c.schedule("new", "every 1m0s", 59*time.Second) }, "old new"},
+		"before its tick": {-time.Second, func(c *fakeCluster) message { return c.schedule("new", "1 * * * *", 61*time.Second) }, "new"},
+		"by a job":        {time.Second, func(*fakeCluster) message { return named("job", 0) }, "job old"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withOnlyDelays(t, func(t *fakeCluster) {
+				log := t.logs[delay.Topic]
+				t.storeSchedule("old", "0 0 7 * *", tick)
+				log.lacksRoom.Store(true)
+				t.sendDelayed(delayed("erased", time.Minute))
+				elapse(tick - 2*time.Minute)
+
+				tickAt := time.Now().Add(2 * time.Minute)
+				log.beforeRead.Store(new(func() {
+					log.beforeRead.Store(nil)
+					time.Sleep(time.Until(tickAt.Add(c.editAt)))
+					log.add(t.batchOf(batch.NewSpec(), c.edit(t)))
+					time.Sleep(2 * time.Second)
+				}))
+				log.lacksRoom.Store(false)
+				elapse(3*time.Minute + 30*time.Second)
+				require.Nil(t, log.beforeRead.Load())
+				require.ElementsMatch(t, strings.Fields(c.want), strings.Fields(t.valuesIn("jobs"))[1:])
+
+				t.reelect(delay.Topic)
+				require.EqualValues(t, strings.Count(c.want, "new"), t.counts(queueadmin.CountDelayed).Schedules)
+			})
+		})
+	}
 }
