@@ -15,7 +15,8 @@ import (
 //   - while the disk has no room, and the broker's HealthDetails then say that erasure is late. A log that is
 //     mostly delivered does not wait for room, since only its rewrite can free the disk;
 //   - in the mover's first minute, since a cluster that starts may have too few replicas in sync;
-//   - while the clock has jumped ahead unconfirmed. After a correction, the moved messages would be due too early.
+//   - while the clock has jumped ahead unconfirmed. After a correction, the moved messages would be due too early. So
+//     even a log that is mostly delivered waits then.
 
 const (
 	// rewriteRetryMillis is how often a mover looks again at a rewrite that waits.
@@ -26,17 +27,18 @@ const (
 
 // paceRewrite holds the rewrite or lets it go on, and returns when to call it again. It follows trim.
 func (m *mover) paceRewrite(now int64) (wakeAt int64) {
+	reading := m.s.cfg.Clock.Read()
+	hasJumped := reading.Safe < reading.Expiry // for ten minutes at most
 	wholeBytes := m.Schedule.WholeMoveBytes()
 	isTight := wholeBytes > 0 && !m.hasRoomToMove(wholeBytes)
-	m.Schedule.MoveInSlices(isTight)
+	m.Schedule.MoveInSlices(isTight || hasJumped) // only slices can be held
 
 	dueAt := m.Schedule.RewriteAt()
 	isDue := now >= dueAt
 	lacksRoom := isDue && !isTight && !m.hasRoomToMove(m.Schedule.SliceBytes())
 	m.status.erasureIsLate.Store(lacksRoom)
 
-	reading := m.s.cfg.Clock.Read()
-	isTooEarly := reading.Steady-m.startedAt < rewriteRetryMillis || reading.Safe < dueAt
+	isTooEarly := hasJumped || reading.Steady-m.startedAt < rewriteRetryMillis || reading.Safe < dueAt
 	mustRetry := lacksRoom || (isDue && isTooEarly)
 	m.Schedule.HoldRewrite(mustRetry || m.trimmedTo < m.Schedule.MovedTo()) // trim has its own alarm
 	if mustRetry {

@@ -23,11 +23,15 @@ const day = 24 * time.Hour
 // withOnlyDelays is withCluster without the queue and the store, whose timers would make virtual days costly.
 func withOnlyDelays(t *testing.T, test func(*fakeCluster)) {
 	withCluster(t, self, func(t *fakeCluster) {
-		t.Set(zklayout.GroupConfigPath("q"), zklayout.EncodeConfig(nil))
-		t.s.ImageChanged()
-		t.s.Stores.Resign(0)
+		t.keepOnlyDelays()
 		test(t)
 	})
+}
+
+func (c *fakeCluster) keepOnlyDelays() {
+	c.Set(zklayout.GroupConfigPath("q"), zklayout.EncodeConfig(nil))
+	c.s.ImageChanged()
+	c.s.Stores.Resign(0)
 }
 
 func (c *fakeCluster) cancelDelayed(id string) {

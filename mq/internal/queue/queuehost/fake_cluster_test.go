@@ -20,6 +20,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/internal/base/slowclock"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata/metadatatest"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
@@ -60,6 +62,11 @@ type fakeCluster struct {
 
 // withCluster runs a test in virtual time, with the store on a given broker.
 func withCluster(t *testing.T, store int32, test func(*fakeCluster)) {
+	withClusterOn(t, nil, store, test)
+}
+
+// withClusterOn is withCluster on a machine whose clock the test may set. With nil, it cannot.
+func withClusterOn(t *testing.T, machine *clock.Machine, store int32, test func(*fakeCluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &fakeCluster{T: t, Cluster: metadatatest.New(t, self, other), services: map[int32]*Service{}, logs: map[string]*fakeLog{}}
 		for _, topic := range []string{"jobs", "dead", delay.Topic, topicname.ShareState, topicname.Offsets} {
@@ -68,9 +75,15 @@ func withCluster(t *testing.T, store int32, test func(*fakeCluster)) {
 		}
 		c.SetISR(topicname.ShareState, 0, store)
 
+		var wall *clock.Clock
+		if machine != nil {
+			wall = clock.New(machine, slog.New(slog.DiscardHandler))
+			wall.Resume(slowclock.Record{})
+			wall.Asked(0)
+		}
 		for _, id := range []int32{self, other} {
 			c.services[id] = Start(t.Context(), Config{
-				Self: id, Cluster: c, Logs: c, GroupsMax: 100, SessionsMax: 10, CacheBytesMax: 1 << 20,
+				Self: id, Cluster: c, Logs: c, GroupsMax: 100, SessionsMax: 10, CacheBytesMax: 1 << 20, Clock: wall,
 				Logger:     slog.New(slog.NewTextHandler(c, nil)),
 				CatchUp:    func(context.Context, string) {},
 				StillLeads: func(context.Context, string, int32, int32) bool { return c.confirmsLead.Load() },
