@@ -141,6 +141,57 @@ func TestResultThatIsOnItsWayDoesNotOutlastAnErasure(t *testing.T) {
 	})
 }
 
+// A context keeps its first cause, so it does not show a cancellation that comes later.
+func TestJobWhoseContextHasEndedLeavesNoResultAfterAnErasure(t *testing.T) {
+	for name, c := range map[string]struct{ stops, isOnItsWay, hasSuccessor bool }{
+		"a stop":                                {stops: true},
+		"a stop, with the result on its way":    {stops: true, isOnItsWay: true},
+		"a timeout, with the result on its way": {isOnItsWay: true},
+		"a timeout, and a new job with the ID":  {hasSuccessor: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(t *testing.T, cluster *cluster) {
+				api, worker := cluster.start(), cluster.start()
+				cfg := mq.JobQueue("exports")
+				cfg.HandlerTimeout = 10 * time.Second
+				cfg.RetryBackoff = 10 * time.Minute
+				receiving, stop := context.WithCancel(t.Context())
+				defer stop()
+				finish := make(chan struct{})
+				go must(worker.client.NewQueue(cfg)).Receive(receiving, worker.Handler(func(context.Context, *job) (string, error) {
+					<-finish
+					return "pdf", nil
+				}))
+				api.send(keyed("A", "late"))
+				testwait.Sleep(5 * time.Second)
+				if c.stops {
+					stop()
+				}
+				testwait.Sleep(6 * time.Second)
+				if c.hasSuccessor {
+					testwait.Sleep(time.Minute) // the receiver abandons the handler
+				}
+
+				release := func() {}
+				if c.isOnItsWay {
+					release = cluster.Inject(kmsg.Produce, mqtest.Fault{ClientID: worker.host, Topic: "results.exports", Hold: true}).Remove
+					finish <- struct{}{}
+					testwait.Sleep(time.Second)
+				}
+				require.Equal(t, 1, must(api.queue.CancelKey(t.Context(), "A")))
+				require.Zero(t, must(api.DeleteKey(t.Context(), "A")))
+				if c.hasSuccessor {
+					api.send(&mq.Message{ID: "A/late", Delay: keep})
+				}
+				close(finish)
+				release()
+				testwait.Sleep(5 * time.Second)
+				require.Empty(t, api.findKey("A"))
+			})
+		})
+	}
+}
+
 func TestTopicGetsABoundOnCompaction(t *testing.T) {
 	const setting, day = "max.compaction.lag.ms", "86400000"
 	for name, c := range map[string]struct {

@@ -564,3 +564,25 @@ func TestRunInMemoryDoesNotCountExpiriesAsLost(t *testing.T) {
 		require.NoError(t, p.client.RunUntilIdle(t.Context(), nil))
 	})
 }
+
+func TestAbandonedHandlerStoresItsLateResult(t *testing.T) {
+	for name, deliveriesMax := range map[string]int{"its job waits for a retry": 2, "its job is a dead letter": 1} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(t *testing.T, c *cluster) {
+				p := c.start()
+				cfg := p.queue.Config()
+				cfg.HandlerTimeout = time.Second
+				cfg.RetryBackoff = 10 * time.Minute
+				cfg.DeliveriesMax = deliveriesMax
+				p.queue = must(p.client.NewQueue(cfg))
+				p.work(func(context.Context, *job) (string, error) {
+					time.Sleep(time.Minute)
+					return "late", nil
+				})
+				p.send(&mq.Message{ID: "e"})
+				testwait.Sleep(2 * time.Minute)
+				require.Equal(t, done("late"), p.get("e"))
+			})
+		})
+	}
+}
