@@ -4,15 +4,25 @@ package queue_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
 // Each job ends before its receiver can learn of a cancellation, and has then sent the next one.
@@ -104,5 +114,88 @@ func TestCancelKeyReturnsWhileASenderGoesOn(t *testing.T) {
 		for _, run := range runs {
 			require.Contains(s, run, "later")
 		}
+	})
+}
+
+// A hold is only in its leader's memory. It begins about half a second into the call, and the fault comes around then.
+func TestChainIsCancelledWhileItsLeaderChanges(t *testing.T) {
+	calls := map[string]func(*mq.Queue, context.Context, string) (int, error){"Cancel": (*mq.Queue).Cancel, "CancelKey": (*mq.Queue).CancelKey}
+	faults := map[string]func(*mqtest.Cluster){
+		"kill":    func(c *mqtest.Cluster) { c.Kill(c.Leader("orders", 0)) },
+		"move":    (*mqtest.Cluster).MoveAllLeaders,
+		"isolate": func(c *mqtest.Cluster) { c.Isolate(c.Leader("orders", 0)) },
+	}
+	for callName, call := range calls {
+		for faultName, fault := range faults {
+			for _, seed := range sim.Seeds(t, "0-1", "0") {
+				t.Run(fmt.Sprint(callName, "/", faultName, "/", seed), func(t *testing.T) {
+					withChains(t, seed%2 == 1, func(t *chainTest) {
+						var startsBefore int64
+						var cancelling sync.WaitGroup
+						cancelling.Go(func() {
+							_, err := call(t.q, t.Context(), "A")
+							assert.NoError(t, err)
+							startsBefore = t.starts["A"].Load()
+						})
+						testwait.Sleep(time.Duration(400+rand.New(rand.NewPCG(seed, 11)).IntN(450)) * time.Millisecond)
+						fault(t.cluster)
+						cancelling.Wait()
+
+						testwait.Sleep(40 * time.Second)
+						others := t.starts["B"].Load()
+						testwait.Sleep(5 * time.Second)
+						require.Greater(t, t.starts["B"].Load(), others)
+						if t.doubtfulAt.Load() == startsBefore && t.starts["A"].Load() > startsBefore {
+							harness.Must(call(t.q, t.Context(), "A")) // the last job's Send was cut short, and has arrived after the call
+							startsBefore = t.starts["A"].Load()
+							testwait.Sleep(10 * time.Second)
+						}
+						require.Equal(t, startsBefore, t.starts["A"].Load())
+						require.Empty(t, messagesOf(t, t.q.FindKey(t.Context(), "A")))
+					})
+				})
+			}
+		}
+	}
+}
+
+// chainTest has three brokers, and a worker that runs the chains "A" and "B". Their names are their keys and their IDs.
+type chainTest struct {
+	*testing.T
+	cluster *mqtest.Cluster
+	q       *mq.Queue // of another client
+	starts  map[string]*atomic.Int64
+	// doubtfulAt is the number of the start of "A" whose Send has last ended with an unknown outcome.
+	doubtfulAt *atomic.Int64
+}
+
+func withChains(t *testing.T, named bool, test func(*chainTest)) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 3})
+		memnet.Attach(memnet.Of(cluster.Network), (*beat.Hurry)(nil)) // or the worker would learn of a cancellation at once
+		cluster.CreateTopic("orders", 1)
+		cfg := mq.JobQueue("orders")
+		cfg.Concurrency = 4
+		worker := cluster.Connect()
+		q := harness.Must(worker.NewQueue(cfg))
+
+		work := map[string]time.Duration{"A": 300 * time.Millisecond, "B": 4 * time.Second}
+		starts := map[string]*atomic.Int64{"A": {}, "B": {}}
+		doubtfulAt := new(atomic.Int64)
+		worker.Go(func(ctx context.Context) error {
+			return q.Receive(ctx, func(ctx context.Context, m *mq.Message) error {
+				start := starts[m.ID].Add(1)
+				testwait.Sleep(work[m.ID])
+				err := q.Send(ctx, &mq.Message{ID: m.ID, Key: m.Key, Replace: named})
+				if m.ID == "A" && errors.Is(err, mq.ErrUnknownOutcome) {
+					doubtfulAt.Store(start)
+				}
+				return err
+			})
+		})
+		require.NoError(t, q.Send(t.Context(), &mq.Message{ID: "A", Key: []byte("A")}, &mq.Message{ID: "B", Key: []byte("B")}))
+		delayReplication(cluster, time.Millisecond)
+		testwait.Sleep(5 * time.Second)
+		test(&chainTest{t, cluster, harness.Must(cluster.Connect().NewQueue(cfg)), starts, doubtfulAt})
 	})
 }

@@ -52,6 +52,9 @@ func (t *task) cancelKeyIn(ctx context.Context, p *partition, found *share.KeyRe
 	p.finishRemoved(t.start)
 	if t.q.Hold {
 		p.beginHold(t.q.Selector)
+		if !t.renewEnds() { // the search must cover all that was handed out before the hold
+			return
+		}
 	}
 	t.searchAndCancelKey(ctx, p, found)
 	if t.part.Unfinished {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -129,5 +130,21 @@ func TestHoldEndsWithTheKeysNextRequestOrByItself(t *testing.T) {
 		require.Empty(t, m.fetch(9))
 		elapse(holdMax)
 		require.Equal(t, "later", m.fetch(9))
+	})
+}
+
+// A request reads the log's end, and then waits for the queue's state. A job that arrives meanwhile may be handed out
+// just before the hold begins.
+func TestHoldCancelsAJobThatArrivesWhileItsRequestWaits(t *testing.T) {
+	withCluster(t, other, func(t *fakeCluster) {
+		t.otherIsDown.Store(true)
+		t.send(jobOfKey("B", "first"))
+		time.AfterFunc(100*time.Millisecond, func() {
+			t.send(jobOfKey("A", "successor"))
+			t.otherIsDown.Store(false)
+		})
+		part := t.manage(queueadmin.Cancel, queueadmin.Queue{Key: "A", Hold: true})
+		require.False(t, part.Unfinished)
+		require.EqualValues(t, 1, part.Changed)
 	})
 }
