@@ -180,6 +180,14 @@ var scenes = []struct {
 		"an invalid Send does not declare a queue that another client has deleted", withLimits,
 		"receive job:b/b elsewhere; send job:b/b; consume gb/b; delete job:b/b elsewhere; send job:b/b soon repeat; month; look",
 	},
+	{
+		"Cancel goes by the caller's filter on a topic that the name does not read yet", inMemory,
+		"receive event:x/a; send event:x/b,even repeat; cancel event:x/b,even; send event:x/b,even; cancel event:x/b,even",
+	},
+	{
+		"a placeholder on one topic does not make a name a mere sender on another", inMemory,
+		"declare event:x/b; consume gb/b; produce a; cancel event:x/a; cancel event:x/b",
+	},
 }
 
 func TestScenes(t *testing.T) {

@@ -44,6 +44,11 @@ func HasPlaceholder(config map[string]string) bool {
 	return strings.Contains(config[KeyReceivers], `"placeholder":true`) // parsing 100,000 registries is slow
 }
 
+// HasReceiver reports whether the registry lists a config for a topic that is no placeholder. r may be nil.
+func (r *Registry) HasReceiver(topic string) bool {
+	return r != nil && slices.ContainsFunc(r.ReceiverConfigs, func(l Listed) bool { return !l.Placeholder && l.reads(topic) })
+}
+
 // HoldsNothing reports whether a group's configuration has only event queues' placeholders for a topic. No subscriber
 // may ever come, so the topic's retention does not wait for the group.
 func HoldsNothing(config map[string]string, topic string) bool {
