@@ -96,8 +96,8 @@ func countRight(img *metadata.Image, q *queueadmin.Queue) acl.Operation {
 	return acl.Describe
 }
 
-// usesCallersFilter reports whether the count uses the request's own filter, q.Assumed. It does so only while the queue
-// is undeclared.
+// usesCallersFilter reports whether the count uses the request's own filter, q.Assumed, because the queue is
+// undeclared. That filter also applies to an undeclared topic of a declared queue; see mayFilterUndeclaredTopic.
 func usesCallersFilter(config map[string]string, q *queueadmin.Queue) bool {
 	// Every declaration sets KeyReset. So does a purge or a cancellation on an undeclared queue, but that also marks
 	// the configuration as a placeholder.
