@@ -87,6 +87,7 @@ type call struct {
 type delivery struct {
 	queue   target
 	record  recordID
+	at      time.Time // the model's time may be later, at the end of a call that was running
 	verdict word      // reject, fail or hold; empty if the handler has succeeded
 	retryAt time.Time // of fail
 }

@@ -71,7 +71,7 @@ func (m *model) deliver(q *queue, r *record, d *delivery) {
 		p.letter.exists = no
 		p.letter = nil
 	}
-	p.startedAt = m.now
+	p.startedAt = d.at
 	p.startedIn = m.step
 	p.deliveries++
 	p.overtaken = false
@@ -145,7 +145,8 @@ func (m *model) checkNothingIsDue(q *queue, receiver target) {
 		case weakest(conditions[skipConditions:]).holds == surely: // it would have come, if it were still there
 			p.remembered = p.remembered || (r.exists == surely && p.open == surely)
 			mayBeSkipped := m.isDuplicate(q, r) != no || m.mayAcceptUnseen(q, r) || m.mayHaveNewerVersion(r)
-			if p.unwantedJob && p.open != no && p.letter != nil && !q.mayHaveLost && !mayBeSkipped {
+			mayBeCovered := len(m.runsOfCopies(q, r)) > 0
+			if p.unwantedJob && p.open != no && p.letter != nil && !q.mayHaveLost && !mayBeSkipped && !mayBeCovered {
 				p.letter.exists = surely
 			}
 			p.open = no

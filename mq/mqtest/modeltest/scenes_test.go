@@ -188,6 +188,29 @@ var scenes = []struct {
 		"a placeholder on one topic does not make a name a mere sender on another", inMemory,
 		"declare event:x/b; consume gb/b; produce a; cancel event:x/a; cancel event:x/b",
 	},
+	{
+		"the first receiver's order holds before a coalescing job that a Cancel has read ahead", inFiles,
+		"produce a key1; send event:x/a off key1; produce a key1; send event:x/a on key1; produce a; cancel job:a/a; " +
+			"receive job:a/a,ordered hold; restart; receive job:a/a,ordered",
+	},
+	{
+		"that order holds with turns too", inMemory,
+		"produce a key1; send event:x/a off key1; produce a key1; send event:x/a on key1; produce a; cancel job:a/a; " +
+			"receive job:a/a,ordered,limited",
+	},
+	{
+		"Cancel succeeds although its own reading has made a retrying version give way", inMemory,
+		"send event:y/a named; receive event:y/a fail; send event:y/a named; cancel event:y/a; month; receive event:y/a; look",
+	},
+	{
+		"a redriven job that no filter wanted is skipped as a copy, without a dead letter", withRetention,
+		"send job:b/b on; send job:b/b,odd on; receive job:b/b,odd; redrive job:b/b; receive job:b/b; look",
+	},
+	{
+		"a key's interval begins during another call", inMemory,
+		"month; send event:y/a,paced named key1; send event:x/a named key1; listen event:y/a,paced; send event:y/a,paced soon key1; " +
+			"send event:y/a,paced named; consume ga/a; consume ga/a; wait",
+	},
 }
 
 func TestScenes(t *testing.T) {

@@ -79,7 +79,7 @@ func (w *world) store(p *process, t target) *resultStore {
 }
 
 func (w *world) handle(ctx context.Context, r *receiver, m *mq.Message) error {
-	d := &delivery{queue: r.step.target, record: w.identify(numberOf(m), m.Timestamp)}
+	d := &delivery{queue: r.step.target, record: w.identify(numberOf(m), m.Timestamp), at: time.Now()}
 	finished := w.decide(r, d, fmt.Sprint(m.Topic, m.Partition, m.Offset))
 	switch d.verdict {
 	case reject:
