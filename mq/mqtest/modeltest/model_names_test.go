@@ -116,13 +116,24 @@ func (m *model) endOlderVersions(q *queue, r *record) {
 	}
 }
 
+// mayAwaitTurn reports whether a version may wait for its key's turn behind another job, and so for no version yet.
+func (m *model) mayAwaitTurn(q *queue, r *record) bool {
+	otherJobWaits := func(earlier *record) certainty {
+		if m.isOlderVersion(earlier, r) != no || q.progressOf(earlier).running {
+			return no
+		}
+		return min(m.precedes(earlier, r), m.isPending(q, earlier, everything))
+	}
+	return q.limited && m.forEarlier(r, otherJobWaits) != no
+}
+
 // dropWaitingVersions is for an idle receiver. Of the versions that wait for a running one, only the newest is left.
 func (m *model) dropWaitingVersions(q *queue, receiver target) {
 	waitsForRun := func(r *record) bool {
 		conditions := m.conditions(q, r, receiver)
 		isRunning := func(older *record) certainty { return certain(q.progressOf(older).running) }
 		mayStart := weakest(conditions[skipConditions : len(conditions)-startConditions]).holds
-		return mayStart == surely && m.forOlderVersions(q, r, isRunning) == surely
+		return mayStart == surely && m.forOlderVersions(q, r, isRunning) == surely && !m.mayAwaitTurn(q, r)
 	}
 	var waiting []*record
 	for _, r := range only(m.arrived(receiver.topic), (*record).isVersion) {

@@ -211,6 +211,19 @@ var scenes = []struct {
 		"month; send event:y/a,paced named key1; send event:x/a named key1; listen event:y/a,paced; send event:y/a,paced soon key1; " +
 			"send event:y/a,paced named; consume ga/a; consume ga/a; wait",
 	},
+	{
+		"a duplicate that was skipped between blocked jobs is not counted after the receiver has left", inMemory,
+		"produce b key1; send job:b/b,ordered,once apart key1; receive job:b/b,ordered,once fail; send job:b/b,ordered,once again; " +
+			"produce b key1; receive job:b/b,ordered,once; look",
+	},
+	{
+		"CancelKey leaves a record unread that is hidden from its queue", inMemory,
+		"send event:y/a soon key1; receive job:a/a; delete job:a/a; receive event:y/a; declare job:a/a; cancel job:a/a key1; month; look",
+	},
+	{
+		"a version behind other jobs of its key ends no older one before its turn", inMemory,
+		"send job:b/a named key1; listen job:b/a,paced hold; wait; send job:b/a named key1; wait; produce a key1; send job:b/a named key1; look",
+	},
 }
 
 func TestScenes(t *testing.T) {
