@@ -224,6 +224,10 @@ var scenes = []struct {
 		"a version behind other jobs of its key ends no older one before its turn", inMemory,
 		"send job:b/a named key1; listen job:b/a,paced hold; wait; send job:b/a named key1; wait; produce a key1; send job:b/a named key1; look",
 	},
+	{
+		"the marker after expired events holds no segment beyond its retention", withRetention,
+		"declare event:x/a; send event:x/a ttl commit; month; look",
+	},
 }
 
 func TestScenes(t *testing.T) {
