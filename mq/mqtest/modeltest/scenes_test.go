@@ -199,7 +199,7 @@ var scenes = []struct {
 			"receive job:a/a,ordered,limited",
 	},
 	{
-		"Cancel succeeds although its own reading has made a retrying version give way", inMemory,
+		"Cancel takes a retrying version together with an unread newer one", inMemory,
 		"send event:y/a named; receive event:y/a fail; send event:y/a named; cancel event:y/a; month; receive event:y/a; look",
 	},
 	{

@@ -162,6 +162,25 @@ func TestThousandsOfWaitingVersionsShareOneRun(t *testing.T) {
 	})
 }
 
+func TestCancelLeavesNoDeadLetterOfARetryingVersion(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		q := t.Queue(mq.QueueConfig{DeadLetters: "dead", RetryBackoff: time.Minute})
+		require.NoError(t, q.Send(t.Ctx, version("old")))
+		require.Equal(t, []string{"old/1"}, t.Receive(q, time.Second, failsOnce("old")))
+		newer := version("new")
+		require.NoError(t, q.Send(t.Ctx, newer)) // only Cancel reads it
+
+		cancelled, err := q.Cancel(t.Ctx, newer.ID)
+		require.NoError(t, err)
+		require.Empty(t, t.Receive(q, 2*time.Minute, nil))
+		for letter, err := range q.DeadLetters(t.Ctx) {
+			require.NoError(t, err)
+			require.Fail(t, "a redrive would run the cancelled job", letter.Reason)
+		}
+		require.Equal(t, 2, cancelled)
+	})
+}
+
 func TestVersionThatAwaitsItsRetryMakesWay(t *testing.T) {
 	for _, restart := range []bool{false, true} {
 		harness.WithQueues(t, 1, func(t *harness.QueueTest) {
