@@ -44,7 +44,7 @@ func (r *commitReminder) dismiss() (pending bool) {
 func (r *commitReminder) remind() {
 	if r.dismiss() {
 		r.log.Warn("a consumer has handled records and never committed, so its group reads them again at the next start; "+
-			"use Consumer.Handle, or call CommitRecords or Commit", "group", r.group)
+			"use Consumer.Handle or CommitRecords, or call Commit", "group", r.group)
 	}
 }
 
