@@ -1,10 +1,13 @@
 package share
 
 import (
+	"math/rand/v2"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
@@ -52,5 +55,131 @@ func TestProvisionalRecordIsOrderedBeforeAStarvedOne(t *testing.T) {
 		require.Equal(t, []int64{want}, fetch())
 		p.Acknowledge(1, 1, []Ack{{First: want, Last: want, Verdicts: []int8{Accept}}})
 		save()
+	}
+}
+
+// readAheadTest has a random log of the keys "a" and "b", and a Partition that reads it in small pages.
+type readAheadTest struct {
+	*Partition
+	t        *testing.T
+	random   *rand.Rand
+	records  []Record
+	pageSize int64
+	stored   State
+}
+
+func (s *readAheadTest) StableEnd() int64   { return int64(len(s.records)) }
+func (s *readAheadTest) ReserveCover() bool { return false }
+
+func newReadAheadTest(t *testing.T, seed uint64) *readAheadTest {
+	random := rand.New(rand.NewPCG(seed, 1))
+	var builder batch.Builder
+	hasVersions := random.IntN(2) == 0
+	for i := range 4 + random.IntN(14) {
+		var headers []batch.RecordHeader
+		if random.IntN(3) == 0 {
+			headers = append(headers, batch.RecordHeader{Key: HeaderCoalesce, Value: []byte("1")})
+		}
+		if hasVersions && random.IntN(3) == 0 {
+			id := []byte{byte(random.IntN(2))}
+			headers = append(headers, batch.RecordHeader{Key: HeaderReplace, Value: []byte("1")}, batch.RecordHeader{Key: HeaderID, Value: id})
+		}
+		key := []byte{byte('a' + random.IntN(2))}
+		require.NoError(t, builder.Append(1, key, []byte{byte(i)}, headers))
+	}
+
+	s := &readAheadTest{t: t, random: random, pageSize: 1 + random.Int64N(int64(builder.Count()))}
+	for r := builder.Records(); r.Next(); {
+		s.records = append(s.records, Record{Record: r.Record(), Batch: len(s.records)})
+	}
+	return s
+}
+
+func (s *readAheadTest) lead(set Settings) {
+	s.Partition = NewPartition(1, "g", &set, s.stored)
+	s.Host = s
+}
+
+func (s *readAheadTest) page(from int64) *Page {
+	to := min(from+s.pageSize, s.StableEnd())
+	return &Page{From: from, To: to, Records: s.records[from:to]}
+}
+
+func (s *readAheadTest) save() {
+	for s.Unsaved() {
+		change, _ := s.Change()
+		s.stored = s.stored.withChange(&change)
+		s.Saved(1)
+	}
+}
+
+// cancelOne reads ahead to a random record, and cancels it. It returns that offset, or -1 if the record has no entry.
+func (s *readAheadTest) cancelOne() int64 {
+	end := 1 + s.random.Int64N(s.StableEnd())
+	for from, ok := s.ReadAheadOffset(end); ok; from, ok = s.ReadAheadOffset(end) {
+		s.ReadAhead(1, s.page(from), end)
+	}
+	s.save()
+	offset := s.random.Int64N(end)
+	if cancelled, _, _ := s.Cancel(1, []Target{{Offset: offset}}); cancelled == 0 {
+		return -1
+	}
+	return offset
+}
+
+func (s *readAheadTest) fetch() (offsets []int64) {
+	f := &Fetch{Holder: 1, Records: 99, Bytes: 1 << 20, Now: 1}
+	for from, ok := s.NextReadOffset(f); ok && from < s.StableEnd(); from, ok = s.NextReadOffset(f) {
+		s.Acquire(1, f, s.page(from))
+		for _, d := range f.Got {
+			offsets = append(offsets, d.Offset)
+		}
+	}
+	s.save()
+	return offsets
+}
+
+// A cancellation reads ahead, and then the first receiver asks for order. Its save may still be under way.
+func TestRuleOrderHoldsForRecordsThatWereReadAhead(t *testing.T) {
+	for _, seed := range sim.Seeds(t, "1-20000", "1-2000") {
+		s := newReadAheadTest(t, seed)
+		set := Settings{DeliveriesMax: 5, LockDuration: 1000, LocksMax: 100, Turns: s.random.IntN(4) == 0}
+		if s.random.IntN(2) == 0 {
+			set.EntriesMax = 6 + s.random.IntN(12)
+		}
+		s.lead(set)
+		cancelled := s.cancelOne()
+		if s.random.IntN(4) > 0 {
+			s.save()
+		}
+		set.Ordered = true
+		set.Turns = set.Turns || s.random.IntN(3) == 0
+		s.Configure(new(set))
+
+		var ran []int64
+		lastOfKey := map[string]int64{}
+		for range 3*len(s.records) + 9 {
+			running := map[string]bool{}
+			for _, offset := range s.fetch() {
+				key := string(s.records[offset].Key)
+				last, hasRun := lastOfKey[key]
+				require.False(t, running[key] || (hasRun && last >= offset), "seed %d: %d runs beside or after %d", seed, offset, last)
+				running[key] = true
+				lastOfKey[key] = offset
+				ran = append(ran, offset)
+				s.Acknowledge(1, 1, []Ack{{First: offset, Last: offset, Verdicts: []int8{Accept}}})
+			}
+			s.save()
+			if s.random.IntN(4) == 0 {
+				s.lead(set)
+			}
+		}
+
+		require.Equal(t, s.StableEnd(), s.stored.Start(), "seed %d: a record is stranded", seed)
+		require.NotContains(t, ran, cancelled, "seed %d", seed)
+		for _, r := range s.records {
+			mayBeSkipped := r.Offset == cancelled || ReplacingID(&r.Record) != nil
+			require.True(t, mayBeSkipped || slices.Contains(ran, r.Offset), "seed %d: %d is lost", seed, r.Offset)
+		}
 	}
 }
