@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 )
@@ -126,6 +127,20 @@ func (w *syncWait) await(ctx context.Context) bool {
 		}
 	}
 	return true
+}
+
+// awaitForCanceller follows a failed await. If a cancellation of the handler's message has ended ctx, it waits a little
+// longer, since the canceller must not miss a successor that is on its way.
+func (w *syncWait) awaitForCanceller(ctx context.Context) bool {
+	if !errors.Is(context.Cause(ctx), ErrCancelled) {
+		return false
+	}
+	select {
+	case <-w.done:
+		return true
+	case <-time.After(outputsGrace):
+		return false
+	}
 }
 
 func (w *syncWait) err() error {

@@ -4,7 +4,6 @@ package queue_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"sync"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
@@ -117,15 +117,19 @@ func TestCancelKeyReturnsWhileASenderGoesOn(t *testing.T) {
 	})
 }
 
+var cancellingCalls = map[string]func(*mq.Queue, context.Context, string) (int, error){
+	"Cancel":    (*mq.Queue).Cancel,
+	"CancelKey": (*mq.Queue).CancelKey,
+}
+
 // A hold is only in its leader's memory. It begins about half a second into the call, and the fault comes around then.
 func TestChainIsCancelledWhileItsLeaderChanges(t *testing.T) {
-	calls := map[string]func(*mq.Queue, context.Context, string) (int, error){"Cancel": (*mq.Queue).Cancel, "CancelKey": (*mq.Queue).CancelKey}
 	faults := map[string]func(*mqtest.Cluster){
 		"kill":    func(c *mqtest.Cluster) { c.Kill(c.Leader("orders", 0)) },
 		"move":    (*mqtest.Cluster).MoveAllLeaders,
 		"isolate": func(c *mqtest.Cluster) { c.Isolate(c.Leader("orders", 0)) },
 	}
-	for callName, call := range calls {
+	for callName, call := range cancellingCalls {
 		for faultName, fault := range faults {
 			for _, seed := range sim.Seeds(t, "0-1", "0") {
 				t.Run(fmt.Sprint(callName, "/", faultName, "/", seed), func(t *testing.T) {
@@ -145,11 +149,6 @@ func TestChainIsCancelledWhileItsLeaderChanges(t *testing.T) {
 						others := t.starts["B"].Load()
 						testwait.Sleep(5 * time.Second)
 						require.Greater(t, t.starts["B"].Load(), others)
-						if t.doubtfulAt.Load() == startsBefore && t.starts["A"].Load() > startsBefore {
-							harness.Must(call(t.q, t.Context(), "A")) // the last job's Send was cut short, and has arrived after the call
-							startsBefore = t.starts["A"].Load()
-							testwait.Sleep(10 * time.Second)
-						}
 						require.Equal(t, startsBefore, t.starts["A"].Load())
 						require.Empty(t, messagesOf(t, t.q.FindKey(t.Context(), "A")))
 					})
@@ -165,8 +164,6 @@ type chainTest struct {
 	cluster *mqtest.Cluster
 	q       *mq.Queue // of another client
 	starts  map[string]*atomic.Int64
-	// doubtfulAt is the number of the start of "A" whose Send has last ended with an unknown outcome.
-	doubtfulAt *atomic.Int64
 }
 
 func withChains(t *testing.T, named bool, test func(*chainTest)) {
@@ -181,21 +178,48 @@ func withChains(t *testing.T, named bool, test func(*chainTest)) {
 
 		work := map[string]time.Duration{"A": 300 * time.Millisecond, "B": 4 * time.Second}
 		starts := map[string]*atomic.Int64{"A": {}, "B": {}}
-		doubtfulAt := new(atomic.Int64)
 		worker.Go(func(ctx context.Context) error {
 			return q.Receive(ctx, func(ctx context.Context, m *mq.Message) error {
-				start := starts[m.ID].Add(1)
+				starts[m.ID].Add(1)
 				testwait.Sleep(work[m.ID])
-				err := q.Send(ctx, &mq.Message{ID: m.ID, Key: m.Key, Replace: named})
-				if m.ID == "A" && errors.Is(err, mq.ErrUnknownOutcome) {
-					doubtfulAt.Store(start)
-				}
-				return err
+				return q.Send(ctx, &mq.Message{ID: m.ID, Key: m.Key, Replace: named})
 			})
 		})
 		require.NoError(t, q.Send(t.Context(), &mq.Message{ID: "A", Key: []byte("A")}, &mq.Message{ID: "B", Key: []byte("B")}))
 		delayReplication(cluster, time.Millisecond)
 		testwait.Sleep(5 * time.Second)
-		test(&chainTest{t, cluster, harness.Must(cluster.Connect().NewQueue(cfg)), starts, doubtfulAt})
+		test(&chainTest{t, cluster, harness.Must(cluster.Connect().NewQueue(cfg)), starts})
 	})
+}
+
+// The successor's write is refused for a while, as during a change of leader, and the cancellation comes meanwhile.
+func TestCancelAwaitsASuccessorThatIsOnItsWay(t *testing.T) {
+	for name, call := range cancellingCalls {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1})
+				worker := cluster.Connect()
+				q := harness.Must(worker.NewQueue(mq.JobQueue("orders")))
+				require.NoError(t, q.Send(t.Context(), &mq.Message{ID: "A", Key: []byte("A")}))
+
+				refusal := cluster.Inject(kmsg.Produce, mqtest.Fault{Err: mq.ErrNotLeaderOrFollower, Topic: "orders", Times: mqtest.Always})
+				var starts atomic.Int64
+				worker.Go(func(ctx context.Context) error {
+					return q.Receive(ctx, func(ctx context.Context, m *mq.Message) error {
+						if starts.Add(1) > 1 {
+							return nil
+						}
+						return q.Send(ctx, &mq.Message{ID: m.ID, Key: m.Key})
+					})
+				})
+				testwait.Sleep(time.Second)
+				time.AfterFunc(500*time.Millisecond, refusal.Remove)
+
+				harness.Must(call(harness.Must(cluster.Connect().NewQueue(mq.JobQueue("orders"))), t.Context(), "A"))
+				startsBefore := starts.Load()
+				testwait.Sleep(time.Minute)
+				require.Equal(t, startsBefore, starts.Load())
+			})
+		})
+	}
 }
