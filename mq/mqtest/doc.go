@@ -37,8 +37,8 @@
 // # Time
 //
 // Inside a bubble, a cluster in which nothing has happened for a minute enters idle mode: its periodic timers slow
-// down, so that a time.Sleep of a week takes only a second or two, and some 15 s for each consumer or
-// receiver. A write or a fault ends idle mode at once.
+// down, so that a time.Sleep of a week takes only a second or two, and some 15 s for each consumer or receiver. A write
+// ends idle mode at once. So does a fault, until you heal it.
 //
 // A goroutine that waits for a mutex or a socket freezes a bubble's virtual time. After about 10 s of real time, the
 // package prints that goroutine and how to fix the problem.
