@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -192,4 +194,28 @@ func TestResultWithoutAnOriginHidesOnlyEarlierDeadLetters(t *testing.T) {
 			require.Equal(t, record{State: mq.StateDead, Reason: "later"}, p.wait("17"))
 		})
 	}
+}
+
+// The older job has found no result, and its write is on its way while the newer one stores its own.
+func TestOlderResultThatLandsLastReplacesNoNewerOne(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		slow, quick := c.start(), c.start()
+		run := func(p *process, offset int64, value string) {
+			m := &mq.Message{ID: "17", Topic: "exports", Offset: offset, Timestamp: time.Now(), Value: []byte(value)}
+			assert.NoError(t, p.Handler(echo)(t.Context(), m))
+		}
+
+		held := c.Inject(kmsg.Produce, mqtest.Fault{Topic: "results.exports", ClientID: slow.host, Hold: true})
+		var older sync.WaitGroup
+		older.Go(func() { run(slow, 0, "older") })
+		held.Wait(1)
+		run(quick, 1, "newer")
+		held.Remove()
+		older.Wait()
+
+		require.Equal(t, done("newer"), quick.get("17"))
+		require.Equal(t, done("newer"), slow.get("17"))
+		records := c.Records("results.exports")
+		require.Contains(t, string(records[len(records)-1].Value), "newer", "compaction keeps the last record")
+	})
 }

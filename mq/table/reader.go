@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -197,6 +198,11 @@ func (r *reader) storeLocked(record *mq.Record) {
 	published := r.store.mu.reader == r
 	old := r.rows.get(key)
 	written := version{partition: record.Partition, offset: record.Offset, millis: record.Timestamp.UnixMilli(), value: bytes.Clone(record.Value)}
+	mayKeepOld := r.store.arbiter != nil && old.value() != nil && record.Value != nil
+	if mayKeepOld && r.store.arbiter.KeepsOld(queueseam.Overwrite{Key: key, Old: old.value(), New: record.Value}) {
+		written.value = old.value()
+	}
+
 	updated := old.withVersion(written, len(r.nextOffsets))
 	if published && !updated.sameWrite(old) {
 		r.store.mu.watchers.notifyLocked(r.rows, updated)
