@@ -88,6 +88,7 @@ type delivery struct {
 	queue   target
 	record  recordID
 	at      time.Time // the model's time may be later, at the end of a call that was running
+	leader  int32     // of the record's partition, which also changes without a step, by a preferred election
 	verdict word      // reject, fail or hold; empty if the handler has succeeded
 	retryAt time.Time // of fail
 }

@@ -37,15 +37,30 @@ func (m *model) isWithinInterval(q *queue, r *record, receiver target) (within c
 		if other.level != r.level || other.key != r.key {
 			continue
 		}
-		startedAt := q.progressOf(other).startedAt
-		switch since := m.now.Sub(startedAt); {
-		case since < keyInterval-startMargin && startedAt.After(m.lastOutage) && !m.topics[r.topic].resized:
+		p := q.progressOf(other)
+		hasSameLeader := p.startedAt.After(m.lastOutage) && p.startedUnder != noLeader
+		switch since := m.now.Sub(p.startedAt); {
+		case since < keyInterval-startMargin && hasSameLeader && !m.topics[r.topic].resized:
 			return surely
 		case since < keyInterval+startMargin, other != r && m.mayAcceptUnseen(q, other):
 			within = perhaps
 		}
 	}
 	return within
+}
+
+const noLeader = -1
+
+// forgetIntervals notes the starts of a delivery's key that another leader has made.
+func (m *model) forgetIntervals(q *queue, d *delivery) {
+	records := m.topics[d.queue.topic].records
+	for _, r := range only(records, func(r *record) bool { return r.recordID == d.record }) {
+		for _, other := range records {
+			if p := q.progressOf(other); other.key == r.key && other.level == r.level && p.startedUnder != d.leader {
+				p.startedUnder = noLeader
+			}
+		}
+	}
 }
 
 // isBehindKey is isBlocked for what a queue counts, cancels and expires. A version may also wait for an older one,

@@ -49,6 +49,7 @@ func weakest(conditions []condition) condition {
 
 func (d *delivery) replay(m *model) {
 	q := m.queue(d.queue.name)
+	m.forgetIntervals(q, d)
 	obstacle := "was never written"
 	for _, r := range m.topics[d.queue.topic].records {
 		if r.recordID != d.record { // one redrive may write two copies of a message, so several can match
@@ -72,6 +73,7 @@ func (m *model) deliver(q *queue, r *record, d *delivery) {
 		p.letter = nil
 	}
 	p.startedAt = d.at
+	p.startedUnder = d.leader
 	p.startedIn = m.step
 	p.deliveries++
 	p.overtaken = false

@@ -19,6 +19,7 @@ import (
 type receiver struct {
 	step    step
 	process *process
+	cluster *mq.Cluster
 	end     context.CancelFunc
 	result  chan error
 
@@ -44,7 +45,10 @@ func (w *world) listen(s step) {
 		q = w.newQueue(p, cfg)
 	}
 	ctx, end := context.WithCancel(w.ctx)
-	r := &receiver{step: s, process: p, end: end, result: make(chan error, 1), failed: map[string]bool{}, finished: make(chan struct{})}
+	r := &receiver{
+		step: s, process: p, cluster: w.cluster, end: end,
+		result: make(chan error, 1), failed: map[string]bool{}, finished: make(chan struct{}),
+	}
 	w.receivers[subscription] = r
 
 	handle := func(ctx context.Context, m *mq.Message) error { return w.handle(ctx, r, m) }
@@ -80,6 +84,7 @@ func (w *world) store(p *process, t target) *resultStore {
 
 func (w *world) handle(ctx context.Context, r *receiver, m *mq.Message) error {
 	d := &delivery{queue: r.step.target, record: w.identify(numberOf(m), m.Timestamp), at: time.Now()}
+	d.leader = r.cluster.Leader(m.Topic, m.Partition)
 	finished := w.decide(r, d, fmt.Sprint(m.Topic, m.Partition, m.Offset))
 	switch d.verdict {
 	case reject:
