@@ -58,7 +58,7 @@ func TestProvisionalRecordIsOrderedBeforeAStarvedOne(t *testing.T) {
 	}
 }
 
-// readAheadTest has a random log of the keys "a" and "b", and a Partition that reads it in small pages.
+// readAheadTest has a random log of the keys "a", "b" and none, and a Partition that reads it in small pages.
 type readAheadTest struct {
 	*Partition
 	t        *testing.T
@@ -84,7 +84,7 @@ func newReadAheadTest(t *testing.T, seed uint64) *readAheadTest {
 			id := []byte{byte(random.IntN(2))}
 			headers = append(headers, batch.RecordHeader{Key: HeaderReplace, Value: []byte("1")}, batch.RecordHeader{Key: HeaderID, Value: id})
 		}
-		key := []byte{byte('a' + random.IntN(2))}
+		key := [][]byte{[]byte("a"), []byte("b"), nil}[random.IntN(3)]
 		require.NoError(t, builder.Append(1, key, []byte{byte(i)}, headers))
 	}
 
@@ -139,9 +139,10 @@ func (s *readAheadTest) fetch() (offsets []int64) {
 	return offsets
 }
 
-// A cancellation reads ahead, and then the first receiver asks for order. Its save may still be under way.
+// A cancellation reads ahead, and then the first receiver asks for order or turns. Its save may still be under way.
 func TestRuleOrderHoldsForRecordsThatWereReadAhead(t *testing.T) {
-	for _, seed := range sim.Seeds(t, "1-20000", "1-2000") {
+	const revivingSeed = 88551 // a backlog would begin before the cancelled record
+	for _, seed := range append(sim.Seeds(t, "1-20000", "1-2000"), revivingSeed) {
 		s := newReadAheadTest(t, seed)
 		set := Settings{DeliveriesMax: 5, LockDuration: 1000, LocksMax: 100, Turns: s.random.IntN(4) == 0}
 		if s.random.IntN(2) == 0 {
@@ -152,8 +153,9 @@ func TestRuleOrderHoldsForRecordsThatWereReadAhead(t *testing.T) {
 		if s.random.IntN(4) > 0 {
 			s.save()
 		}
-		set.Ordered = true
+		set.Ordered = s.random.IntN(4) > 0
 		set.Turns = set.Turns || s.random.IntN(3) == 0
+		set.DuplicateWindow = 1 // the records are judged again also without order
 		s.Configure(new(set))
 
 		var ran []int64
@@ -163,7 +165,8 @@ func TestRuleOrderHoldsForRecordsThatWereReadAhead(t *testing.T) {
 			for _, offset := range s.fetch() {
 				key := string(s.records[offset].Key)
 				last, hasRun := lastOfKey[key]
-				require.False(t, running[key] || (hasRun && last >= offset), "seed %d: %d runs beside or after %d", seed, offset, last)
+				overtakes := running[key] || (hasRun && last >= offset)
+				require.False(t, overtakes && set.Ordered && key != "", "seed %d: %d runs beside or after %d", seed, offset, last)
 				running[key] = true
 				lastOfKey[key] = offset
 				ran = append(ran, offset)
