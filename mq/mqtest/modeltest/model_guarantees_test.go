@@ -207,7 +207,7 @@ func (m *model) precedesWithID(earlier, later *record) certainty {
 // Replace, or its delay ends during an outage.
 func mayChangePlaces(a, b *record) bool {
 	if a.wasDelayed && b.wasDelayed {
-		keepOrder := a.sent.Equal(b.sent) && a.key != "" && !a.overslept && !a.named && !a.isTick
+		keepOrder := a.sent.Equal(b.sent) && a.key != "" && a.key == b.key && !a.overslept && !a.named && !a.isTick
 		areSeparateSends := a.sentIn != b.sentIn && a.delay == 0 && b.delay == 0 && !a.overslept && !b.overslept
 		return !keepOrder && !areSeparateSends && a.arrives.Sub(b.arrives).Abs() < 3*time.Second
 	}
