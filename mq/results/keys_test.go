@@ -7,6 +7,7 @@ import (
 	"hash/crc32"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -139,6 +140,73 @@ func TestResultThatIsOnItsWayDoesNotOutlastAnErasure(t *testing.T) {
 		testwait.Sleep(5 * time.Second)
 		api.requireNoJob("A/late")
 	})
+}
+
+// An older job's result has landed behind a newer one, which its worker therefore writes again.
+func TestRepeatedResultDoesNotOutlastAnErasure(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		api, worker := c.start(), c.start().work(echo)
+		repeat := landBehindANewerResult(c, api, worker, mqtest.Fault{Hold: true})
+		testwait.Sleep(2 * time.Second)
+
+		require.Equal(t, 1, must(api.queue.CancelKey(t.Context(), "A")))
+		require.Equal(t, 1, must(api.DeleteKey(t.Context(), "A")))
+		repeat.Remove()
+		testwait.Sleep(5 * time.Second)
+		require.Empty(t, api.findKey("A"))
+	})
+}
+
+func TestFailedRepeatOfAResultRunsNoJobAgain(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		var runs atomic.Int64
+		api, worker := c.start(), c.start().work(func(ctx context.Context, j *job) (string, error) {
+			runs.Add(1)
+			return echo(ctx, j)
+		})
+		landBehindANewerResult(c, api, worker, mqtest.Fault{Err: mq.ErrInvalidRecord})
+
+		testwait.Sleep(time.Minute)
+		require.Zero(t, api.unfinished())
+		require.EqualValues(t, 1, runs.Load())
+	})
+}
+
+// Neither of two jobs is newer if they were sent to two partitions in one millisecond.
+func TestRepeatedResultReplacesNoOther(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		api, worker := c.start(), c.start().work(echo)
+		repeat := landBehindANewerResult(c, api, worker, mqtest.Fault{Hold: true})
+
+		third := &mq.Message{ID: "A/17", Partition: 1, Timestamp: newerTime, Value: []byte("third")}
+		require.NoError(t, api.Handler(echo)(t.Context(), third))
+		repeat.Remove()
+		testwait.Sleep(5 * time.Second)
+
+		require.Equal(t, done("third"), api.get("A/17"))
+		records := c.Records("results.exports")
+		require.Contains(t, string(records[len(records)-1].Value), "third", "compaction keeps the last record")
+	})
+}
+
+// newerTime is after the time of any job that a test sends.
+var newerTime = time.Date(2001, 1, 1, 0, 0, 0, 0, time.UTC)
+
+// landBehindANewerResult sends a job whose result a newer job's overtakes. The fault hits the worker's next write.
+func landBehindANewerResult(c *cluster, api, worker *process, fault mqtest.Fault) *mqtest.Injected {
+	held := c.Inject(kmsg.Produce, mqtest.Fault{ClientID: worker.host, Topic: "results.exports", Hold: true})
+	api.send(keyed("A", "17"))
+	held.Wait(1)
+
+	newer := keyed("A", "17")
+	newer.Timestamp = newerTime
+	require.NoError(c.t, api.Handler(echo)(c.t.Context(), newer))
+
+	fault.ClientID, fault.Topic = worker.host, "results.exports"
+	next := c.Inject(kmsg.Produce, fault)
+	held.Remove()
+	next.Wait(1)
+	return next
 }
 
 // A context keeps its first cause, so it does not show a cancellation that comes later.
