@@ -228,6 +228,20 @@ var scenes = []struct {
 		"the marker after expired events holds no segment beyond its retention", withRetention,
 		"declare event:x/a; send event:x/a ttl commit; month; look",
 	},
+	{
+		"a job that the walk has removed is no longer counted for an undeclared queue", inMemory,
+		"receive event:x/a; send job:a/a,even; receive job:a/a,even; wait; wait; wait; delete job:a/a,even; month; look; " +
+			"receive event:x/a; receive job:a/a,even; delete job:a/a,even; look",
+	},
+	{
+		"an expired event that gets its key's turn does not wait for the receiver of its filter", withLimits,
+		"declare event:y/a,odd; send event:y/a,odd off; receive event:y/a,even; send event:y/a,even ttl on; month; " +
+			"receive event:y/a,odd; receive event:y/a,even; look",
+	},
+	{
+		"jobs without a key take their turns after a Cancel has read them ahead", inMemory,
+		"produce a; produce a; cancel job:a/a,limited; receive job:a/a,limited",
+	},
 }
 
 func TestScenes(t *testing.T) {

@@ -22,6 +22,7 @@ func (s *Service) HoldNewReaders(topic zklayout.ID, index int32) (release func()
 	s.readerHolds.begin(part)
 	return func() {
 		s.outdateSharedPages(part)
+		s.recordIndexes.drop(func(key partitionKey) bool { return key.Part == part }) // they may count removed records
 		s.readerHolds.end(part)
 	}
 }
