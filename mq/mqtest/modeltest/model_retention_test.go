@@ -48,12 +48,29 @@ func (m *model) applyRetention(name string, t *topic) {
 
 // noteEnd notes since when a record is a finished job, which no other record keeps for long.
 func (m *model) noteEnd(t *topic, r *record) {
-	hasEnded := t.logs[r.level].deletes && m.hasHolder(r.topic) && m.isHeld(r) == no
+	hasEnded := t.logs[r.level].deletes && m.hasHolder(r.topic) && m.isHeld(r) == no && !m.awaitsReading(t, r)
 	if !hasEnded {
 		r.endedSince = time.Time{}
 	} else if r.endedSince.IsZero() {
 		r.endedSince = m.now
 	}
+}
+
+// awaitsReading reports whether a record follows one whose ID a queue remembers, while that queue has messages that
+// nothing reads. Any of those might repeat the ID.
+func (m *model) awaitsReading(t *topic, r *record) bool {
+	for _, q := range m.queues {
+		s := q.subscriptions[r.topic]
+		if !s.holds() || (s.receiver != nil && !q.paused) {
+			continue
+		}
+		isRemembered := func(earlier *record) certainty { return min(certain(earlier.level == r.level), m.needsID(q, earlier)) }
+		isOpen := func(other *record) bool { return m.hasArrived(other) && q.progressOf(other).open != no }
+		if m.forEarlier(r, isRemembered) != no && slices.ContainsFunc(t.records, isOpen) {
+			return m.excepts(idsAwaitReading)
+		}
+	}
+	return false
 }
 
 // mustBeErased reports whether the brokers have run for ten minutes since a start, which has followed a job's end.
