@@ -430,20 +430,20 @@ func TestCancelKeyWhileLeadersAreKilled(t *testing.T) {
 }
 
 func TestCancelKeyOnAFullDisk(t *testing.T) {
-	withFullDisks(t, 1, func(t *fullDisks) {
+	harness.WithFullDisks(t, 1, func(t *harness.FullDisks) {
 		const jobs = 12_000
 		cfg := mq.JobQueue("orders")
 		cfg.OrderByKey = true
-		q := t.declared(cfg)
+		q := t.Declared(cfg)
 		require.NoError(t, q.Send(t.Ctx, keyedJob("dead", "A")))
 		t.Receive(q, 2*time.Second, harness.RejectAll)
 		require.NoError(t, q.Send(t.Ctx, manyOfKeys(jobs, "A")...))
 		require.NoError(t, q.Send(t.Ctx, keyedJob("kept", "B"), &mq.Message{Key: []byte("A"), Delay: time.Minute}))
 
-		t.fill(1)
+		t.Fill(1)
 		t.Changed(jobs + 2)(q.CancelKey(t.Ctx, "A"))
 		t.RestartBroker()
-		t.heal()
+		t.Heal()
 		require.Equal(t, []string{"kept/1"}, t.Receive(q, 2*time.Minute, nil))
 		require.Empty(t, t.Counts(q))
 	})

@@ -67,17 +67,6 @@ func TestLargestScheduleTicks(t *testing.T) {
 	})
 }
 
-func TestApacheHasNoRepeat(t *testing.T) {
-	withDisguisedBroker(t, func(d *disguised) {
-		for _, retryTopics := range []bool{false, true} {
-			_, q := d.open(mq.JobQueue("reports"), retryTopics)
-			err := q.Send(d.Context(), minutely("v"))
-			require.ErrorIs(d, err, errors.ErrUnsupported)
-			require.ErrorContains(d, err, "Message.Repeat")
-		}
-	})
-}
-
 // scheduleHeaders returns the headers with which a plain producer writes the schedule "s" for the topic "orders".
 func scheduleHeaders(text string) []mq.Header {
 	return []mq.Header{

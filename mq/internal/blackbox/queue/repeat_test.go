@@ -764,18 +764,18 @@ func TestLargeRoundOfSchedulesTicksOnce(t *testing.T) {
 }
 
 func TestScheduleOutlastsAFullDisk(t *testing.T) {
-	withFullDisks(t, 1, func(t *fullDisks) {
-		q := t.declared(mq.JobQueue("reports"))
+	harness.WithFullDisks(t, 1, func(t *harness.FullDisks) {
+		q := t.Declared(mq.JobQueue("reports"))
 		passTick(0)
 		require.NoError(t, q.Send(t.Ctx, minutely("v"), &mq.Message{ID: "ended", Repeat: &mq.Schedule{Cron: "15 * * * *"}}))
 		passTick(1)
-		t.fill(1)
+		t.Fill(1)
 		require.ErrorIs(t, q.Send(t.Ctx, minutely("refused")), mq.ErrKafkaStorageError)
 		passTick(10)
 		t.Changed(1)(q.Cancel(t.Ctx, "ended"))
 
 		passTick(20)
-		t.heal()
+		t.Heal()
 		passTick(22)
 		records := t.Records("reports")
 		require.Equal(t, []int{1, 2, 20, 21, 22}, ticksIn(records), "the second was on its way")

@@ -388,17 +388,6 @@ func TestReplaceIsUnsupportedUntilAllBrokersKnowIt(t *testing.T) {
 	})
 }
 
-func TestApacheHasNoReplace(t *testing.T) {
-	withDisguisedBroker(t, func(d *disguised) {
-		for _, retryTopics := range []bool{false, true} {
-			_, q := d.open(mq.JobQueue("timers"), retryTopics)
-			err := q.Send(d.Context(), namedJob("a", "", time.Second))
-			require.ErrorIs(d, err, errors.ErrUnsupported)
-			require.ErrorContains(d, err, "Message.Replace")
-		}
-	})
-}
-
 // January's charge falls due while a transaction that moves it is open. February's is sent before that ends.
 func TestHeldJobIsReplacedOnlyByTheTransactionThatHoldsIt(t *testing.T) {
 	abort := errors.New("abort")

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -362,7 +361,7 @@ func TestKeyConcurrencyHoldsThroughKills(t *testing.T) {
 					takes = 8 * time.Second
 				}
 				if err := retry.Sleep(ctx, takes); err != nil || rng.IntN(20) == 0 {
-					return errMailbox
+					return errors.New("no such mailbox")
 				}
 				return nil
 			})
@@ -545,19 +544,6 @@ func TestReceiverWithLimitsWaitsForTheLastOldBroker(t *testing.T) {
 		old.Remove()
 		testwait.Sleep(5 * time.Second)
 		require.Len(t, s.startsOf("a"), 1)
-	})
-}
-
-func TestTurnsAreUnsupportedOnApacheKafka(t *testing.T) {
-	withDisguisedBroker(t, func(d *disguised) {
-		for _, cfg := range []mq.QueueConfig{{TurnsByKey: true}, {KeyConcurrency: 1}, {KeyInterval: time.Second}, {}} {
-			cfg.Name = "mail"
-			_, q := d.open(cfg, true)
-			d.send(q, keyedJob("1", "a"))
-			err := q.Receive(d.Context(), func(context.Context, *mq.Message) error { return mq.PostponeKey(time.Second) })
-			require.ErrorIs(d, err, errors.ErrUnsupported)
-			require.Equal(d, cfg.TurnsByKey || cfg.KeyConcurrency > 0 || cfg.KeyInterval > 0, strings.Contains(err.Error(), "TurnsByKey"))
-		}
 	})
 }
 

@@ -1,6 +1,6 @@
 //go:build integration
 
-package queue_test
+package fulldisk_test
 
 import (
 	"context"
@@ -25,48 +25,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/results"
 	"github.com/vivarium-go/vivarium/mq/table"
 )
-
-// fullDisks is a cluster whose disks a test fills. The topic "ballast" is on all of them.
-type fullDisks struct {
-	*harness.QueueTest
-	brokers *mqtest.Cluster
-}
-
-func withFullDisks(t *testing.T, brokers int, fn func(t *fullDisks)) {
-	synctest.Test(t, func(t *testing.T) {
-		c := mqtest.Start(t, mq.ClusterConfig{Brokers: brokers})
-		d := &fullDisks{&harness.QueueTest{T: t, Ctx: t.Context(), Cluster: c.Cluster, Client: c.Connect()}, c}
-		require.NoError(t, d.Client.CreateTopic(d.Ctx, mq.TopicSpec{Name: "ballast", Assignment: [][]int32{c.IDs()}}))
-		fn(d)
-	})
-}
-
-// fill takes the free space of some brokers' disks, and writes until they have noticed.
-func (t *fullDisks) fill(ids ...int32) {
-	for _, id := range ids {
-		t.brokers.FillDisk(id)
-	}
-	producer := harness.Must(t.Client.NewProducer(mq.ProducerConfig{}))
-	defer producer.Close()
-	for _, id := range ids {
-		testwait.Until(t, "the disk is full", func() bool {
-			_ = producer.SendSync(t.Ctx, &mq.Record{Topic: "ballast", Value: harness.Noise(300 << 10)}) // too few replicas may be left
-			return t.Cluster.Broker(id).Health() != nil
-		})
-	}
-}
-
-func (t *fullDisks) heal() {
-	for _, id := range t.brokers.IDs() {
-		t.brokers.HealDisk(id)
-	}
-}
-
-func (t *fullDisks) declared(cfg mq.QueueConfig) *mq.Queue {
-	q := t.Queue(cfg)
-	require.NoError(t, q.Declare(t.Ctx))
-	return q
-}
 
 func TestFullDiskUsesNoLastDelivery(t *testing.T) {
 	receipt := func() *mq.Record { return &mq.Record{Topic: "receipts"} }
@@ -94,23 +52,23 @@ func TestFullDiskUsesNoLastDelivery(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withFullDisks(t, 1, func(t *fullDisks) {
+			harness.WithFullDisks(t, 1, func(t *harness.FullDisks) {
 				cfg := mq.JobQueue("orders")
 				cfg.DeliveriesMax = 1
 				cfg.HandlerTimeout = c.timeout
-				q := t.declared(cfg)
+				q := t.Declared(cfg)
 				require.NoError(t, q.Send(t.Ctx, harness.Numbered(1)...))
-				t.brokers.CreateTopic("receipts", 1)
+				t.Brokers.CreateTopic("receipts", 1)
 				producer := harness.Must(t.Client.NewProducer(c.producer))
 				require.NoError(t, c.write(t.Ctx, producer))
 				require.NoError(t, producer.Flush(t.Ctx))
 
-				t.fill(1)
-				time.AfterFunc(3*time.Minute, t.heal)
+				t.Fill(1)
+				time.AfterFunc(3*time.Minute, t.Heal)
 				got := t.Receive(q, 5*time.Minute, func(ctx context.Context, _ *mq.Message) error { return c.write(ctx, producer) })
 				require.Greater(t, len(got), 1)
 				require.LessOrEqual(t, len(got), 4, "one delivery a minute")
-				t.brokers.WaitQueueEmpty("orders")
+				t.Brokers.WaitQueueEmpty("orders")
 				require.Zero(t, t.InfoOf(q).Dead)
 			})
 		})
@@ -118,13 +76,13 @@ func TestFullDiskUsesNoLastDelivery(t *testing.T) {
 }
 
 func TestOtherFailuresCountOnAFullDisk(t *testing.T) {
-	withFullDisks(t, 1, func(t *fullDisks) {
+	harness.WithFullDisks(t, 1, func(t *harness.FullDisks) {
 		cfg := mq.JobQueue("orders")
 		cfg.DeliveriesMax = 2
-		q := t.declared(cfg)
+		q := t.Declared(cfg)
 		require.NoError(t, q.Send(t.Ctx, harness.Numbered(2)...))
 
-		t.fill(1)
+		t.Fill(1)
 		got := t.Receive(q, 3*time.Minute, func(ctx context.Context, m *mq.Message) error {
 			err := q.Send(ctx, &mq.Message{})
 			if string(m.Value) == "0" {
@@ -149,15 +107,15 @@ func TestHandleOutlastsAFullDisk(t *testing.T) {
 		"the topic of dead letters":      {deadLetters: "dead", rejects: true, ensembleIsFull: true, letters: 2},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withFullDisks(t, 1, func(t *fullDisks) {
-				t.brokers.Produce("events", "a", "b")
-				t.brokers.CreateTopic("outputs", 1)
+			harness.WithFullDisks(t, 1, func(t *harness.FullDisks) {
+				t.Brokers.Produce("events", "a", "b")
+				t.Brokers.CreateTopic("outputs", 1)
 				producer := harness.Must(t.Client.NewProducer(mq.ProducerConfig{}))
 				consumer := harness.Must(t.Client.NewConsumer(mq.ConsumerConfig{Group: "g", Topics: []string{"events"}}))
-				t.fill(1)
-				time.AfterFunc(3*time.Minute, t.heal)
+				t.Fill(1)
+				time.AfterFunc(3*time.Minute, t.Heal)
 				if c.ensembleIsFull {
-					t.brokers.Inject(kmsg.CreateTopics, mqtest.Fault{Times: 2, Handle: refuseAsAFullEnsemble})
+					t.Brokers.Inject(kmsg.CreateTopics, mqtest.Fault{Times: 2, Handle: refuseAsAFullEnsemble})
 				}
 
 				ctx, cancel := context.WithTimeout(t.Ctx, 6*time.Minute)
@@ -185,22 +143,22 @@ func refuseAsAFullEnsemble(r *mqtest.Request) kmsg.Response {
 }
 
 func TestTransactionNamesTheFullDisk(t *testing.T) {
-	withFullDisks(t, 1, func(t *fullDisks) {
+	harness.WithFullDisks(t, 1, func(t *harness.FullDisks) {
 		producer := harness.TxnProducer(t.T, t.Client)
 		send := func(tx *mq.Transaction) error { return tx.Send(&mq.Record{Topic: "ballast"}) }
 		require.NoError(t, producer.Transact(t.Ctx, send))
-		t.fill(1)
+		t.Fill(1)
 		require.ErrorContains(t, producer.Transact(t.Ctx, send), "the disk is full")
 	})
 }
 
 func TestProcessOutlastsAFullDisk(t *testing.T) {
-	withFullDisks(t, 1, func(t *fullDisks) {
-		t.brokers.ProduceRecords(&mq.Record{Topic: "events", Key: []byte("k"), Value: []byte("v")})
+	harness.WithFullDisks(t, 1, func(t *harness.FullDisks) {
+		t.Brokers.ProduceRecords(&mq.Record{Topic: "events", Key: []byte("k"), Value: []byte("v")})
 		counts := harness.Must(table.Open(t.Ctx, t.Client, table.Config[int]{Topic: "counts"}))
 		defer counts.Close()
-		t.fill(1)
-		time.AfterFunc(2*time.Minute, t.heal)
+		t.Fill(1)
+		time.AfterFunc(2*time.Minute, t.Heal)
 
 		ctx, cancel := context.WithTimeout(t.Ctx, 3*time.Minute)
 		defer cancel()
@@ -215,8 +173,8 @@ func TestProcessOutlastsAFullDisk(t *testing.T) {
 }
 
 // exports returns a queue with one job, and a handler that stores its result and counts its runs.
-func (t *fullDisks) exports(runs *atomic.Int32) (*mq.Queue, func(context.Context, *mq.Message) error) {
-	q := t.declared(mq.JobQueue("exports"))
+func exports(t *harness.FullDisks, runs *atomic.Int32) (*mq.Queue, func(context.Context, *mq.Message) error) {
+	q := t.Declared(mq.JobQueue("exports"))
 	store := harness.Must(results.Open[int, []byte](t.Ctx, t.Client, q, time.Hour))
 	require.NoError(t, q.Send(t.Ctx, &mq.Message{ID: "report"}))
 	return q, store.Handler(func(context.Context, *results.Job[int]) ([]byte, error) {
@@ -228,28 +186,28 @@ func (t *fullDisks) exports(runs *atomic.Int32) (*mq.Queue, func(context.Context
 func TestResultWaitsForSpace(t *testing.T) {
 	for name, brokers := range map[string]int{"it is refused": 1, "only its leader takes it": 3} {
 		t.Run(name, func(t *testing.T) {
-			withFullDisks(t, brokers, func(t *fullDisks) {
+			harness.WithFullDisks(t, brokers, func(t *harness.FullDisks) {
 				var runs atomic.Int32
-				q, export := t.exports(&runs)
-				for _, id := range t.brokers.IDs() {
-					if brokers == 1 || id != t.brokers.WaitLeader("results.exports", 0) {
-						t.brokers.FillDisk(id)
+				q, export := exports(t, &runs)
+				for _, id := range t.Brokers.IDs() {
+					if brokers == 1 || id != t.Brokers.WaitLeader("results.exports", 0) {
+						t.Brokers.FillDisk(id)
 					}
 				}
-				time.AfterFunc(3*time.Minute, t.heal)
+				time.AfterFunc(3*time.Minute, t.Heal)
 				require.Len(t, t.Receive(q, 4*time.Minute, export), 1)
 				require.EqualValues(t, 1, runs.Load())
-				t.brokers.WaitQueueEmpty("exports")
+				t.Brokers.WaitQueueEmpty("exports")
 			})
 		})
 	}
 }
 
 func TestWaitingResultDelaysNoStop(t *testing.T) {
-	withFullDisks(t, 1, func(t *fullDisks) {
+	harness.WithFullDisks(t, 1, func(t *harness.FullDisks) {
 		var runs atomic.Int32
-		q, export := t.exports(&runs)
-		t.fill(1)
+		q, export := exports(t, &runs)
+		t.Fill(1)
 		t.Client.Go(func(ctx context.Context) error { return q.Receive(ctx, export) })
 		testwait.Sleep(time.Minute)
 
@@ -261,7 +219,7 @@ func TestWaitingResultDelaysNoStop(t *testing.T) {
 }
 
 // delayRecords returns how many records broker 1 has ever appended to the logs of delayed messages.
-func (t *fullDisks) delayRecords() (n int64) {
+func delayRecords(t *harness.FullDisks) (n int64) {
 	for _, replica := range t.Cluster.Broker(1).Stats().Replicas {
 		if replica.Topic == delay.Topic {
 			n += replica.LogEnd
@@ -271,22 +229,22 @@ func (t *fullDisks) delayRecords() (n int64) {
 }
 
 func TestDueMessagesLeaveTheReserveAlone(t *testing.T) {
-	withFullDisks(t, 1, func(t *fullDisks) {
-		reminders, mail := t.declared(mq.JobQueue("reminders")), t.declared(mq.JobQueue("mail"))
+	harness.WithFullDisks(t, 1, func(t *harness.FullDisks) {
+		reminders, mail := t.Declared(mq.JobQueue("reminders")), t.Declared(mq.JobQueue("mail"))
 		for _, m := range harness.JobsOfSize(20, 2000) {
 			m.Delay = 30 * time.Second
 			require.NoError(t, reminders.Send(t.Ctx, m))
 		}
 		require.NoError(t, mail.Send(t.Ctx, harness.Numbered(100)...))
 
-		t.fill(1)
+		t.Fill(1)
 		testwait.Sleep(time.Minute)
-		before := t.delayRecords()
+		before := delayRecords(t)
 		testwait.Sleep(3 * time.Minute)
-		require.Equal(t, before, t.delayRecords(), "refused messages are written again")
+		require.Equal(t, before, delayRecords(t), "refused messages are written again")
 		require.Len(t, t.Receive(mail, 10*time.Second, nil), 100)
-		t.brokers.WaitQueueEmpty("mail")
-		t.heal()
+		t.Brokers.WaitQueueEmpty("mail")
+		t.Heal()
 		require.Len(t, t.Receive(reminders, time.Minute, nil), 20)
 	})
 }
@@ -295,15 +253,15 @@ func TestDueMessagesLeaveTheReserveAlone(t *testing.T) {
 func TestTimerFiresOnceBesideFullFollowers(t *testing.T) {
 	for name, replicas := range map[string][]int32{"the log of delays is full too": {1, 2, 3}, "that log has space": {1, 2}} {
 		t.Run(name, func(t *testing.T) {
-			withFullDisks(t, 3, func(t *fullDisks) {
+			harness.WithFullDisks(t, 3, func(t *harness.FullDisks) {
 				spec := mq.TopicSpec{Name: "timers", Assignment: [][]int32{replicas}, Configs: map[string]string{"min.insync.replicas": "2"}}
 				require.NoError(t, t.Client.CreateTopic(t.Ctx, spec))
-				q := t.declared(mq.JobQueue("timers"))
+				q := t.Declared(mq.JobQueue("timers"))
 				require.NoError(t, q.Send(t.Ctx, &mq.Message{Delay: 2 * time.Minute}))
 
-				t.fill(replicas[1:]...)
+				t.Fill(replicas[1:]...)
 				testwait.Sleep(6 * time.Minute)
-				t.heal()
+				t.Heal()
 				require.Len(t, t.Receive(q, time.Minute, nil), 1)
 			})
 		})
@@ -311,12 +269,12 @@ func TestTimerFiresOnceBesideFullFollowers(t *testing.T) {
 }
 
 // withBacklog sends jobs to a queue on a small disk until it refuses them.
-func withBacklog(t *testing.T, partitions int, fn func(t *fullDisks, q *mq.Queue, sent int)) {
-	withFullDisks(t, 1, func(t *fullDisks) {
-		disk := t.brokers.Disk(1)
+func withBacklog(t *testing.T, partitions int, fn func(t *harness.FullDisks, q *mq.Queue, sent int)) {
+	harness.WithFullDisks(t, 1, func(t *harness.FullDisks) {
+		disk := t.Brokers.Disk(1)
 		disk.SetCapacity(disk.Used() + 27<<20)
 		require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{Name: "uploads", Partitions: partitions}))
-		q := t.declared(mq.JobQueue("uploads"))
+		q := t.Declared(mq.JobQueue("uploads"))
 		for sent := 0; ; sent++ {
 			if err := q.Send(t.Ctx, &mq.Message{Key: fmt.Append(nil, sent), Value: make([]byte, 100<<10)}); err != nil {
 				require.ErrorContains(t, err, "nothing was written, since the disk is full")
@@ -330,11 +288,11 @@ func withBacklog(t *testing.T, partitions int, fn func(t *fullDisks, q *mq.Queue
 func TestBacklogLeavesRoomToFinish(t *testing.T) {
 	for _, partitions := range []int{1, 8} {
 		t.Run(fmt.Sprint(partitions, " partitions"), func(t *testing.T) {
-			withBacklog(t, partitions, func(t *fullDisks, q *mq.Queue, sent int) {
+			withBacklog(t, partitions, func(t *harness.FullDisks, q *mq.Queue, sent int) {
 				require.InDelta(t, 24<<20, sent*100<<10, 1<<20, "eight ninths of the space")
 				require.ErrorContains(t, t.Cluster.Health(), "refuses new jobs")
 
-				receipts := t.declared(mq.JobQueue("receipts"))
+				receipts := t.Declared(mq.JobQueue("receipts"))
 				got := t.Receive(q, time.Minute, func(ctx context.Context, m *mq.Message) error {
 					if len(m.Value) == 0 {
 						return receipts.Send(ctx, &mq.Message{})
@@ -350,10 +308,10 @@ func TestBacklogLeavesRoomToFinish(t *testing.T) {
 }
 
 func TestHealthNoticesNewRoomWithoutASend(t *testing.T) {
-	withBacklog(t, 1, func(t *fullDisks, _ *mq.Queue, _ int) {
+	withBacklog(t, 1, func(t *harness.FullDisks, _ *mq.Queue, _ int) {
 		testwait.Sleep(time.Minute)
 		require.Error(t, t.Cluster.Health())
-		t.brokers.Disk(1).SetCapacity(1 << 40)
+		t.Brokers.Disk(1).SetCapacity(1 << 40)
 		_ = t.Cluster.Health() // starts the measurement
 		synctest.Wait()
 		require.NoError(t, t.Cluster.Health())
@@ -364,20 +322,20 @@ func TestHealthNoticesNewRoomWithoutASend(t *testing.T) {
 func TestTableOpensOnFullDisks(t *testing.T) {
 	for name, size := range map[string]int{"a small record": 20 << 10, "a large record": 700 << 10} {
 		t.Run(name, func(t *testing.T) {
-			withFullDisks(t, 3, func(t *fullDisks) {
+			harness.WithFullDisks(t, 3, func(t *harness.FullDisks) {
 				require.NoError(t, t.Client.CreateTopic(t.Ctx, mq.TopicSpec{
 					Name: "prices", Assignment: [][]int32{{1, 2, 3}}, Configs: map[string]string{"cleanup.policy": "compact"},
 				}))
 				cfg := table.Config[[]byte]{Topic: "prices"}
 				prices := harness.Must(table.Open(t.Ctx, t.Client, cfg))
 				require.NoError(t, prices.Put(t.Ctx, "tea", []byte("4")))
-				t.fill(2, 3)
+				t.Fill(2, 3)
 				require.Error(t, prices.Put(t.Ctx, "picture", harness.Noise(size)))
 				require.NoError(t, prices.Close())
-				for _, id := range t.brokers.IDs() {
-					t.brokers.Kill(id)
+				for _, id := range t.Brokers.IDs() {
+					t.Brokers.Kill(id)
 				}
-				for _, id := range t.brokers.IDs() {
+				for _, id := range t.Brokers.IDs() {
 					require.NoError(t, t.Cluster.Restart(t.Ctx, id))
 				}
 
@@ -402,15 +360,15 @@ func TestFullDiskBlamesWhatFillsIt(t *testing.T) {
 		"many small topics": {40, 1, "is full, and topic "},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withFullDisks(t, 1, func(t *fullDisks) {
-				other := harness.Must(t.brokers.Disk(1).OpenFile("other.log", os.O_RDWR|os.O_CREATE, 0o600))
+			harness.WithFullDisks(t, 1, func(t *harness.FullDisks) {
+				other := harness.Must(t.Brokers.Disk(1).OpenFile("other.log", os.O_RDWR|os.O_CREATE, 0o600))
 				defer other.Close()
 				require.NoError(t, other.Truncate(100<<20))
 				for i := range c.topics * c.recordsEach {
-					t.brokers.ProduceRecords(&mq.Record{Topic: fmt.Sprint("t", i%c.topics), Value: harness.Noise(50 << 10)})
+					t.Brokers.ProduceRecords(&mq.Record{Topic: fmt.Sprint("t", i%c.topics), Value: harness.Noise(50 << 10)})
 				}
 
-				t.fill(1)
+				t.Fill(1)
 				testwait.Sleep(time.Minute)
 				require.Contains(t, strings.Join(t.Cluster.HealthDetails(), "\n"), c.want)
 			})

@@ -1,6 +1,6 @@
 //go:build integration
 
-package queue_test
+package apache_test
 
 import (
 	"context"
