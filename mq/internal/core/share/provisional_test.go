@@ -186,3 +186,35 @@ func TestRuleOrderHoldsForRecordsThatWereReadAhead(t *testing.T) {
 		}
 	}
 }
+
+// A fetch has granted turns, and reads its page when a receiver asks for order and a duplicate window.
+func TestDuplicateWithATurnBreaksNoOrder(t *testing.T) {
+	id := batch.RecordHeader{Key: HeaderID, Value: []byte("x")}
+	mark := batch.RecordHeader{Key: HeaderAsks, Value: Guarantees{Ordered: true}.Mark("g")}
+	var builder batch.Builder
+	for i, headers := range [][]batch.RecordHeader{{id}, {id, mark}, {mark}} {
+		require.NoError(t, builder.Append(1, []byte("a"), []byte{byte(i)}, headers))
+	}
+	s := &readAheadTest{t: t, pageSize: 3}
+	for r := builder.Records(); r.Next(); {
+		s.records = append(s.records, Record{Record: r.Record(), Batch: len(s.records)})
+	}
+	set := Settings{DeliveriesMax: 5, LockDuration: 1000, LocksMax: 100, Turns: true}
+	s.lead(set)
+
+	f := &Fetch{Holder: 1, Records: 9, Bytes: 1 << 20, Now: 1}
+	s.NextReadOffset(f)
+	s.Acquire(1, f, s.page(0))
+	s.NextReadOffset(f)
+	require.Equal(t, []int64{0, 1}, s.freeOffsets)
+
+	set.Ordered = true
+	set.DuplicateWindow = 1000
+	s.Configure(&set)
+	require.Empty(t, s.fetch()) // it rereads and saves
+	for _, want := range []int64{0, 2} {
+		require.Equal(t, []int64{want}, s.fetch())
+		s.Acknowledge(1, 1, []Ack{{First: want, Last: want, Verdicts: []int8{Accept}}})
+		s.save()
+	}
+}
