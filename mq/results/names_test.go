@@ -219,3 +219,17 @@ func TestOlderResultThatLandsLastReplacesNoNewerOne(t *testing.T) {
 		require.Contains(t, string(records[len(records)-1].Value), "newer", "compaction keeps the last record")
 	})
 }
+
+// The log had the newer result, the older one and the repeat. Compaction has removed the first.
+func TestRepeatReplacesAnOlderResult(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		c.start()
+		for _, value := range []string{
+			`{"value":"older","origin":{"topic":"exports","partition":0,"offset":0,"ms":1}}`,
+			`{"value":"newer","origin":{"topic":"exports","partition":0,"offset":1,"ms":2},"repeats":1}`,
+		} {
+			c.ProduceRecords(&mq.Record{Topic: "results.exports", Key: []byte(`result/"17"`), Value: []byte(value)})
+		}
+		require.Equal(t, done("newer"), c.start().get("17"))
+	})
+}
