@@ -37,14 +37,14 @@ func (t *task) cancelKey(ctx context.Context, rights backend.Rights) {
 		return
 	}
 	id := keySearchID{partitionKey{t.q.name, t.Part}, t.epoch, t.q.Key}
-	found := t.s.keySearches.take(id)
+	found, putBack := t.s.keySearches.take(id)
 	if found.ReadTo == 0 {
 		*found = share.NewKeyRecords([]byte(t.q.Key))
 	}
 
 	t.asGuest(ctx, rights, func(p *partition) { t.cancelKeyIn(ctx, p, found) })
 	if t.part.Unfinished && t.refusal == nil {
-		t.s.keySearches.put(id, found)
+		putBack()
 	}
 }
 
