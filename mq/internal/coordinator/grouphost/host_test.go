@@ -56,6 +56,21 @@ func TestOnlyTheLeaderCoordinates(t *testing.T) {
 	})
 }
 
+func TestCoordinatorThatKnowsItsSuccessorAcceptsNoLeave(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, c := startHost(t, brokercfg.Config{BrokerID: 1})
+		leaveAfterElection := func(leader, epoch int32) kerr.Code {
+			state := zklayout.PartitionState{Leader: leader, LeaderEpoch: epoch, ISR: []int32{1, 2}}
+			c.Set(zklayout.StatePath(topicname.Offsets, 0), zklayout.EncodeState(state))
+			code, _ := g.Leave("g", []classicgroup.Leaver{{MemberID: "m"}})
+			return code
+		}
+		require.Equal(t, kerr.None, leaveAfterElection(2, 0), "the metadata is older than the shard")
+		require.Equal(t, kerr.None, leaveAfterElection(1, 1))
+		require.Equal(t, kerr.NotCoordinator, leaveAfterElection(2, 2))
+	})
+}
+
 func TestOffsetsGoWithTheirTopic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, c := startHost(t, brokercfg.Config{})
