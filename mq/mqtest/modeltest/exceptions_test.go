@@ -64,7 +64,8 @@ var witnesses = []struct {
 	{orphanExpiresLate, inMemory, "send job:a/a ttl; listen job:a/a hold elsewhere; wait; wait; crash; wait; look; receive job:a/a; look"},
 	{widenedFilterExpiresLate, inMemory, "declare event:x/a,even; send event:x/a ttl; receive event:x/a fail; month; look; receive event:x/a; look"},
 	{addedPriorityExpiresLate, inMemory, "declare job:a/a; send job:a/a,levels urgent ttl; month; look; declare job:a/a,levels; look"},
-	{outageForgetsSkips, inFiles, "send event:x/a; listen event:x/a,odd hold; send event:x/a; kill; receive event:x/a"},
+	// The commit shows both messages to one fetch. A fetch that only skips would save its progress.
+	{outageForgetsSkips, inFiles, "send event:x/a; listen event:x/a,odd hold; send event:x/a commit; kill; receive event:x/a"},
 	{embedderLosesLocks, inMemory, "listen job:a/a hold; send job:a/a; bounce"},
 	{turnsWaitForOrder, inMemory, "send job:a/a,limited on key1; send job:a/a,limited key1; receive job:a/a,limited fail"},
 	{narrowerTopicRefuses, inMemory, "send job:a/a elsewhere; grow a; receive job:a/a elsewhere; delete job:a/a; send job:a/a elsewhere"},
