@@ -37,15 +37,14 @@ func (t *task) cancelKey(ctx context.Context, rights backend.Rights) {
 		return
 	}
 	id := keySearchID{partitionKey{t.q.name, t.Part}, t.epoch, t.q.Key}
-	found, putBack := t.s.keySearches.take(id)
+	found := t.s.keySearches.take(id)
 	if found.ReadTo == 0 {
 		*found = share.NewKeyRecords([]byte(t.q.Key))
 	}
 
 	t.asGuest(ctx, rights, func(p *partition) { t.cancelKeyIn(ctx, p, found) })
-	if t.part.Unfinished && t.refusal == nil {
-		putBack()
-	}
+	keep := t.part.Unfinished && t.refusal == nil
+	t.s.keySearches.release(found, keep)
 }
 
 func (t *task) cancelKeyIn(ctx context.Context, p *partition, found *share.KeyRecords) {

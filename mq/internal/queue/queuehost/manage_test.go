@@ -58,23 +58,23 @@ func TestCountOfAQueueWithOnlySendersIsCached(t *testing.T) {
 			result := t.s.Manage(t.Context(), &queueadmin.Request{Op: queueadmin.CountMessages, Queues: []queueadmin.Queue{q}}, fakeRights{})[0]
 			require.EqualValues(t, 1, result.Parts[0].Counts.Ready)
 			key := partitionKey{name, share.Part{Topic: t.Image().Topics.Get("jobs").ID}}
-			index, _ := t.s.recordIndexes.take(key)
-			require.Equal(t, cached, index.next > 0, name)
+			require.Equal(t, cached, t.s.recordIndexes.take(key).next > 0, name)
 		}
 	})
 }
 
-func TestThinningOutdatesAnIndexThatIsInUse(t *testing.T) {
+func TestThinningOutdatesOnlyItsLogsIndexInUse(t *testing.T) {
 	withCluster(t, self, func(t *fakeCluster) {
 		key := partitionKey{"jobs", share.Part{Topic: t.Image().Topics.Get("jobs").ID}}
-		index, putBack := t.s.recordIndexes.take(key)
-		index.next = 7
-		release := t.s.HoldNewReaders(key.Topic, key.Index)
-		release()
-		putBack()
+		for thinnedPartition, kept := range []bool{false, true} {
+			index := t.s.recordIndexes.take(key)
+			index.next = 7
+			release := t.s.HoldNewReaders(key.Topic, int32(thinnedPartition))
+			release()
+			t.s.recordIndexes.release(index, true)
 
-		index, _ = t.s.recordIndexes.take(key)
-		require.Zero(t, index.next)
+			require.Equal(t, kept, t.s.recordIndexes.take(key).next == 7, "partition %d", thinnedPartition)
+		}
 	})
 }
 
