@@ -189,6 +189,22 @@ func TestRepeatedResultReplacesNoOther(t *testing.T) {
 	})
 }
 
+// The third job is older than the repeated one, whose result was deleted.
+func TestRepeatedResultSparesOneThatFollowsAnErasure(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		api, worker := c.start(), c.start().work(echo)
+		repeat := landBehindANewerResult(c, api, worker, mqtest.Fault{Hold: true})
+		require.Equal(t, 1, must(api.DeleteKey(t.Context(), "A")))
+
+		third := &mq.Message{ID: "A/17", Key: []byte("B"), Partition: 1, Timestamp: newerTime.Add(-time.Hour), Value: []byte("third")}
+		require.NoError(t, api.Handler(echo)(t.Context(), third))
+		repeat.Remove()
+		testwait.Sleep(5 * time.Second)
+
+		require.Equal(t, done("third"), api.get("A/17"))
+	})
+}
+
 // newerTime is after the time of any job that a test sends.
 var newerTime = time.Date(2001, 1, 1, 0, 0, 0, 0, time.UTC)
 

@@ -224,9 +224,10 @@ func TestOlderResultThatLandsLastReplacesNoNewerOne(t *testing.T) {
 func TestRepeatReplacesAnOlderResult(t *testing.T) {
 	withCluster(t, 1, func(t *testing.T, c *cluster) {
 		c.start()
+		const older = `{"topic":"exports","partition":0,"offset":0,"ms":1}`
 		for _, value := range []string{
-			`{"value":"older","origin":{"topic":"exports","partition":0,"offset":0,"ms":1}}`,
-			`{"value":"newer","origin":{"topic":"exports","partition":0,"offset":1,"ms":2},"repeats":1}`,
+			`{"value":"older","origin":` + older + `}`,
+			`{"value":"newer","origin":{"topic":"exports","partition":0,"offset":1,"ms":2},"repeats":1,"corrects":` + older + `}`,
 		} {
 			c.ProduceRecords(&mq.Record{Topic: "results.exports", Key: []byte(`result/"17"`), Value: []byte(value)})
 		}
