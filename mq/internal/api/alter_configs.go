@@ -7,8 +7,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
+	"github.com/vivarium-go/vivarium/mq/internal/client/topicplan"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
-	"github.com/vivarium-go/vivarium/mq/internal/core/topicplan"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )

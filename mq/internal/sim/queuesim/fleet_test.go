@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
-	"github.com/vivarium-go/vivarium/mq/internal/core/receive"
+	"github.com/vivarium-go/vivarium/mq/internal/client/receive"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 

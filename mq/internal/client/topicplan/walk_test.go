@@ -36,7 +36,7 @@ func TestEveryState(t *testing.T) {
 
 // TestMutants plants faults in the table. Without the flag it only checks that they still apply.
 //
-//	go test ./mq/internal/core/topicplan -run TestMutants -v -mutants all
+//	go test ./mq/internal/client/topicplan -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) { sim.Mutants{Dir: ".", Tests: "TestEveryState"}.Test(t) }
 
 var withRetention = Settings{Deletes: true, Retention: InheritedLimit}

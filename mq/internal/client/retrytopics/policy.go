@@ -1,7 +1,7 @@
-package requeue
+package retrytopics
 
 import (
-	"github.com/vivarium-go/vivarium/mq/internal/core/receive"
+	"github.com/vivarium-go/vivarium/mq/internal/client/receive"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 

@@ -1,4 +1,4 @@
-// Package requeue decides what a queue's client does on Apache Kafka about the messages that fail or must wait. It is
+// Package retrytopics decides what a queue's client does on Apache Kafka about the messages that fail or must wait. It is
 // pure: the files queue_apache*.go of package mq do the reading and writing.
 //
 // Apache Kafka gives a message up even if it cannot write the dead letter. It cannot delay a delivery, and it delivers
@@ -19,4 +19,4 @@
 //	move.go     how long a record stays in the waiting topic, and where it goes then
 //	topics.go   the names of the topics, and the settings that they need
 //	count.go    how many jobs are unfinished, and whether one job blocks its partition
-package requeue
+package retrytopics

@@ -1,4 +1,4 @@
-package requeue
+package retrytopics
 
 // Unknown is a Progress.Start or Lag that the brokers do not report, as before a group's first acknowledgement.
 const Unknown = -1

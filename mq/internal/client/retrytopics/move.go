@@ -1,4 +1,4 @@
-package requeue
+package retrytopics
 
 // A log is read in order, so a job for tomorrow must not lie before a job for the next second. Each partition of the
 // waiting topic therefore holds all its records for the same time, its step. A job takes the longest step that fits

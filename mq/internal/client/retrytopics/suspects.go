@@ -1,4 +1,4 @@
-package requeue
+package retrytopics
 
 import "github.com/vivarium-go/vivarium/mq/internal/core/share"
 
