@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/client/mqerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
@@ -26,12 +27,6 @@ var (
 	errRequestTooLarge = errors.New("vivarium's brokers take requests of 4 MiB at most, Apache's of socket.request.max.bytes")
 )
 
-// CodeError is an error code of the protocol as an error. Package mq declares the type, because users compare with it.
-type CodeError interface {
-	error
-	Code() int16
-}
-
 // notSentError marks the error of a request that was not sent, and so had no effect.
 type notSentError struct{ err error }
 
@@ -49,8 +44,7 @@ func WasSent(err error) bool {
 
 // Temporary reports whether a retry may help: err is a retriable code, or a failure to reach a broker.
 func Temporary(err error) bool {
-	if coded, ok := errors.AsType[CodeError](err); ok {
-		code := kerr.Code(coded.Code())
+	if code, ok := mqerr.CodeOf(err); ok {
 		return code.Retriable() || code == kerr.BrokerNotAvailable
 	}
 	permanent := []error{kerr.ErrClosed, ErrVersion, ErrProtocol, errors.ErrUnsupported, errRequestTooLarge, wire.ErrTooLong}
@@ -64,8 +58,8 @@ func Temporary(err error) bool {
 
 // AuthenticationFailed reports whether the broker rejected the client's credentials, or the client the broker's.
 func AuthenticationFailed(err error) bool {
-	if coded, ok := errors.AsType[CodeError](err); ok {
-		switch kerr.Code(coded.Code()) {
+	if code, ok := mqerr.CodeOf(err); ok {
+		switch code {
 		case kerr.SASLAuthenticationFailed, kerr.UnsupportedSASLMechanism, kerr.IllegalSASLState:
 			return true
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/client/mqerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
@@ -36,7 +37,7 @@ const (
 func (c *Cluster) Request(ctx context.Context, id int32, class Class, req kmsg.Request, wait time.Duration) (kmsg.Response, error) {
 	addr, ok := c.View().Brokers[id]
 	if !ok {
-		return nil, NotSent(fmt.Errorf("mq: broker %d is not known: %w", id, c.pool.cfg.CodeError(kerr.BrokerNotAvailable)))
+		return nil, NotSent(fmt.Errorf("mq: broker %d is not known: %w", id, mqerr.Error(kerr.BrokerNotAvailable)))
 	}
 	return c.pool.Request(ctx, addr, class, req, wait)
 }
@@ -122,7 +123,7 @@ func (c *Cluster) requestHedged(ctx context.Context, addrs []string, build func(
 
 	hedge := time.NewTicker(hedgeAfter)
 	defer hedge.Stop()
-	var lastErr error = c.pool.cfg.CodeError(kerr.BrokerNotAvailable)
+	var lastErr error = mqerr.Error(kerr.BrokerNotAvailable)
 	for asked, failed := 0, 0; failed < len(addrs); {
 		if asked < len(addrs) {
 			if started := ask(addrs[asked]); !started {
