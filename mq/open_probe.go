@@ -20,7 +20,7 @@ func (c *Client) Serving(ctx context.Context) error {
 	if err := c.Err(); err != nil {
 		return err
 	}
-	if c.stopping() || c.isClosed() {
+	if c.loops.Stopping() || c.loops.Closed() {
 		return &OpError{Op: "probe", Err: ErrClosed}
 	}
 	if c.checkServers != nil {

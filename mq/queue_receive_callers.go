@@ -4,10 +4,9 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/goid"
+	"github.com/vivarium-go/vivarium/mq/internal/client/callback"
 )
 
 // Cancel spares the handler that calls it (R44). The message's context identifies that handler on any goroutine. But
@@ -18,48 +17,24 @@ import (
 // deferredCancelTimeout bounds that cancellation, which must not depend on the loop's context.
 const deferredCancelTimeout = 10 * time.Second
 
-// handlerSet finds the messages that a goroutine is handling. The zero value is ready for use.
-type handlerSet struct {
-	mu    sync.Mutex
-	slots map[uint64]*handlerSlot // by goroutine
-}
-
-// handlerSlot is used only by its goroutine.
+// handlerSlot has the message that a goroutine is handling. Only that goroutine uses it.
 type handlerSlot struct {
-	outer     *handlerSlot // of the handler or body within which this loop runs, or nil
-	lease     *lease       // the message that is being handled, or nil
-	isBody    bool         // the slot is that of a loop over Messages
-	cancelled bool         // that loop's body has cancelled the message
+	client    *Client
+	lease     *lease // the message that is being handled, or nil
+	isBody    bool   // the slot is that of a loop over Messages
+	cancelled bool   // that loop's body has cancelled the message
 }
 
-// join adds a slot for the calling goroutine, which is about to handle messages.
-func (s *handlerSet) join() (_ *handlerSlot, leave func()) {
-	id := goid.Current()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.slots == nil {
-		s.slots = map[uint64]*handlerSlot{}
-	}
-	slot := &handlerSlot{outer: s.slots[id]}
-	s.slots[id] = slot
-
-	return slot, func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if slot.outer == nil {
-			delete(s.slots, id)
-		} else {
-			s.slots[id] = slot.outer
-		}
-	}
+// joinHandlers adds a slot for the calling goroutine, which is about to handle messages.
+func (q *Queue) joinHandlers() (_ *handlerSlot, leave func()) {
+	slot := &handlerSlot{client: q.c}
+	return slot, callback.Enter(slot)
 }
 
-// current returns the innermost slot of the calling goroutine, or nil.
-func (s *handlerSet) current() *handlerSlot {
-	id := goid.Current()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.slots[id]
+// callersSlots returns the calling goroutine's slots for the queue's client, the innermost first. It has several if a
+// loop runs within a handler or body.
+func (q *Queue) callersSlots() []*handlerSlot {
+	return slices.DeleteFunc(callback.Roles[handlerSlot](), func(slot *handlerSlot) bool { return slot.client != q.c })
 }
 
 // spareCaller returns refs without the messages that the caller of Cancel is handling. deferred counts those of them
@@ -77,7 +52,7 @@ func (q *Queue) spareCaller(ctx context.Context, refs []string) (others []string
 
 	ofContext, _ := ctx.Value(leaseContextKey{}).(*lease)
 	remove(ofContext)
-	for slot := q.c.handlers.current(); slot != nil; slot = slot.outer {
+	for _, slot := range q.callersSlots() {
 		removed := remove(slot.lease)
 		if removed && slot.isBody && slot.deferCancel() {
 			deferred++
@@ -91,7 +66,7 @@ func (q *Queue) callersRefs(ctx context.Context) (refs []string) {
 	if l, _ := ctx.Value(leaseContextKey{}).(*lease); q.isBeingHandled(l) {
 		refs = append(refs, l.ref())
 	}
-	for slot := q.c.handlers.current(); slot != nil; slot = slot.outer {
+	for _, slot := range q.callersSlots() {
 		if q.isBeingHandled(slot.lease) {
 			refs = append(refs, slot.lease.ref())
 		}
