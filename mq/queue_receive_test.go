@@ -21,6 +21,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/client/fetchlimit"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -124,7 +125,7 @@ func TestJobThatEndsTheProcessIsGivenUp(t *testing.T) {
 				require.Empty(t, dead)
 				dead = p.live(t, nil)
 			}
-			require.Equal(t, []string{"poison: " + share.ReasonCrashed}, dead, p.starts)
+			require.Equal(t, []string{"poison: " + sharepartition.ReasonCrashed}, dead, p.starts)
 			require.Len(t, p.starts, crashes)
 			require.Equal(t, c.starts, strings.Join(p.starts[share.CrashesToWait:], " "))
 			require.Len(t, p.handled, jobs*len(p.queues)-1)

@@ -15,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 )
 
 func TestReceiversWithDifferentFilters(t *testing.T) {
@@ -176,7 +177,7 @@ func TestDeclare(t *testing.T) {
 		require.Empty(t, t.Receive(t.Queue(harness.Only("sms")), time.Second, nil))
 		letters := t.Records("dead")
 		require.Len(t, letters, 1, "only the message that had been tried leaves a letter")
-		require.Equal(t, share.ReasonUnwanted, harness.HeaderText(letters[0], share.LetterReason))
+		require.Equal(t, sharepartition.ReasonUnwanted, harness.HeaderText(letters[0], share.LetterReason))
 		mail.Stop()
 	})
 }

@@ -13,7 +13,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 )
 
 // afterRestart is enough for a process to start, and for its broker's reservations to end.
@@ -121,7 +121,7 @@ func TestOnlyTheJobsThatKeepEndingTheirProcessAreGivenUp(t *testing.T) {
 		s.send("mail", "poison", 1, time.Minute)
 		require.Equal(s, []string{"poison0"}, s.liveUntilEmpty())
 		require.Equal(s, 1, s.countDone("innocent"))
-		require.Equal(s, share.ReasonCrashed, s.find("mail", "poison0").Reason)
+		require.Equal(s, sharepartition.ReasonCrashed, s.find("mail", "poison0").Reason)
 
 		starts := s.startsOf("poison0")
 		require.Len(s, starts, 7)

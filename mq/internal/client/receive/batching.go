@@ -44,7 +44,7 @@ const heldVerdictsMax = 64
 // holdsAccepts reports whether the session has verdicts, and holds them back while it goes on fetching. When quick
 // handlers keep up with the senders, each accept would otherwise cost a sync, which competes with the senders' syncs.
 // Only the broker knows whether other messages could wait for an accept, so it grants the delay with each fetch
-// (share.Partition.AcceptDelay). Any verdict that may not wait takes the others along.
+// (sharepartition.Partition.AcceptDelay). Any verdict that may not wait takes the others along.
 func (s *Session) holdsAccepts() bool {
 	r := s.r
 	if r.now >= s.holdAcceptsUntil || len(s.verdicts) == 0 || len(s.verdicts) > heldVerdictsMax {

@@ -1,5 +1,6 @@
 // Package receive makes the decisions of a queue's receiver, as a pure state machine: what to fetch, which message runs
-// next, and when to renew locks, reclaim them and send verdicts. It is the client's counterpart of package share.
+// next, and when to renew locks, reclaim them and send verdicts. It is the client's counterpart of package
+// sharepartition.
 // Package mq gives it handlers, connections and timers.
 //
 // A Receiver is one call of Queue.Receive or Queue.Messages. It has a member of the share group for each priority, and

@@ -2,8 +2,8 @@ package receive
 
 import "github.com/vivarium-go/vivarium/mq/internal/core/share"
 
-// The brokers count crashes, and make suspects wait (share/suspects.go). They leave one thing to the client: it runs
-// one last try at a time, beside all its other work.
+// The brokers count crashes, and make suspects wait (sharepartition/suspects.go). They leave one thing to the client:
+// it runs one last try at a time, beside all its other work.
 //
 //  1. A broker reports that a last try is ready. The session goes on fetching other messages.
 //  2. When the session next fetches and can take the client's Permit, it fetches in the mode Alone.

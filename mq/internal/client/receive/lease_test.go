@@ -8,7 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
-// Package queuesim runs receivers against share.Partition. These tests are about brokers that it does not have.
+// Package queuesim runs receivers against sharepartition.Partition. These tests are about brokers that it does not
+// have.
 
 const lockMillis = 3000
 

@@ -9,7 +9,7 @@ import (
 
 // A partition's leader keeps the locks of delivered messages in memory. If it dies nine minutes into a job of ten, or
 // the connection breaks, the job should not have to run again. So the next leader, or the same one, reserves the
-// message for a while, and the receiver reclaims the lock (share/reclaim.go).
+// message for a while, and the receiver reclaims the lock (sharepartition/reclaim.go).
 //
 //  1. A session fails, has a verdict refused, or sees a later leader epoch. It hands the affected leases and verdicts
 //     to its member, as orphans. Their handlers go on.

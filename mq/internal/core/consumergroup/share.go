@@ -16,8 +16,8 @@ import (
 // records that the request writes to __consumer_offsets are replicated (write).
 
 // shareGroup holds the members of a share group (KIP-932). Each is assigned every partition of its topics: locks keep
-// members apart (package share), so there is no rebalance, and no record waits while a member is idle. The group keeps
-// its name until it is deleted.
+// members apart (package sharepartition), so there is no rebalance, and no record waits while a member is idle. The
+// group keeps its name until it is deleted.
 type shareGroup struct {
 	epoch   int32
 	members map[string]*shareMember

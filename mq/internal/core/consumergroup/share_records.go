@@ -9,7 +9,7 @@ import (
 )
 
 // This file stores and loads the membership of share groups (queues), and expires their members' sessions. Their
-// progress is stored elsewhere, by package share.
+// progress is stored elsewhere, by package sharepartition.
 
 const (
 	// keyShareMember and keyShareGroup are Kafka's record types for a member's subscription and a share group's epoch.

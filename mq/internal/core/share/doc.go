@@ -1,62 +1,42 @@
-// Package share decides which member of a share group (KIP-932) gets which record, as pure state machines. Package
-// queuehost runs them.
-//
-// A Partition is one group's progress in one partition, on the broker that leads the partition. It reads the log once,
-// up to an offset called firstUnread, and keeps an entry for each record below it that is not finished:
-//
-//	           its key is free              a member fetches            verdict, or the lock ends
-//	blocked ───────────────────► free ───────────────────────► locked ───────────────────────────► saving ──► gone
-//	                              ▲                                                                 │ │ ▲
-//	                              └────────────── waiting ◄──────────────── released ───────────────┘ ▼ │ dead letter written
-//	                                    due                                                          dying
-//
-// A record is blocked only if it is ordered by key, and an earlier record of its key is unfinished. A verdict
-// is the member's acknowledgement: accept, release for a retry, or reject. It takes effect when it is saved: only then
-// is the record redelivered, or the next one of its key delivered. A record that the group gives up is dying until its
-// dead letter, a report in another topic, is written.
-//
-// The diagram leaves out two variants of free. An entry is retryable after a wait, so that retries and new records can
-// take turns. And the later records of a busy key may have no entries, and stay in the log as the key's backlog. The
-// key's first entry is starved while the next of those records must still be read.
-//
-// Locks are in the leader's memory, and end with it or with the member's connection. There are two exceptions: a member
-// may reclaim its lock, and a group may ask for durable locks, which are saved before the record goes out.
-//
-// A suspect is a record that may have been in flight when its member or its leader crashed, and so may be the cause. It
-// stays one until a handler returns from it. After several crashes a suspect waits, and then has its last tries: the
-// deliveries in which another crash leads to giving it up.
-//
-// The Store keeps what Partitions save, as the state machine of __share_group_state (package coordinator). A new
-// leader's Partition begins by claiming its State. From then on the Store refuses the writes of the former leader.
-//
-// # Files
+// Package share has what clients and brokers must agree on about share groups (KIP-932): the headers of records, the
+// settings of groups and topics, and the formats of what is sent and saved. It is pure. Package sharepartition has the
+// state machines that decide which member gets which record.
 //
 // A queue is a share group, and a receiver is a member that uses package mq.
 //
-//	partition.go    entries, their phases and timers; changes.go saves them
-//	acquire.go      fetches; admission.go decides which records are for the group
-//	retries.go      the turns of records whose wait is over; balance.go divides a receiver's time
-//	acknowledge.go  verdicts; unsaved_accepts.go lets accepts take effect before they are saved
-//	suspects.go     how long suspects wait, and when they are given up; suspect_window.go finds them after a crash
-//	reclaim.go      locks that outlive their leader or connection; durable_locks.go has those that a leader waits out
-//	backlog.go      the records of busy keys, which have no entries
-//	coalesce.go     one run for several equal records; covers.go remembers those runs
-//	versions.go     the records with HeaderReplace and one id, which run one at a time
-//	marks.go        the guarantees that a sender asks for on its records
-//	letters.go      dead letters; batch_id.go has them written once; sources.go lists whose letters a topic holds
-//	headers.go      the headers that mean something to a queue; filter.go and duplicates.go go by them
-//	clock.go        the times of sending and of the append; steps.go follows steps of the clock
-//	upkeep.go       expiry and losses without a fetch
-//	needs.go        what groups still need of a log; needs_offsets.go and needs_records.go have that for thinning
-//	counts.go       counts; purge.go purges
-//	attempts.go     lists of running and retrying records, and retries ahead of time
-//	last_errors.go  how the errors of records are saved; store_erasure.go erases them
-//	provisional.go  records that were read before a receiver asked for its guarantees
-//	status.go       what has become of one record; cancel.go cancels it
-//	state.go        what is saved; store.go keeps it, with history.go; codec.go has its formats
-//	turns.go        which priority a receiver serves next; pace.go says how much it fetches ahead, and when
-//	redriven.go     which dead letters were sent back
-//	settings.go     the settings of a group
-//	registry.go     what the receivers ask for (receiver_config.go); registry_update.go maintains that list
-//	selection.go    members with different filters
+// # Records
+//
+//	headers.go   the headers that mean something to a queue, and those of a dead letter
+//	marks.go     the guarantees that a sender asks for on its records
+//	clock.go     the times of sending and of the append, and their correction after a step of the clock
+//	page.go      decoded records of a log
+//	takes.go     which records are for a group, by filter.go and key_pattern.go; interest.go sums that up for a reader
+//	batch_id.go  how a broker writes dead letters and delayed messages once
+//
+// # Settings
+//
+//	settings.go         the settings of a group and of its topics
+//	registry.go         what the receivers ask for (receiver_config.go); registry_update.go maintains that list
+//	placeholder.go      the entry of a queue that has had no receiver yet
+//	sources.go          whose dead letters a topic holds; awaited.go lists the job queues that a topic waits for
+//	priority_topics.go  the names of the topics of priorities; process.go has those of Table.Process
+//	redriven.go         which dead letters were sent back
+//
+// # Requests and saved state
+//
+//	fetch_modes.go   how a fetch treats retries and suspects; notice.go has what its response adds
+//	verdicts.go      acknowledgements
+//	locks.go         requests for locks that an earlier leader has granted
+//	renewal.go       renewals of members' sessions
+//	precondition.go  what must be true of a queue when a sender writes to it
+//	reports.go       counts and states for administrators; outcomes.go has the counts for metrics
+//	needs.go         what groups still need of a log; needs_offsets.go and needs_records.go have that for thinning
+//	state.go         a group's progress in a partition; calls.go has the requests that read and save it
+//	codec.go         the binary formats; error_table.go has that of the records' last errors
+//
+// # A receiver's choices
+//
+//	turns.go    which priority a receiver serves next
+//	pace.go     how much it fetches ahead, and when
+//	balance.go  how it divides its time between retries and new records
 package share

@@ -126,7 +126,8 @@ func subjectMatches(pattern string, subject []byte) bool {
 	return !more
 }
 
-func (f *Filter) equal(g *Filter) bool { return f.includes(g) && g.includes(f) }
+// Equal reports whether each of two filters includes the other.
+func (f *Filter) Equal(g *Filter) bool { return f.includes(g) && g.includes(f) }
 
 // includes reports whether f is sure to match whatever g matches.
 func (f *Filter) includes(g *Filter) bool {

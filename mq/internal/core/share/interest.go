@@ -32,7 +32,7 @@ func (s *Settings) Interest(member *Filter) (in Interest, selective bool) {
 		return Interest{KeyPattern: s.KeyPattern}, true
 	}
 
-	if s.keepsUnwanted { // a job that no filter matches must be read too
+	if s.KeepsUnwanted { // a job that no filter matches must be read too
 		return in, false
 	}
 
@@ -45,15 +45,15 @@ func (s *Settings) Interest(member *Filter) (in Interest, selective bool) {
 
 	// The group's receivers may each have registered a filter. If none has, the group's own filter applies.
 	filters := []*Filter{&s.Filter}
-	if s.receiverConfigs != nil {
+	if s.ReceiverConfigs != nil {
 		filters = nil
-		for i := range s.receiverConfigs {
-			filters = append(filters, &s.receiverConfigs[i].Filter)
+		for i := range s.ReceiverConfigs {
+			filters = append(filters, &s.ReceiverConfigs[i].Filter)
 		}
 	}
 
 	// The settings do not list this member's filter, so an Interest built from them could miss its records.
-	if !slices.ContainsFunc(filters, member.equal) {
+	if !slices.ContainsFunc(filters, member.Equal) {
 		return in, false
 	}
 	for _, f := range filters {
@@ -72,19 +72,6 @@ func (s *Settings) Interest(member *Filter) (in Interest, selective bool) {
 // Address returns the subject of a record of the topic. group is nil unless the record is meant for a single group, as
 // a dead letter is that was sent back to its queue. That group takes the record whatever its filter.
 func Address(r *Record, topic string) (subject, group []byte) {
-	headers := queueHeadersOf(r, topic)
-	return headers.subject, headers.onlyForGroup
-}
-
-// SkipUnwanted moves the group's read position, firstUnread, to the offset to. The caller has found no record of the
-// group's Interest in [from, to).
-//
-// It does nothing if the position lies outside that range. Nor does it while idsReadTo lags behind the position: the
-// group is then reading earlier records again, to learn the message ids by which it detects duplicates.
-func (p *Partition) SkipUnwanted(from, to int64) {
-	if p.idsReadTo == p.firstUnread && from <= p.firstUnread && p.firstUnread < to {
-		p.firstUnread = to
-		p.idsReadTo = to
-		p.needsSave = true
-	}
+	headers := QueueHeadersOf(r, topic)
+	return headers.Subject, headers.OnlyForGroup
 }

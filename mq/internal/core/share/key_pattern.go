@@ -1,8 +1,6 @@
 package share
 
-import (
-	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
-)
+import "github.com/vivarium-go/vivarium/internal/mqtt/filter"
 
 // keyPatternBytesMax bounds a KeyPattern, and with it the work for each record.
 const keyPatternBytesMax = 1024
@@ -16,4 +14,5 @@ func ValidKeyPattern(text string) bool {
 	return text == "" || (len(text) <= keyPatternBytesMax && filter.Check(text) == nil)
 }
 
-func (k KeyPattern) matches(r *Record) bool { return k == "" || filter.Match(string(k), string(r.Key)) }
+// Matches reports whether the pattern matches a record's key.
+func (k KeyPattern) Matches(r *Record) bool { return k == "" || filter.Match(string(k), string(r.Key)) }

@@ -31,8 +31,8 @@ func (g Guarantees) Mark(group string) []byte {
 	return append(mark, group...)
 }
 
-// parseMark returns what a mark asks of a group. A malformed mark asks for nothing.
-func parseMark(mark []byte, group string) Guarantees {
+// ParseMark returns what a mark asks of a group. A malformed mark asks for nothing.
+func ParseMark(mark []byte, group string) Guarantees {
 	number, rest, _ := bytes.Cut(mark, []byte(","))
 	flags, addressee, _ := bytes.Cut(rest, []byte(","))
 	window, err := strconv.ParseInt(string(number), 10, 64)
@@ -40,17 +40,8 @@ func parseMark(mark []byte, group string) Guarantees {
 		return Guarantees{}
 	}
 	return Guarantees{
-		DuplicateWindow: min(window, waitMax),
+		DuplicateWindow: min(window, WaitMax),
 		FixedWindow:     bytes.IndexByte(flags, markFixed) >= 0,
 		Ordered:         bytes.IndexByte(flags, markOrdered) >= 0,
 	}
-}
-
-// withMark adds what a record's sender asks of the group. Marks count only from the first receiver on, since a record
-// that no receiver will want must not make a wanted one a duplicate.
-func (p *Partition) withMark(g Guarantees, mark []byte) Guarantees {
-	if mark == nil || p.settings.hasOnlyPlaceholders() {
-		return g
-	}
-	return g.with(parseMark(mark, p.group))
 }

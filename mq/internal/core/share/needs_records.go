@@ -29,23 +29,6 @@ type RecordNeeds struct {
 	Backlogs map[uint64]int64 `json:"backlogs,omitempty"`
 }
 
-// recordNeeds reads a state as backlogs.load does, except that a key's backlog begins at its first flag.
-func (s *State) recordNeeds() *RecordNeeds {
-	needs := &RecordNeeds{Next: s.Next, Backlogs: map[uint64]int64{}}
-	for _, r := range s.Runs {
-		// A claimant may ask a new leader for its lock, which the leader grants only if it finds the record.
-		isNeverRead := r.Cancelled && r.Fate == Open && r.Claimant == 0
-		if !isNeverRead {
-			needs.Listed = needs.Listed.Append(r.First, r.Last+1)
-		}
-		if _, known := needs.Backlogs[r.Key]; r.HasBacklog && !known {
-			needs.Backlogs[r.Key] = r.Last + 1
-		}
-	}
-	needs.Listed = needs.Listed.Append(s.Next, Never)
-	return needs
-}
-
 // Finished returns the records of a partition that all groups have finished. It has at least those that Unfinished
 // leaves out.
 func (n *Needs) Finished(topic string, index int32, declared []string) batch.Selection {
@@ -112,28 +95,6 @@ type RepeatedID struct {
 	Keys    []uint32
 }
 
-// repeatedIDs returns the ids in the window that have had a duplicate.
-func (s *dedupWindow) repeatedIDs() []RepeatedID {
-	indexes := map[[16]byte]int{}
-	for i := range s.list {
-		e := &s.list[i]
-		if _, known := indexes[e.id]; e.isDuplicate && !known {
-			indexes[e.id] = len(indexes)
-		}
-	}
-
-	repeated := make([]RepeatedID, len(indexes))
-	for i := range s.list {
-		e := &s.list[i]
-		if index, ok := indexes[e.id]; ok {
-			id := &repeated[index]
-			id.Offsets = id.Offsets.Append(e.offset, e.offset+1)
-			id.Keys = append(id.Keys, e.key)
-		}
-	}
-	return repeated
-}
-
 // neededByBacklogs returns the records without which a new leader would judge a record of some backlogs differently:
 // take a duplicate for a new message or, with a fixed window, the reverse.
 func (ids IDNeeds) neededByBacklogs(backlogs map[uint64]int64) (needed intervals.Set) {
@@ -153,6 +114,3 @@ func (ids IDNeeds) neededByBacklogs(backlogs map[uint64]int64) (needed intervals
 	}
 	return needed
 }
-
-// HasBacklog reports whether some key's records wait only in the log.
-func (p *Partition) HasBacklog() bool { return len(p.backlogs.byKey) > 0 }

@@ -84,13 +84,13 @@ func (r *Registry) Assuming(filter Filter) *Registry {
 	return &out
 }
 
-// awaitsLetterTopic reports whether only senders have declared the queue, so that an expiry would leave no dead letter.
-func (s *Settings) awaitsLetterTopic() bool {
-	return s.DeadLetters == "" && s.hasOnlyPlaceholders()
+// AwaitsLetterTopic reports whether only senders have declared the queue, so that an expiry would leave no dead letter.
+func (s *Settings) AwaitsLetterTopic() bool {
+	return s.DeadLetters == "" && s.HasOnlyPlaceholders()
 }
 
-// hasOnlyPlaceholders is for a result of For.
-func (s *Settings) hasOnlyPlaceholders() bool {
+// HasOnlyPlaceholders reports whether all receiver configs are placeholders. s must be a result of For.
+func (s *Settings) HasOnlyPlaceholders() bool {
 	isReceiver := func(l Listed) bool { return !l.Placeholder }
-	return len(s.receiverConfigs) > 0 && !slices.ContainsFunc(s.receiverConfigs, isReceiver)
+	return len(s.ReceiverConfigs) > 0 && !slices.ContainsFunc(s.ReceiverConfigs, isReceiver)
 }

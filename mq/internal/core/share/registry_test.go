@@ -20,7 +20,7 @@ func FuzzParseRegistry(f *testing.F) {
 		}
 		set.Registry, _, _ = set.UpdateRegistry(1000, own, Membership{ReceiverConfigs: []uint64{own.ID()}})
 		require.True(t, set.Honors(own))
-		require.Equal(t, set.For(own.Topic).guarantees(), set.For(own.Topic).guarantees().with(own.Guarantees))
+		require.Equal(t, set.For(own.Topic).Guarantees(), set.For(own.Topic).Guarantees().With(own.Guarantees))
 	})
 }
 

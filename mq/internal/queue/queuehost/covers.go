@@ -3,15 +3,15 @@ package queuehost
 import (
 	"sync"
 
-	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 )
 
-// A cover is a core's note that a job has run, by which it skips the job's copies (share/coalesce.go). This file
-// bounds the covers of all cores together. A partition ends with its last receiver, so its covers are then "parked"
-// for the next one.
+// A cover is a core's note that a job has run, by which it skips the job's copies (sharepartition/coalesce.go). This
+// file bounds the covers of all cores together. A partition ends with its last receiver, so its covers are then
+// "parked" for the next one.
 
 // brokerCoversMax leaves half of the covers to the other partitions, if one partition has all that it may.
-const brokerCoversMax = 2 * share.CoversMax
+const brokerCoversMax = 2 * sharepartition.CoversMax
 
 // coverTable counts a broker's covers, and holds the parked ones. The zero value is empty.
 type coverTable struct {
@@ -21,7 +21,7 @@ type coverTable struct {
 }
 
 type parkedCovers struct {
-	share.Covers
+	sharepartition.Covers
 	epoch int32
 }
 
@@ -66,10 +66,10 @@ func (t *coverTable) swap(key partitionKey, c parkedCovers) (former parkedCovers
 	return former
 }
 
-// StableEnd implements share.CoalesceHost.
+// StableEnd implements sharepartition.CoalesceHost.
 func (p *partition) StableEnd() int64 { return readableEnd(p.log, p.epoch, readCommitted).Offset }
 
-// ReserveCover implements share.CoalesceHost. A partition that has ended would never release the cover.
+// ReserveCover implements sharepartition.CoalesceHost. A partition that has ended would never release the cover.
 func (p *partition) ReserveCover() bool { return !p.ended.Load() && p.s.covers.reserve() }
 
 // pruneCovers releases the covers that the core no longer needs.

@@ -9,6 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
@@ -80,7 +81,7 @@ func (s *Service) dispatcherLocked(p *partition) *dispatcher {
 
 // sleep makes the dispatcher watch the log in place of a partition, if that is worthwhile. The partition's fetch has
 // found nothing below the offset from.
-func (d *dispatcher) sleep(p *partition, f *share.Fetch, from int64) {
+func (d *dispatcher) sleep(p *partition, f *sharepartition.Fetch, from int64) {
 	// All MQTT topics share one log. So a group with a key pattern wants few records, and gains even if it is alone.
 	worthwhile := d.users.Load() >= dispatchGroupsMin || p.settings.get(d.s.cfg.Cluster, p.group).KeyPattern != ""
 	if !worthwhile || d.topic == "" { // "": the image lacked the topic, whose name is needed to match records
@@ -301,7 +302,7 @@ const unsavedMax = 100_000
 // After endSleep the group's new position is saved. That save wakes the waiting fetch, which ends the next sleep, and
 // so on for as long as the log grows. A group with a key pattern avoids that cycle: it stays asleep until it has a
 // record to deliver, or has skipped more than unsavedMax.
-func (p *partition) sleepsThrough(f *share.Fetch) bool {
+func (p *partition) sleepsThrough(f *sharepartition.Fetch) bool {
 	if !p.asleep.Load() {
 		return false
 	}

@@ -1,5 +1,5 @@
-// Package queuehost runs share groups and delayed messages on a broker. It gives the state machines of packages share
-// and delay their goroutines, logs and clocks, and reaches the broker through a Cluster.
+// Package queuehost runs share groups and delayed messages on a broker. It gives the state machines of packages
+// sharepartition and delay their goroutines, logs and clocks, and reaches the broker through a Cluster.
 //
 // A queue is a share group (KIP-932). The broker that leads a topic partition hands out its records, and saves each
 // group's progress at the share coordinator, here called the store. A Service owns the members' share sessions, and one

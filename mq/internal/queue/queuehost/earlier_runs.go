@@ -4,7 +4,8 @@ import "slices"
 
 // A session outlasts a leader epoch, and a verdict names only an offset. So if this broker leads again and redelivers a
 // record to the same session, an accept may still come from the earlier run, and must not cover the copies that were
-// sent since (share/coalesce.go). A session therefore passes the unsettled runs of an ended partition to the next one.
+// sent since (sharepartition/coalesce.go). A session therefore passes the unsettled runs of an ended partition to the
+// next one.
 
 // unsettledRuns returns the offsets of the runs that an ended partition has begun or inherited, and not seen end.
 func (p *partition) unsettledRuns() []int64 {

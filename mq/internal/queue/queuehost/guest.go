@@ -6,6 +6,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 )
 
 // A partition is the object that serves one queue (a share group) from one log. Only its state machine, the "core", can
@@ -25,17 +26,17 @@ func (s *Service) newGuest(group string) *session {
 
 // awaitState waits until __share_group_state has given or confirmed the group's progress, and reports whether it has.
 func (p *partition) awaitState(ctx context.Context) bool {
-	return p.await(ctx, func(*share.Partition) bool { return p.stateConfirmedLocked() })
+	return p.await(ctx, func(*sharepartition.Partition) bool { return p.stateConfirmedLocked() })
 }
 
 // awaitSaved waits until the change with this number is saved there, and reports whether it is.
 func (p *partition) awaitSaved(ctx context.Context, change int64) bool {
-	return p.await(ctx, func(core *share.Partition) bool { return core.IsSaved(change) })
+	return p.await(ctx, func(core *sharepartition.Partition) bool { return core.IsSaved(change) })
 }
 
 // await polls until the partition has its state and ready returns true. It calls ready under the mutex. It gives up
 // after requestTimeout, and when the partition ends.
-func (p *partition) await(ctx context.Context, ready func(*share.Partition) bool) bool {
+func (p *partition) await(ctx context.Context, ready func(*sharepartition.Partition) bool) bool {
 	backoff := retry.Backoff{First: time.Millisecond, Max: retryPause}
 	deadline := time.Now().Add(requestTimeout)
 	for attempt := 1; ; attempt++ {

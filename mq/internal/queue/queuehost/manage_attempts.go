@@ -10,6 +10,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 )
 
 // This file lists the running or retrying messages of a queue in one partition, and retries them on request. An attempt
@@ -39,8 +40,8 @@ func (t *task) listAttempts(ctx context.Context, op queueadmin.Op, responseBytes
 		return
 	}
 
-	var attempts []share.Attempt
-	known := t.readState(ctx, func(core *share.Partition, now int64) {
+	var attempts []sharepartition.Attempt
+	known := t.readState(ctx, func(core *sharepartition.Partition, now int64) {
 		switch {
 		case op == queueadmin.ListRunning:
 			attempts = core.Running(t.part.Cursor, attemptsMax)
@@ -58,7 +59,7 @@ func (t *task) listAttempts(ctx context.Context, op queueadmin.Op, responseBytes
 
 // readAttempts adds as many messages to the result as fit, and moves its cursor. It reports whether the log was
 // readable.
-func (t *task) readAttempts(attempts []share.Attempt, responseBytes *atomic.Int64) bool {
+func (t *task) readAttempts(attempts []sharepartition.Attempt, responseBytes *atomic.Int64) bool {
 	offsets := make([]int64, len(attempts))
 	for i, a := range attempts {
 		offsets[i] = a.Offset
@@ -89,7 +90,7 @@ func (t *task) readAttempts(attempts []share.Attempt, responseBytes *atomic.Int6
 	return true
 }
 
-func listedAttempt(place queueadmin.Place, a share.Attempt, r *share.Record) queueadmin.Message {
+func listedAttempt(place queueadmin.Place, a sharepartition.Attempt, r *share.Record) queueadmin.Message {
 	m := queueadmin.Message{
 		Place: place, First: a.Offset, Due: a.At, Key: slices.Clone(r.Key), Value: slices.Clone(r.Value),
 		Timestamp: r.Timestamp, Deliveries: a.Deliveries, LastError: a.LastError,
@@ -108,7 +109,7 @@ func (t *task) retryNow(ctx context.Context, rights backend.Rights) {
 	}
 
 	waits := false
-	if !t.readState(ctx, func(core *share.Partition, now int64) { waits = len(core.Retrying(now, 0, 1)) > 0 }) {
+	if !t.readState(ctx, func(core *sharepartition.Partition, now int64) { waits = len(core.Retrying(now, 0, 1)) > 0 }) {
 		return
 	}
 	if !waits {

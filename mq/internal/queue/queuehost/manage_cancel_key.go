@@ -9,12 +9,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // A key may have millions of messages, and its later ones must not start while a client cancels the earlier ones. So a
 // request that cancels by key names no offsets. The leader replaces step 1 of manage_cancel.go by a search of its own
-// (manage_find.go), and marks all that it has found at once (share/cancel_key.go).
+// (manage_find.go), and marks all that it has found at once (sharepartition/cancel_key.go).
 //
 // The result says whether messages with the key still arrive. The client then asks for a hold (manage_hold.go).
 
@@ -39,7 +40,7 @@ func (t *task) cancelKey(ctx context.Context, rights backend.Rights) {
 	id := keySearchID{partitionKey{t.q.name, t.Part}, t.epoch, t.q.Key}
 	found := t.s.keySearches.take(id)
 	if found.ReadTo == 0 {
-		*found = share.NewKeyRecords([]byte(t.q.Key))
+		*found = sharepartition.NewKeyRecords([]byte(t.q.Key))
 	}
 
 	t.asGuest(ctx, rights, func(p *partition) { t.cancelKeyIn(ctx, p, found) })
@@ -47,7 +48,7 @@ func (t *task) cancelKey(ctx context.Context, rights backend.Rights) {
 	t.s.keySearches.release(found, keep)
 }
 
-func (t *task) cancelKeyIn(ctx context.Context, p *partition, found *share.KeyRecords) {
+func (t *task) cancelKeyIn(ctx context.Context, p *partition, found *sharepartition.KeyRecords) {
 	p.finishRemoved(t.start)
 	if t.q.Hold {
 		p.beginHold(t.q.Selector)
@@ -86,7 +87,7 @@ func (t *task) mayHaveKeyFrom(from int64) (found bool) {
 }
 
 // searchAndCancelKey cancels the key's records below t.end.
-func (t *task) searchAndCancelKey(ctx context.Context, p *partition, found *share.KeyRecords) {
+func (t *task) searchAndCancelKey(ctx context.Context, p *partition, found *sharepartition.KeyRecords) {
 	unstable, complete := t.searchKey(ctx, found)
 	if complete && unstable >= 0 {
 		t.deadline = time.Now().Add(changeTime)
@@ -117,7 +118,7 @@ func (t *task) searchAndCancelKey(ctx context.Context, p *partition, found *shar
 
 // searchKey extends found to t.end, and reports whether it got there by the deadline. unstable is the offset of the
 // key's last record that waits for an open transaction, or -1.
-func (t *task) searchKey(ctx context.Context, found *share.KeyRecords) (unstable int64, complete bool) {
+func (t *task) searchKey(ctx context.Context, found *sharepartition.KeyRecords) (unstable int64, complete bool) {
 	s := &search{task: t, found: found}
 	t.part.Cursor = found.ReadTo
 	readable := s.scan(ctx)
@@ -145,7 +146,7 @@ func (t *task) searchKey(ctx context.Context, found *share.KeyRecords) (unstable
 
 // cancelFound cancels the records that were found, and waits until that is saved. If the queue cannot keep track of all
 // of them at once, each round makes room for the next. complete is false if the client is to ask again.
-func (t *task) cancelFound(ctx context.Context, p *partition, found *share.KeyRecords, spared []int64) (c share.KeyCancellation, complete bool) {
+func (t *task) cancelFound(ctx context.Context, p *partition, found *sharepartition.KeyRecords, spared []int64) (c sharepartition.KeyCancellation, complete bool) {
 	t.deadline = time.Now().Add(changeTime)
 	for inTime := true; inTime; inTime = time.Now().Before(t.deadline) {
 		p.lock()
@@ -212,7 +213,7 @@ func (p *partition) awaitLetters(ctx context.Context, offsets []int64) (dying in
 	dying = int64(len(offsets))
 	ctx, stop := context.WithTimeout(ctx, changeTime)
 	defer stop()
-	p.await(ctx, func(core *share.Partition) bool {
+	p.await(ctx, func(core *sharepartition.Partition) bool {
 		dying = core.CountDying(offsets)
 		return dying == 0
 	})

@@ -6,7 +6,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 )
 
 // This file picks the messages of a list with queueadmin.Queue.Soonest. They are paged by offset, as in any list.
@@ -47,7 +47,7 @@ func soonest(n int, from int64, all iter.Seq[dueTime]) (offsets []int64) {
 }
 
 // soonestRetries is soonest for retries.
-func soonestRetries(n int, from int64, all []share.Attempt) []share.Attempt {
+func soonestRetries(n int, from int64, all []sharepartition.Attempt) []sharepartition.Attempt {
 	offsets := soonest(n, from, func(yield func(dueTime) bool) {
 		for _, a := range all {
 			if !yield(dueTime{a.Offset, a.At}) {
@@ -55,7 +55,7 @@ func soonestRetries(n int, from int64, all []share.Attempt) []share.Attempt {
 			}
 		}
 	})
-	return slices.DeleteFunc(all, func(a share.Attempt) bool {
+	return slices.DeleteFunc(all, func(a sharepartition.Attempt) bool {
 		_, picked := slices.BinarySearch(offsets, a.Offset)
 		return !picked
 	})

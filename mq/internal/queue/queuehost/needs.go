@@ -12,6 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
@@ -147,7 +148,7 @@ func (s *Service) addStoreNeeds(names map[zklayout.ID]string, q *share.NeedsQuer
 		return topic != "" && group != string(q.Except) && !share.HoldsNothing(img.GroupConfig(group), topic)
 	}
 	for _, shard := range s.Stores.Shards() {
-		code := shard.Do(func(store *share.Store, _ int64) {
+		code := shard.Do(func(store *sharepartition.Store, _ int64) {
 			if q.Progress != nil { // the query wants detail on one partition: all that each group has not finished
 				n.Groups = append(n.Groups, store.GroupNeeds(*q.Progress, q.Records)...)
 			} else if len(names) > 0 { // report only the lowest offset that is needed of each partition

@@ -5,7 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
@@ -18,7 +18,7 @@ type packer struct {
 	rangeRecords int // a range with this many records is not extended into the next batch; 0: no limit
 	records      []byte
 	acquired     []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord
-	last         share.Delivery // the delivery that began the last range
+	last         sharepartition.Delivery // the delivery that began the last range
 	// The last reduced batch: where it begins in records, its base offset, and its number of records, or 0 if none.
 	reducedAt    int
 	reducedBase  int64
@@ -27,7 +27,7 @@ type packer struct {
 
 // add packs the records that the member has acquired from pg, a stretch of the log in memory. got is in log order, and
 // each Batch is an index into pg.batches.
-func (k *packer) add(pg *page, got []share.Delivery) {
+func (k *packer) add(pg *page, got []sharepartition.Delivery) {
 	if len(got) > 0 && got[0].Batch != got[len(got)-1].Batch { // one allocation for several batches
 		k.records = slices.Grow(k.records, packedBytes(got))
 	}
@@ -42,7 +42,7 @@ func (k *packer) add(pg *page, got []share.Delivery) {
 }
 
 // addBatch packs the acquired records of one batch.
-func (k *packer) addBatch(b *pageBatch, got []share.Delivery) {
+func (k *packer) addBatch(b *pageBatch, got []sharepartition.Delivery) {
 	switch {
 	case len(got) < int(b.Count) || b.whole == nil:
 		packed := slices.Grow(k.records, packedBytes(got))
@@ -66,7 +66,7 @@ func (k *packer) addBatch(b *pageBatch, got []share.Delivery) {
 }
 
 // packedBytes returns the size of records in uncompressed batches.
-func packedBytes(got []share.Delivery) (n int) {
+func packedBytes(got []sharepartition.Delivery) (n int) {
 	for i, d := range got {
 		n += len(d.Raw)
 		if i == 0 || d.Batch != got[i-1].Batch {
@@ -79,7 +79,7 @@ func packedBytes(got []share.Delivery) (n int) {
 // addToRanges adds a record to the last acquired range, or starts a new range.
 // The records of a range share their delivery count and two tags: the crashes during which they may have been in
 // flight, and whether they are retries.
-func (k *packer) addToRanges(d share.Delivery, firstOfBatch bool) {
+func (k *packer) addToRanges(d sharepartition.Delivery, firstOfBatch bool) {
 	if n := len(k.acquired); n > 0 {
 		last := &k.acquired[n-1]
 		full := firstOfBatch && k.rangeRecords > 0 && d.Offset-last.FirstOffset >= int64(k.rangeRecords)

@@ -3,7 +3,7 @@ package queuehost
 import (
 	"sync"
 
-	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
@@ -15,7 +15,7 @@ var excerptReaders = sync.Pool{New: func() any { return new(pageReader) }}
 // fetchPages gets the pages for one fetch in one partition.
 type fetchPages struct {
 	p *partition
-	f *share.Fetch
+	f *sharepartition.Fetch
 	// justRead is what the previous turn of the fetch has read. If isScratch is set, its memory is reader's.
 	justRead  *page
 	isScratch bool

@@ -2,11 +2,13 @@ package queuehost
 
 import (
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // After a change of leader, a group member asks the new leader for the record locks that it had: it "reclaims" them
-// (share/reclaim.go). Whatever this broker cannot decide at once gets share.ReclaimLater, and the member asks again.
+// (sharepartition/reclaim.go). Whatever this broker cannot decide at once gets share.ReclaimLater, and the member asks
+// again.
 
 // reclaim decides the Reclaims of x, which is one request with its response.
 func (x *exchange) reclaim() {
@@ -97,7 +99,7 @@ func (p *partition) readForReclaim(offset int64, readsLeft *int) bool {
 }
 
 // reclaim asks the core to give the lock to h, the member's session with this broker.
-func (p *partition) reclaim(h share.Holder, claimant share.Claimant, r share.Reclaim) (change int64, granted bool) {
+func (p *partition) reclaim(h sharepartition.Holder, claimant share.Claimant, r share.Reclaim) (change int64, granted bool) {
 	p.lock()
 	defer p.unlock()
 	return p.mu.core.Reclaim(p.nowLocked(), h, claimant, r)

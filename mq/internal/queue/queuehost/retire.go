@@ -8,13 +8,14 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // A message may crash the process that handles it. So after a leader has vanished, its successor counts a crash against
-// each record that may have been in flight, and treats it as a suspect (share/suspects.go). A planned change of leader
-// should blame no record. The old leader therefore retires each partition: it stops handing out records, and saves that
-// fact in the store, which is the share coordinator. There are three occasions:
+// each record that may have been in flight, and treats it as a suspect (sharepartition/suspects.go). A planned change
+// of leader should blame no record. The old leader therefore retires each partition: it stops handing out records, and
+// saves that fact in the store, which is the share coordinator. There are three occasions:
 //
 //   - Retire: the broker stops.
 //   - Drain: the broker stops while others go on, so it also waits for the messages that receivers are working on.
@@ -112,7 +113,7 @@ func awaitVerdicts(ctx context.Context, partitions []*partition) {
 
 // isBoundJob reports whether a lock is that of a job which cannot go on under another leader: its receiver cannot
 // ask that leader for the lock (Reclaimable), or no other replica is in sync. A gateway's message (Relayed) is no job.
-func (p *partition) isBoundJob(l share.HeldLock) bool {
+func (p *partition) isBoundJob(l sharepartition.HeldLock) bool {
 	if !l.Reclaimable {
 		return !l.Relayed
 	}
@@ -123,7 +124,7 @@ func (p *partition) isBoundJob(l share.HeldLock) bool {
 func (p *partition) hasLongBoundJob() bool {
 	p.lock()
 	defer p.mu.Unlock()
-	return p.mu.core != nil && p.mu.core.HasLock(p.nowLocked(), func(l share.HeldLock) bool {
+	return p.mu.core != nil && p.mu.core.HasLock(p.nowLocked(), func(l sharepartition.HeldLock) bool {
 		return l.Age >= longJob.Milliseconds() && p.isBoundJob(l)
 	})
 }
@@ -139,7 +140,7 @@ func (p *partition) holdsUpStop(waited time.Duration) bool {
 		return true
 	}
 
-	return p.mu.core.HasLock(p.nowLocked(), func(l share.HeldLock) bool {
+	return p.mu.core.HasLock(p.nowLocked(), func(l sharepartition.HeldLock) bool {
 		if p.isBoundJob(l) {
 			return waited.Milliseconds() < settings.LockDuration
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 )
 
 // silentCluster has the topic t, and two brokers that never respond.
@@ -76,7 +77,7 @@ func TestBackoffThatEndsInAcknowledgementWakesFetch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPartition(&Service{cfg: Config{Cluster: &silentCluster{}}}, partitionKey{group: "g"}, nil, 0)
 		state := share.State{Next: 1, Recall: 1, Runs: []share.Run{{Due: time.Now().UnixMilli() + 5}}}
-		p.mu.core = share.NewPartition(time.Now().UnixMilli(), "g", p.settings.get(p.s.cfg.Cluster, "g"), state)
+		p.mu.core = sharepartition.NewPartition(time.Now().UnixMilli(), "g", p.settings.get(p.s.cfg.Cluster, "g"), state)
 		fetch := backend.NewWaiter()
 		p.waitQueue.join(fetch)
 		p.acknowledge(1, nil, false)

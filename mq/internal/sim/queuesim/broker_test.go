@@ -8,6 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/client/receive"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
@@ -22,15 +23,15 @@ type hosted struct {
 	priority      int
 	log           topic
 	jobs          []*fleetJob // by offset
-	store         *share.Store
+	store         *sharepartition.Store
 	leader, epoch int32
-	core          *share.Partition
+	core          *sharepartition.Partition
 	saving        bool
 	readySince    int64
 }
 
 func newHosted(f *fleet, index int32, priority int) *hosted {
-	p := &hosted{fleet: f, part: share.Part{Index: index}, priority: priority, store: share.NewStore()}
+	p := &hosted{fleet: f, part: share.Part{Index: index}, priority: priority, store: sharepartition.NewStore()}
 	p.inheritSuspects(f.cfg.suspects)
 	p.elect()
 	return p
@@ -58,7 +59,7 @@ func (p *hosted) addJob(takes time.Duration) *fleetJob {
 func (p *hosted) call(c share.Call) share.State { return callStore(p.store, p.now(), p.epoch, c) }
 
 // callStore makes a call for the leader of an epoch, and completes its write.
-func callStore(store *share.Store, now int64, epoch int32, c share.Call) share.State {
+func callStore(store *sharepartition.Store, now int64, epoch int32, c share.Call) share.State {
 	c.LeaderEpoch = epoch
 	c.Owner = uint64(epoch)
 	store.Serve(now, 1, &c)
@@ -76,7 +77,7 @@ func (p *hosted) elect() {
 	p.readySince = p.now()
 	settings := &share.Settings{DeliveriesMax: share.Unlimited, LockDuration: fleetLockMillis, LocksMax: 1000, Renew: true}
 	state := p.call(share.Call{Op: share.Claim, End: int64(len(p.log))})
-	p.core = share.NewPartition(p.now(), group, settings, state)
+	p.core = sharepartition.NewPartition(p.now(), group, settings, state)
 	p.core.Recover(p.now(), state, int64(len(p.log)))
 }
 
@@ -99,7 +100,7 @@ func (p *hosted) hasReadyJob() bool {
 }
 
 func (p *hosted) waitsForCrashes(j *fleetJob) bool {
-	_, attempt := p.core.StatusOf(p.now(), share.Target{Offset: j.key.Offset})
+	_, attempt := p.core.StatusOf(p.now(), sharepartition.Target{Offset: j.key.Offset})
 	return strings.Contains(attempt.LastError, "crashes")
 }
 
@@ -107,7 +108,7 @@ func (p *hosted) waitsForCrashes(j *fleetJob) bool {
 type connection struct {
 	*worker
 	session   *receive.Session
-	holder    share.Holder
+	holder    sharepartition.Holder
 	latency   time.Duration
 	ended     bool
 	parts     []share.Part
@@ -134,7 +135,7 @@ type pendingSave struct {
 }
 
 func newConnection(w *worker, s *receive.Session) *connection {
-	c := &connection{worker: w, session: s, holder: share.Holder(w.rng.Uint32()), latency: sim.Exp(w.rng, 2*time.Millisecond)}
+	c := &connection{worker: w, session: s, holder: sharepartition.Holder(w.rng.Uint32()), latency: sim.Exp(w.rng, 2*time.Millisecond)}
 	w.connections = append(w.connections, c)
 	return c
 }
@@ -201,7 +202,7 @@ func (c *connection) acknowledge(x *exchange, p *hosted, verdicts []receive.Verd
 	if len(acks) == 0 {
 		return
 	}
-	c.assert(share.CheckAcks(acks, !x.req.Fetch) == nil, "a broker would refuse %+v", acks)
+	c.assert(sharepartition.CheckAcks(acks, !x.req.Fetch) == nil, "a broker would refuse %+v", acks)
 
 	refuse := func(code kerr.Code) {
 		x.resp.VerdictErrs = append(x.resp.VerdictErrs, receive.PartError{Part: p.part, Code: code})
@@ -286,7 +287,7 @@ func (c *connection) fetch(x *exchange) {
 }
 
 func (c *connection) fetchFrom(x *exchange, p *hosted, prefers share.Preference) {
-	f := share.Fetch{
+	f := sharepartition.Fetch{
 		Holder: c.holder, Claimant: share.ClaimantOf(c.id), Mode: c.mode, Prefers: prefers, Now: c.now(),
 		JobQueue: c.jobQueue, Uptime: c.clock() / 1000,
 		Records: x.req.Records - len(x.resp.Leases), Bytes: 1 << 20, Strict: true,

@@ -9,6 +9,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 )
 
 // These two keys have the same share.KeyHash.
@@ -23,13 +24,13 @@ func (s *succession) readToEnd() {
 
 // cancelKey cancels a key's records as a leader does. The leader may be replaced before it has saved that.
 func (s *succession) cancelKey(key string) {
-	found := share.NewKeyRecords([]byte(key))
+	found := sharepartition.NewKeyRecords([]byte(key))
 	found.ReadTo = int64(len(s.log))
 	for i := range s.log {
 		r := &s.log[i]
 		if string(r.Key) != key {
 			found.NoteOther(r)
-		} else if status, _ := s.leader.StatusOf(s.now, s.settings.TargetOf(group, "", r)); status != share.StatusFinished {
+		} else if status, _ := s.leader.StatusOf(s.now, sharepartition.TargetOf(&s.settings, group, "", r)); status != share.StatusFinished {
 			found.Own = found.Own.Append(r.Offset, r.Offset+1)
 		}
 	}
@@ -52,7 +53,7 @@ func TestRuleCancelledKeysStayCancelled(t *testing.T) {
 	keys := []string{"a", "a", "a", "b", "b", "c", twinKey, otherTwinKey}
 	for seed := range uint64(80) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			s := &succession{T: t, rng: rand.New(rand.NewPCG(seed, 3)), store: share.NewStore(), now: 1e9, finished: map[int64]bool{}}
+			s := &succession{T: t, rng: rand.New(rand.NewPCG(seed, 3)), store: sharepartition.NewStore(), now: 1e9, finished: map[int64]bool{}}
 			s.settings = share.Settings{
 				DeliveriesMax: 100, LockDuration: 30_000, LocksMax: 100, Renew: true,
 				DurableLocks: seed%3 == 0, Ordered: seed%4 != 0, Turns: seed%2 == 0, EntriesMax: 16 + s.rng.IntN(40),
@@ -92,7 +93,7 @@ func TestRuleNewBacklogRevivesNoCancelledRecord(t *testing.T) {
 		"in the chain": {"a", otherTwinKey, otherTwinKey, twinKey},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := &succession{T: t, rng: rand.New(rand.NewPCG(1, 3)), store: share.NewStore(), now: 1e9, cancelled: map[int64]bool{}}
+			s := &succession{T: t, rng: rand.New(rand.NewPCG(1, 3)), store: sharepartition.NewStore(), now: 1e9, cancelled: map[int64]bool{}}
 			s.settings = share.Settings{DeliveriesMax: 100, LockDuration: 30_000, LocksMax: 100, Ordered: true, EntriesMax: 8}
 			s.startLeader()
 			for _, key := range keys {
@@ -107,7 +108,7 @@ func TestRuleNewBacklogRevivesNoCancelledRecord(t *testing.T) {
 			s.readToEnd()
 			s.saveAll()
 			s.startLeader()
-			status, _ := s.leader.StatusOf(s.now, s.settings.TargetOf(group, "", &s.log[len(keys)-1]))
+			status, _ := s.leader.StatusOf(s.now, sharepartition.TargetOf(&s.settings, group, "", &s.log[len(keys)-1]))
 			require.Equal(t, share.StatusFinished, status)
 		})
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
@@ -14,13 +15,13 @@ import (
 // loggedStore is a store whose writes succeed at once, and whose calls and responses pass through their encodings.
 type loggedStore struct {
 	t     *testing.T
-	store *share.Store
+	store *sharepartition.Store
 	log   []fsm.Record
 }
 
 // storeAt100 returns a store with a state that has finished 100 records in epoch 0.
 func storeAt100(t *testing.T) *loggedStore {
-	s := &loggedStore{t: t, store: share.NewStore()}
+	s := &loggedStore{t: t, store: sharepartition.NewStore()}
 	s.serve(share.Call{Op: share.Claim, Owner: 1, End: 100, State: share.State{Next: 100}})
 	return s
 }
@@ -43,7 +44,7 @@ func (s *loggedStore) serve(c share.Call) share.Response {
 
 // move replaces the store by one that has loaded all but the last lost records.
 func (s *loggedStore) move(lost int) {
-	s.store = share.NewStore()
+	s.store = sharepartition.NewStore()
 	s.log = s.log[:len(s.log)-lost]
 	for _, r := range s.log {
 		require.NoError(s.t, s.store.Load(0, r.Key, r.Value))

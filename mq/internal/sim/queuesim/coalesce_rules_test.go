@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 )
 
 func (b *bench) StableEnd() int64 { return int64(len(b.log)) }
@@ -60,10 +61,10 @@ func TestRuleSkippingCostsFewWrites(t *testing.T) {
 }
 
 func TestRuleAnAcceptAfterALostLockMayBeFromTheEarlierRun(t *testing.T) {
-	for firstHolder, furtherRuns := range map[share.Holder]int{1: 1, 2: 0} {
+	for firstHolder, furtherRuns := range map[sharepartition.Holder]int{1: 1, 2: 0} {
 		b := newBench(share.Settings{}, share.State{})
 		b.addCopies(1, "doc")
-		b.p.Acquire(b.now, &share.Fetch{Holder: firstHolder, Records: 1, Bytes: 1 << 20}, b.log.page(b.r, 0))
+		b.p.Acquire(b.now, &sharepartition.Fetch{Holder: firstHolder, Records: 1, Bytes: 1 << 20}, b.log.page(b.r, 0))
 		b.addCopies(3, "doc")
 		b.now += lockMillis
 		b.p.Tick(b.now)
@@ -77,8 +78,8 @@ func TestRuleAnAcceptAfterALostLockMayBeFromTheEarlierRun(t *testing.T) {
 func TestRuleAnAcceptMayBeFromTheRunBeforeAnotherMembers(t *testing.T) {
 	b := newBench(share.Settings{}, share.State{})
 	b.addCopies(1, "doc")
-	for _, holder := range []share.Holder{1, 2} {
-		b.p.Acquire(b.now, &share.Fetch{Holder: holder, Records: 1, Bytes: 1 << 20, Strict: true}, b.log.page(b.r, 0))
+	for _, holder := range []sharepartition.Holder{1, 2} {
+		b.p.Acquire(b.now, &sharepartition.Fetch{Holder: holder, Records: 1, Bytes: 1 << 20, Strict: true}, b.log.page(b.r, 0))
 		b.addCopies(1, "doc")
 		b.now += lockMillis
 		b.p.Tick(b.now)
@@ -94,7 +95,7 @@ func TestRuleAReclaimedRunCoversNothing(t *testing.T) {
 	b := newBench(share.Settings{Renew: true}, share.State{})
 	b.addCopies(3, "doc")
 	member := share.ClaimantOf("m")
-	b.take(&share.Fetch{Mode: share.StopAtSuspect, Claimant: member, Records: 1})
+	b.take(&sharepartition.Fetch{Mode: share.StopAtSuspect, Claimant: member, Records: 1})
 	_, granted := b.p.Reclaim(b.now, 1, member, share.Reclaim{Count: 1})
 	require.True(t, granted)
 	b.accept(0)

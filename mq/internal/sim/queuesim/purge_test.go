@@ -7,6 +7,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
@@ -27,7 +28,7 @@ type purgeFact struct {
 }
 
 func newPurges(w *world) *purges {
-	u := &purges{world: w, store: &store{world: w, machine: share.NewStore()}, leader: &leader{}}
+	u := &purges{world: w, store: &store{world: w, machine: sharepartition.NewStore()}, leader: &leader{}}
 	u.settings = share.Settings{DeliveriesMax: share.Unlimited, LockDuration: 60_000, LocksMax: 100, Ordered: true, EntriesMax: 14 + w.rng.IntN(60)}
 	w.every(20*time.Millisecond, func() {
 		if !w.faultsEnded {
@@ -62,7 +63,7 @@ func (u *purges) tickLeader() {
 		l.owner = owner
 		u.store.call(share.Call{Op: share.Claim, LeaderEpoch: l.epoch, Owner: owner, End: int64(len(u.log))}, func(a share.Response) {
 			if a.Code == kerr.None && l.owner == owner && l.partition == nil {
-				l.partition, l.locks, l.onSaved = share.NewPartition(u.now(), group, &u.settings, a.State), map[int64]*recordLock{}, map[int64][]func(){}
+				l.partition, l.locks, l.onSaved = sharepartition.NewPartition(u.now(), group, &u.settings, a.State), map[int64]*recordLock{}, map[int64][]func(){}
 			}
 		})
 	} else if c := l.change; c != nil {
@@ -83,7 +84,7 @@ func (u *purges) tickLeader() {
 }
 
 func (u *purges) fetch() {
-	l, f := u.leader, share.Fetch{Holder: 1, Records: 1 + u.rng.IntN(4), Bytes: 1 << 20, Strict: true}
+	l, f := u.leader, sharepartition.Fetch{Holder: 1, Records: 1 + u.rng.IntN(4), Bytes: 1 << 20, Strict: true}
 	f.Prefers = share.Preference(u.rng.IntN(int(share.NewOnly)))
 	for l.partition != nil {
 		from, ok := l.partition.NextReadOffset(&f)

@@ -8,6 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
@@ -26,7 +27,7 @@ const (
 type queue struct {
 	*world
 	settings share.Settings
-	filters  map[share.Holder]*share.Filter // of the members that have their own
+	filters  map[sharepartition.Holder]*share.Filter // of the members that have their own
 	// leaderSettings is what leaders are given. It has the same effect as settings.
 	leaderSettings      *share.Settings
 	store               *store
@@ -59,12 +60,12 @@ type fact struct {
 	savedDue    int64
 }
 
-// leader is a share.Partition, and the locks that it should have.
+// leader is a sharepartition.Partition, and the locks that it should have.
 type leader struct {
 	epoch      int32
 	owner      uint64
 	batchID    share.BatchID
-	partition  *share.Partition
+	partition  *sharepartition.Partition
 	change     *share.Call
 	unwritten  int64 // the changes that were only confirmed
 	nextCallAt int64
@@ -78,7 +79,7 @@ type leader struct {
 }
 
 type recordLock struct {
-	holder      share.Holder // 0: given back
+	holder      sharepartition.Holder // 0: given back
 	began       int64
 	until       int64
 	knownUntil  int64 // until, as far as the member knows
@@ -90,7 +91,7 @@ type recordLock struct {
 }
 
 func newQueue(w *world) *queue {
-	q := &queue{world: w, deadLetterProducers: producers{}, store: &store{world: w, machine: share.NewStore()}, sent: map[string][]int64{}, lastKey: map[string]*fact{}}
+	q := &queue{world: w, deadLetterProducers: producers{}, store: &store{world: w, machine: sharepartition.NewStore()}, sent: map[string][]int64{}, lastKey: map[string]*fact{}}
 	q.settings = share.Settings{
 		DeliveriesMax: int16(2 + w.rng.IntN(4)), LockDuration: lockMillis, LocksMax: 10 + w.rng.IntN(50), Renew: true, DeadLetters: "dead", DurableLocks: sim.Chance(w.rng, 0.5),
 		Ordered: sim.Chance(w.rng, 0.5), DuplicateWindow: w.rng.Int64N(2) * 800, Filter: share.Filter{Subjects: []string{"orders.*.eu"}},
@@ -114,7 +115,7 @@ func newQueue(w *world) *queue {
 			q.tickLeader(l)
 		}
 	})
-	w.every(15*time.Millisecond, func() { q.fetch(q.leaders[w.rng.IntN(len(q.leaders))], share.Holder(1+w.rng.IntN(3))) })
+	w.every(15*time.Millisecond, func() { q.fetch(q.leaders[w.rng.IntN(len(q.leaders))], sharepartition.Holder(1+w.rng.IntN(3))) })
 	return q
 }
 
@@ -127,7 +128,7 @@ func (q *queue) addMemberFilter() {
 	}
 	s.Ordered, s.DurableLocks, s.DuplicateWindow, s.FixedWindow = false, false, 0, false
 	s.Registry = &share.Registry{ReceiverConfigs: []share.Listed{{ReceiverConfig: odd}}, Plain: true}
-	q.leaderSettings, q.filters = s.For("orders"), map[share.Holder]*share.Filter{1: &odd.Filter}
+	q.leaderSettings, q.filters = s.For("orders"), map[sharepartition.Holder]*share.Filter{1: &odd.Filter}
 }
 
 func (q *queue) produce() {
@@ -229,7 +230,7 @@ func (q *queue) claim(l *leader) {
 	l.owner, l.batchID = owner, share.FirstBatchID(q.rng.Uint64())
 	q.store.call(share.Call{Op: share.Claim, LeaderEpoch: l.epoch, Owner: owner, End: int64(len(q.log))}, func(a share.Response) {
 		if a.Code == kerr.None && l.owner == owner && l.partition == nil {
-			l.partition, l.locks, l.onSaved = share.NewPartition(q.now(), group, q.leaderSettings, a.State), map[int64]*recordLock{}, map[int64][]func(){}
+			l.partition, l.locks, l.onSaved = sharepartition.NewPartition(q.now(), group, q.leaderSettings, a.State), map[int64]*recordLock{}, map[int64][]func(){}
 			l.partition.Topic = topicName
 			l.partition.Host = q
 			l.partition.Recover(q.now(), a.State, int64(len(q.log)))
@@ -263,7 +264,7 @@ func (q *queue) deadLettered(letters []share.Letter) {
 	}
 }
 
-func (q *queue) fetch(l *leader, h share.Holder) {
+func (q *queue) fetch(l *leader, h sharepartition.Holder) {
 	if l.partition == nil {
 		return
 	}
@@ -271,7 +272,7 @@ func (q *queue) fetch(l *leader, h share.Holder) {
 		closed := sim.Chance(q.rng, 0.5)
 		q.leave(l, h, closed)
 	}
-	f := share.Fetch{
+	f := sharepartition.Fetch{
 		Holder: h, Filter: q.filters[h], Mode: q.mode(), Records: 1 + q.rng.IntN(8), Bytes: 1 << 20, Strict: sim.Chance(q.rng, 0.5),
 		Now:     q.now(),
 		Uptime:  q.uptime(),
@@ -295,7 +296,7 @@ func (q *queue) fetch(l *leader, h share.Holder) {
 	q.assert(f.Mode != share.Alone || len(offsets) <= 1, "%v are to run alone", offsets)
 }
 
-func (q *queue) delivered(l *leader, by *share.Fetch, d share.Delivery) *recordLock {
+func (q *queue) delivered(l *leader, by *sharepartition.Fetch, d sharepartition.Delivery) *recordLock {
 	f, now, h := q.facts[d.Offset], q.now(), by.Holder
 	q.engine.Count("deliveries", 1)
 	f.delivered++
@@ -337,7 +338,7 @@ func (l *leader) whenSaved(change int64, tell func()) {
 
 // deliverToMember gives a member its record. A durable lock holds across leaders, and every delivery that a member has
 // begun is counted.
-func (q *queue) deliverToMember(l *leader, h share.Holder, d share.Delivery, k *recordLock) {
+func (q *queue) deliverToMember(l *leader, h sharepartition.Holder, d sharepartition.Delivery, k *recordLock) {
 	q.began(l, d, k)
 	f := q.facts[d.Offset]
 	if q.settings.DurableLocks && k.holder != 0 && q.now() < k.knownUntil {
@@ -354,7 +355,7 @@ func (q *queue) deliverToMember(l *leader, h share.Holder, d share.Delivery, k *
 }
 
 // handle has a member give a verdict, perhaps too late.
-func (q *queue) handle(l *leader, h share.Holder, offset int64) {
+func (q *queue) handle(l *leader, h sharepartition.Holder, offset int64) {
 	a, takes := share.Ack{First: offset, Last: offset, Verdicts: []int8{share.Accept}}, 20*time.Millisecond
 	if q.drawFault(0.2) {
 		takes *= 15
@@ -370,7 +371,7 @@ func (q *queue) handle(l *leader, h share.Holder, offset int64) {
 	})
 }
 
-func (q *queue) acknowledge(l *leader, h share.Holder, a share.Ack) {
+func (q *queue) acknowledge(l *leader, h sharepartition.Holder, a share.Ack) {
 	f, k, now, verdict := q.facts[a.First], l.locks[a.First], q.now(), a.Verdicts[0]
 	q.expireLocks(l)
 	holds := k != nil && k.holder == h && now < k.until

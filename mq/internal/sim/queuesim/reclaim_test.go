@@ -10,6 +10,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
@@ -20,10 +21,10 @@ type succession struct {
 	rng      *rand.Rand
 	settings share.Settings
 	log      topic
-	store    *share.Store
+	store    *sharepartition.Store
 	now      int64
 	epoch    int32
-	leader   *share.Partition
+	leader   *sharepartition.Partition
 	saving   bool // the store has a change, and the leader does not know that yet
 	jobs     []*runningJob
 	finished map[int64]bool
@@ -34,13 +35,15 @@ type succession struct {
 // runningJob is a delivery. Its member has it from the time that change is saved.
 type runningJob struct {
 	share.Reclaim
-	member  share.Holder
+	member  sharepartition.Holder
 	change  int64
 	begun   bool
 	expires int64
 }
 
-func claimantOf(member share.Holder) share.Claimant { return share.ClaimantOf(fmt.Sprint(member)) }
+func claimantOf(member sharepartition.Holder) share.Claimant {
+	return share.ClaimantOf(fmt.Sprint(member))
+}
 
 func (s *succession) call(c share.Call) share.State {
 	c.LeaderEpoch = s.epoch
@@ -77,7 +80,7 @@ func (s *succession) startLeader() {
 	s.epoch++
 	s.saving = false
 	state := s.call(share.Call{Op: share.Claim, End: int64(len(s.log))})
-	s.leader = share.NewPartition(s.now, group, &s.settings, state)
+	s.leader = sharepartition.NewPartition(s.now, group, &s.settings, state)
 	s.leader.Host = s
 	s.leader.Recover(s.now, state, int64(len(s.log)))
 }
@@ -114,7 +117,7 @@ func (s *succession) replaceLeader() {
 
 // breakConnection ends a member's session with a leader that goes on. The member reclaims its jobs in time.
 func (s *succession) breakConnection() {
-	member := share.Holder(1 + s.rng.IntN(3))
+	member := sharepartition.Holder(1 + s.rng.IntN(3))
 	s.leader.Leave(s.now, member, false)
 	s.now += s.rng.Int64N(share.ReclaimWait)
 	s.leader.Tick(s.now)
@@ -140,8 +143,8 @@ func (s *succession) reclaim(j *runningJob) {
 }
 
 func (s *succession) fetch() {
-	member := share.Holder(1 + s.rng.IntN(3))
-	f := share.Fetch{
+	member := sharepartition.Holder(1 + s.rng.IntN(3))
+	f := sharepartition.Fetch{
 		Holder: member, Claimant: claimantOf(member), Records: 1 + s.rng.IntN(3), Bytes: 1 << 20, Strict: true,
 		Mode:    []share.Mode{share.SkipSuspects, share.SkipSuspects, share.Alone}[s.rng.IntN(3)],
 		Now:     s.now,
@@ -186,7 +189,7 @@ func (s *succession) cancel() {
 	for from, behind := s.leader.ReadAheadOffset(r.Offset + 1); behind; from, behind = s.leader.ReadAheadOffset(r.Offset + 1) {
 		s.leader.ReadAhead(s.now, s.log.page(s.rng, from), r.Offset+1)
 	}
-	if _, _, refusal := s.leader.Cancel(s.now, []share.Target{s.settings.TargetOf(group, "", r)}); refusal != nil {
+	if _, _, refusal := s.leader.Cancel(s.now, []sharepartition.Target{sharepartition.TargetOf(&s.settings, group, "", r)}); refusal != nil {
 		return
 	}
 
@@ -215,7 +218,7 @@ func (s *succession) step() {
 func TestRuleRunningJobsOutliveTheirLeaders(t *testing.T) {
 	for seed := range uint64(120) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			s := &succession{T: t, rng: rand.New(rand.NewPCG(seed, 2)), store: share.NewStore(), now: 1e9, finished: map[int64]bool{}}
+			s := &succession{T: t, rng: rand.New(rand.NewPCG(seed, 2)), store: sharepartition.NewStore(), now: 1e9, finished: map[int64]bool{}}
 			s.settings = share.Settings{
 				DeliveriesMax: 100, LockDuration: 30_000, LocksMax: 100, Renew: true,
 				DurableLocks: seed%3 == 0, Ordered: seed%2 == 0, EntriesMax: 20 + s.rng.IntN(100),

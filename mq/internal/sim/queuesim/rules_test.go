@@ -10,6 +10,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
@@ -17,7 +18,7 @@ import (
 
 // bench is one leader without faults.
 type bench struct {
-	p   *share.Partition
+	p   *sharepartition.Partition
 	log topic
 	r   *rand.Rand
 	now int64
@@ -25,7 +26,7 @@ type bench struct {
 
 func newBench(set share.Settings, s share.State) *bench {
 	set.DeliveriesMax, set.LockDuration, set.LocksMax = 5, lockMillis, 100
-	b := &bench{p: share.NewPartition(0, group, &set, s), r: rand.New(rand.NewPCG(1, 1))}
+	b := &bench{p: sharepartition.NewPartition(0, group, &set, s), r: rand.New(rand.NewPCG(1, 1))}
 	b.p.Host = b
 	return b
 }
@@ -37,7 +38,7 @@ func (b *bench) add(n int, key string, headers ...string) {
 }
 
 func (b *bench) fetch(mode share.Mode, records int) (offsets []int64, change int64) {
-	f := share.Fetch{Mode: mode, Records: records}
+	f := sharepartition.Fetch{Mode: mode, Records: records}
 	for _, d := range b.take(&f) {
 		offsets = append(offsets, d.Offset)
 	}
@@ -45,7 +46,7 @@ func (b *bench) fetch(mode share.Mode, records int) (offsets []int64, change int
 }
 
 // take makes a strict pass for holder 1.
-func (b *bench) take(f *share.Fetch) (got []share.Delivery) {
+func (b *bench) take(f *sharepartition.Fetch) (got []sharepartition.Delivery) {
 	f.Holder = 1
 	f.Bytes = 1 << 20
 	f.Strict = true
@@ -90,7 +91,7 @@ func TestRuleTheNextLeaderWaitsOutUnsavedRenewals(t *testing.T) {
 	}
 
 	set.LockDuration = 1 // the member counts with the former one
-	next := share.NewPartition(b.now, group, &set, stored)
+	next := sharepartition.NewPartition(b.now, group, &set, stored)
 	require.Equal(t, b.now+lockMillis, next.WakeAt())
 }
 
@@ -166,7 +167,7 @@ func TestRuleACrashSuspectsNoMoreThanTheWindow(t *testing.T) {
 // drainSuspects accepts all records, and returns those that were suspects.
 func (b *bench) drainSuspects() (suspects []int64) {
 	for {
-		got := b.take(&share.Fetch{Mode: share.StopAtSuspect, Records: 8})
+		got := b.take(&sharepartition.Fetch{Mode: share.StopAtSuspect, Records: 8})
 		if len(got) == 0 {
 			return suspects
 		}
@@ -264,7 +265,7 @@ func TestRuleLateCopiesOfAClaimAndAChangeRewindNothing(t *testing.T) {
 		"same owner": save(2), "next owner": {Op: share.Claim, Owner: 2, End: 100}, "reset": {Op: share.Reset, State: share.State{Next: 20}},
 	} {
 		for _, moves := range []bool{false, true} {
-			m, log := share.NewStore(), []fsm.Record(nil)
+			m, log := sharepartition.NewStore(), []fsm.Record(nil)
 			serve := func(c share.Call) share.Response {
 				m.Serve(0, 1, &c)
 				rd, _ := m.Ready()
@@ -279,7 +280,7 @@ func TestRuleLateCopiesOfAClaimAndAChangeRewindNothing(t *testing.T) {
 				require.Zero(t, serve(c).Code, name)
 			}
 			if moves {
-				m = share.NewStore()
+				m = sharepartition.NewStore()
 				for _, r := range log {
 					require.NoError(t, m.Load(0, r.Key, r.Value))
 				}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
@@ -23,7 +24,7 @@ func TestRuleAFailedRepetitionLosesNoChange(t *testing.T) {
 		return share.Call{Op: share.Save, Group: group, Owner: 1, Number: number, State: change}
 	}
 	for _, repeated := range []share.Call{save(earlier), claim} {
-		store := share.NewStore()
+		store := sharepartition.NewStore()
 		var compacted []fsm.Record
 		serve := func(c share.Call, outcome kerr.Code) {
 			store.Serve(0, 1, &c)
@@ -43,7 +44,7 @@ func TestRuleAFailedRepetitionLosesNoChange(t *testing.T) {
 		serve(repeated, kerr.CoordinatorNotAvailable)
 		serve(save(earlier+1), kerr.None)
 
-		next := share.NewStore()
+		next := sharepartition.NewStore()
 		for _, record := range compacted {
 			require.NoError(t, next.Load(0, record.Key, record.Value))
 		}

@@ -7,13 +7,14 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/core/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// store is a share.Store with its log.
+// store is a sharepartition.Store with its log.
 type store struct {
 	*world
-	machine *share.Store
+	machine *sharepartition.Store
 	log     []fsm.Record
 	writes  []fsm.Write
 	waiting []func(share.Response) // by token, from 1
@@ -24,7 +25,7 @@ func (s *store) failOver() {
 	for _, w := range s.writes[:s.rng.IntN(len(s.writes)+1)] {
 		s.log = append(s.log, w.Records...)
 	}
-	s.machine, s.writes = share.NewStore(), nil
+	s.machine, s.writes = sharepartition.NewStore(), nil
 	for _, r := range s.log {
 		s.assert(s.machine.Load(0, r.Key, r.Value) == nil, "a record cannot be loaded")
 	}

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 )
 
 // This file checks that suspects are found, that they wait, that a last try is fetched alone, and that no record is
@@ -88,7 +89,7 @@ func (q *queue) expireLocks(l *leader) {
 }
 
 // leave ends a member's session.
-func (q *queue) leave(l *leader, h share.Holder, closed bool) {
+func (q *queue) leave(l *leader, h sharepartition.Holder, closed bool) {
 	l.partition.Leave(q.now(), h, closed)
 	l.partition.CloseWindow()
 	for offset, k := range l.locks {
@@ -132,7 +133,7 @@ func (q *queue) checkChange(l *leader, change *share.State) {
 }
 
 // checkSuspect checks a new delivery against the one before it.
-func (q *queue) checkSuspect(by *share.Fetch, d share.Delivery, k *recordLock) {
+func (q *queue) checkSuspect(by *sharepartition.Fetch, d sharepartition.Delivery, k *recordLock) {
 	f := q.facts[d.Offset]
 	q.assert(f.inFlight == 0 || d.Crashes > 0, "%d was in flight, and is no suspect", d.Offset)
 	if f.inFlight >= share.CrashesToWait {
@@ -153,7 +154,7 @@ func (q *queue) checkSuspect(by *share.Fetch, d share.Delivery, k *recordLock) {
 }
 
 // began notes that a member has got its record.
-func (q *queue) began(l *leader, d share.Delivery, k *recordLock) {
+func (q *queue) began(l *leader, d sharepartition.Delivery, k *recordLock) {
 	f := q.facts[d.Offset]
 	if k.mode == share.Plain || f.last != k || k.holder == 0 || l.inFlightAtRetirement != nil {
 		return

@@ -8,6 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/intervals"
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 )
 
 // This file removes from a queue's log whatever thinning may remove, as early as it may. The queue's own checks then
@@ -17,7 +18,7 @@ import (
 // thinning is what the replicas of a queue's partition know.
 type thinning struct {
 	*queue
-	horizon share.Horizon
+	horizon sharepartition.Horizon
 	ids     map[string]share.IDNeeds
 	passes  int
 }
@@ -67,7 +68,7 @@ func (t *thinning) thin() {
 		if ids, ok := p.IDNeeds(t.horizon); ok {
 			p.ForgetIDsBefore(ids)
 			t.ids[group] = ids
-			t.horizon = share.Horizon{End: int64(len(t.log)), Sent: t.sendTimes()}
+			t.horizon = sharepartition.Horizon{End: int64(len(t.log)), Sent: t.sendTimes()}
 		}
 	}
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
 )
 
 // This file runs the simulated queue (queue_test.go) with turns by key, and checks each delivery against the limits.
@@ -25,7 +26,7 @@ type keyLimits struct {
 type keyStart struct{ offset, intervalEnd int64 }
 
 type leaderAndKey struct {
-	partition *share.Partition
+	partition *sharepartition.Partition
 	key       string
 }
 
@@ -84,7 +85,7 @@ func (q *queue) StableEnd() int64   { return int64(len(q.log)) }
 func (q *queue) ReserveCover() bool { return false }
 
 // checkLimits checks a delivery that is about to begin. Durable locks count under later leaders too.
-func (q *queue) checkLimits(l *leader, d share.Delivery) {
+func (q *queue) checkLimits(l *leader, d sharepartition.Delivery) {
 	if q.limits == nil {
 		return
 	}
