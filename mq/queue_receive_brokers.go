@@ -6,8 +6,8 @@ import "github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 // it starts. This file has all that the receiver knows of the difference: an adapter for what it must do, and traits
 // for what is only a value.
 
-// receiverAdapter does the work that a kind of broker leaves to the receiver. Methods whose names end in Locked need the
-// receiver's mutex; keepRecord, admit and replaceFailed run without it.
+// receiverAdapter does the work that a kind of broker leaves to the receiver. Methods whose names end in Locked need
+// the receiver's mutex; keepRecord, admit and replaceFailed run without it.
 type receiverAdapter interface {
 	// A message passes these three in order.
 
@@ -72,7 +72,7 @@ var vivariumTraits = brokerTraits{
 }
 
 func (a *apacheReceiver) traits() brokerTraits {
-	screens := !a.r.q.cfg.bare
+	screens := !a.r.cfg.bare
 	return brokerTraits{
 		needsThreeBrokers: true,
 		throttlingDrops:   !screens || a.soleWriter, // otherwise the sweeper sends the message back from Kafka's dead letter

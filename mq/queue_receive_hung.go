@@ -21,7 +21,7 @@ const (
 
 // watchHandlersLocked looks for slow handlers, if that is due.
 func (r *receiver) watchHandlersLocked(now int64) {
-	exempt := r.q.cfg.HandlerTimeout > 0 || r.q.cfg.onlyForwards() // a gateway forwards messages, and runs no jobs
+	exempt := r.cfg.HandlerTimeout > 0 || r.cfg.onlyForwards() // a gateway forwards messages, and runs no jobs
 	if exempt || now < r.watchHandlersAt {
 		return
 	}
@@ -67,7 +67,7 @@ func (r *receiver) warnOfSlowHandler(l *lease, age time.Duration, takesNoMore bo
 		attrs = append(attrs, "waiting", info.Ready+info.Blocked)
 	}
 	const cure = "set QueueConfig.HandlerTimeout to the longest time that a job may take; raise Concurrency if jobs are this long"
-	r.q.c.cfg.Logger.Warn("a handler has not returned, and may hang", append(attrs, "cure", cure)...)
+	r.log.Warn("a handler has not returned, and may hang", append(attrs, "cure", cure)...)
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
