@@ -2,7 +2,6 @@ package faults
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"testing"
 	"time"
@@ -14,7 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/results"
 )
 
-// The calls by key change nothing until the last broker is upgraded, also while that broker is stopped.
+// The calls by key work at each stage of an upgrade, on jobs that the earlier release has stored.
 func TestUpgradeWithCallsByKey(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds a release")
@@ -29,8 +28,10 @@ func TestUpgradeWithCallsByKey(t *testing.T) {
 	store, err := results.Open[int, string](ctx, client, jobs, time.Hour)
 	require.NoError(t, err)
 
+	const keys = 5 // one for each of the four stages, and one that stays
 	send := func(name string, delay time.Duration) {
-		for _, key := range []string{"A", "B"} {
+		for i := range keys {
+			key := fmt.Sprint("stage", i)
 			require.NoError(t, jobs.Send(ctx, &mq.Message{ID: fmt.Sprint(key, "/", name), Key: []byte(key), Value: []byte(name), Delay: delay}))
 		}
 	}
@@ -53,43 +54,25 @@ func TestUpgradeWithCallsByKey(t *testing.T) {
 			return err == nil && info.Unfinished() == unfinished && info.Dead == dead
 		})
 	}
-	requireCounts(0, 2)
+	requireCounts(0, keys)
 	stop()
 	require.NoError(t, <-ended)
 	send("ready", 0)
 	send("delayed", time.Hour)
 
-	for _, member := range c.members {
-		requireCallsByKeyRefused(ctx, t, jobs, store)
-		member.Stop(t)
-		requireCallsByKeyRefused(ctx, t, jobs, store)
-		requireCounts(4, 2)
-		c.start(now, member)
-	}
+	left := int64(keys)
+	c.atEachStage(now, func(key string) {
+		requireCounts(2*left, left)
+		records, err := store.FindKey(ctx, key)
+		require.NoError(t, err)
+		require.Len(t, records, 4)
 
-	var records map[string]results.Record[int, string]
-	harness.Eventually(t, "the brokers find by key", func() bool {
-		records, err = store.FindKey(ctx, "A")
-		return err == nil
+		cancelled, err := jobs.CancelKey(ctx, key)
+		require.NoError(t, err)
+		deleted, err := store.DeleteKey(ctx, key)
+		require.NoError(t, err)
+		require.Equal(t, []int{3, 1}, []int{cancelled, deleted})
+		left--
 	})
-	require.Len(t, records, 4)
-	cancelled, err := jobs.CancelKey(ctx, "A")
-	require.NoError(t, err)
-	deleted, err := store.DeleteKey(ctx, "A")
-	require.NoError(t, err)
-	require.Equal(t, []int{3, 1}, []int{cancelled, deleted})
 	requireCounts(2, 1)
-}
-
-func requireCallsByKeyRefused(ctx context.Context, t *testing.T, jobs *mq.Queue, store *results.Store[int, string]) {
-	var findErr error
-	for _, findErr = range jobs.FindKey(ctx, "A") {
-		break
-	}
-	_, cancelErr := jobs.CancelKey(ctx, "A")
-	_, recordsErr := store.FindKey(ctx, "A")
-	_, deleteErr := store.DeleteKey(ctx, "A")
-	for _, err := range []error{findErr, cancelErr, recordsErr, deleteErr} {
-		require.ErrorIs(t, err, errors.ErrUnsupported)
-	}
 }

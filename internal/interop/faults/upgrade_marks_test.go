@@ -72,7 +72,17 @@ func (q *markedQueue) requireRuns(ctx context.Context, t *testing.T, by *mq.Queu
 	}
 }
 
-// A sender's window and order hold at each stage of an upgrade, and after it the same client stops declaring them.
+// atEachStage replaces the brokers one by one. It calls check before the first replacement, and after each.
+func (c *brokerCluster) atEachStage(b build, check func(stage string)) {
+	check("stage0")
+	for i, member := range c.members {
+		member.Stop(c.t)
+		c.start(b, member)
+		check(fmt.Sprint("stage", i+1))
+	}
+}
+
+// A sender's window and order hold at each stage of an upgrade, and only for its own messages. So does Replace.
 func TestUpgradeWithASendersWindowAndOrder(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds a release")
@@ -86,38 +96,28 @@ func TestUpgradeWithASendersWindowAndOrder(t *testing.T) {
 
 	charges, err := client.NewQueue(mq.JobQueue("charges"))
 	require.NoError(t, err)
-	plan := func(replace bool) {
-		for i := range markedKeys {
-			require.NoError(t, charges.Send(ctx, &mq.Message{ID: fmt.Sprint(i), Key: fmt.Append(nil, "tenant ", i), Replace: replace, Delay: time.Hour}))
-		}
-	}
-	delayed := func() int {
-		info, err := charges.Info(ctx)
+	requireReplaced := func(stage string) {
+		before, err := charges.Info(ctx)
 		require.NoError(t, err)
-		return int(info.Delayed)
+		for _, replace := range []bool{false, true} {
+			for i := range markedKeys {
+				charge := &mq.Message{ID: fmt.Sprint(stage, "/", i), Key: fmt.Append(nil, "tenant ", i), Replace: replace, Delay: time.Hour}
+				require.NoError(t, charges.Send(ctx, charge))
+			}
+		}
+		harness.Eventually(t, "Replace ends the jobs that were sent without it", func() bool {
+			info, err := charges.Info(ctx)
+			return err == nil && info.Delayed == before.Delayed+markedKeys
+		})
 	}
-	plan(false)
+	require.NoError(t, charges.Declare(ctx))
 
 	before := startMarkedQueue(ctx, t, client, "before")
-	for i, member := range c.members {
-		stage := fmt.Sprint("stage", i)
-		before.requireRuns(ctx, t, before.sender, stage, repeated, inOrder)
-		during := startMarkedQueue(ctx, t, client, stage)
-		during.requireRuns(ctx, t, during.sender, stage, repeated, inOrder)
-		plan(true)
-		require.LessOrEqual(t, delayed(), 2*markedKeys, "no notice waits as a job")
-		require.GreaterOrEqual(t, delayed(), markedKeys)
-
-		member.Stop(t)
-		c.start(now, member)
-	}
-
-	harness.Eventually(t, "Replace ends the jobs that were sent without it", func() bool {
-		plan(true)
-		return delayed() == markedKeys
+	c.atEachStage(now, func(stage string) {
+		for _, q := range []*markedQueue{before, startMarkedQueue(ctx, t, client, stage)} {
+			q.requireRuns(ctx, t, q.sender, stage, repeated, inOrder)
+			q.requireRuns(ctx, t, q.plain, stage+"/plain", []string{"again", "again"}, []string{"again", "again"})
+		}
+		requireReplaced(stage)
 	})
-	before.requireRuns(ctx, t, before.sender, "upgraded", repeated, inOrder)
-	after := startMarkedQueue(ctx, t, client, "after")
-	after.requireRuns(ctx, t, after.sender, "marked", repeated, inOrder)
-	after.requireRuns(ctx, t, after.plain, "plain", []string{"again", "again"}, []string{"again", "again"})
 }
