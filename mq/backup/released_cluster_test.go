@@ -19,7 +19,7 @@ import (
 // partitions name eligible replicas.
 var clusterArchives = []string{
 	"cluster-8a06a971.zip", "cluster-9f500910.zip", "cluster-1c5f01bd.zip", "cluster-d6db5714.zip",
-	"cluster-342e7990.zip", "cluster-e1aba2bd.zip", "cluster-8f3778ef.zip",
+	"cluster-342e7990.zip", "cluster-e1aba2bd.zip", "cluster-8f3778ef.zip", "cluster-1f4a2d01.zip",
 }
 
 // startFirstNodes starts the first nodes of three, and returns them with a client.

@@ -20,7 +20,7 @@ import (
 // Each of the crashArchives has a directory after a loss of power. Its last records are only in the redo log.
 var crashArchives = []string{
 	"crash-9f500910.zip", "crash-1c5f01bd.zip", "crash-d6db5714.zip", "crash-342e7990.zip",
-	"crash-e1aba2bd.zip", "crash-8f3778ef.zip",
+	"crash-e1aba2bd.zip", "crash-8f3778ef.zip", "crash-1f4a2d01.zip",
 }
 
 const (

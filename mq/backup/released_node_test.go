@@ -18,7 +18,7 @@ import (
 var nodeArchives = []string{
 	"node-7e23e7a3.zip", "node-732397c3.zip", "node-8a06a971.zip", "node-9f500910.zip",
 	"node-1c5f01bd.zip", "node-d6db5714.zip", "node-342e7990.zip", "node-e1aba2bd.zip",
-	"node-8f3778ef.zip",
+	"node-8f3778ef.zip", "node-1f4a2d01.zip",
 }
 
 // archiveNode needs real time and the default ports, since a node of the release listens only on TCP.
