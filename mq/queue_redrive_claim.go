@@ -52,9 +52,9 @@ func (q *Queue) claimAndReadMarks(ctx context.Context, letterTopic string) (*let
 	return claim, marks, nil
 }
 
-// claimLetters waits for the caller's turn. It returns nil if the brokers have no claims, or deny the caller one.
+// claimLetters waits for the caller's turn. It returns nil if the brokers deny the caller a claim.
 func (q *Queue) claimLetters(ctx context.Context, letterTopic string) (*letterClaim, error) {
-	if known, err := q.c.brokersHeedMarks(ctx); !known {
+	if err := q.c.requireMarks(ctx, "claims on dead letters"); err != nil {
 		return nil, err
 	}
 	c := &letterClaim{q: q, letterTopic: letterTopic, holder: rand.Text()}

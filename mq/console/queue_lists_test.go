@@ -267,7 +267,7 @@ func TestRowsHaveOnlyTheTimeOfTheirState(t *testing.T) {
 	})
 }
 
-// A broker of release 15 lists all delayed messages, and a range of dead letters can be of any length.
+// A range of dead letters can be of any length.
 func TestALongListIsNotHeldInMemory(t *testing.T) {
 	const n = 20 * listedMax
 	list := collect(func(yield func(*mq.ListedMessage, error) bool) {

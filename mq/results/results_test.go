@@ -423,21 +423,6 @@ func TestRefusals(t *testing.T) {
 	})
 }
 
-// Until the last broker is upgraded, the brokers refuse a result's expiry.
-func TestResultWaitsForAnUpgrade(t *testing.T) {
-	withCluster(t, 1, func(t *testing.T, c *cluster) {
-		var runs atomic.Int32
-		p := c.start().work(func(context.Context, *job) (string, error) { return fmt.Sprint("run ", runs.Add(1)), nil })
-		c.Inject(kmsg.Produce, mqtest.Fault{Topic: "__delayed_messages", Times: 10, Handle: func(r *mqtest.Request) kmsg.Response {
-			resp := r.Refuse(mq.ErrInvalidRecord).(*kmsg.ProduceResponse)
-			resp.Topics[0].Partitions[0].ErrorMessage = new("the header vivarium.replace needs all brokers to be upgraded")
-			return resp
-		}})
-		p.send(&mq.Message{ID: "e1"})
-		require.Equal(t, done("run 1"), p.wait("e1"))
-	})
-}
-
 func TestApacheKafkaIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		withoutExtensions := mqtest.MaxVersions(func(key int16) (int16, bool) { return math.MaxInt16, kmsg.Key(key) != mqtest.Relay })

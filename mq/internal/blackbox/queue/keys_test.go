@@ -452,10 +452,11 @@ func TestCancelKeyOnAFullDisk(t *testing.T) {
 func TestCallsByKeyAreRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		sender := harness.Must(cluster.Connect().NewQueue(mq.JobQueue("orders")))
+		require.NoError(t, sender.Send(t.Context(), keyedJob("x", "A"), &mq.Message{}))
 		upgrade := actAsRelease16(cluster)
 		client := cluster.Connect()
 		q := harness.Must(client.NewQueue(mq.JobQueue("orders")))
-		require.NoError(t, q.Send(t.Context(), keyedJob("x", "A"), &mq.Message{}))
 		requireRefused := func(key string, want error) {
 			require.ErrorIs(t, harness.LastErrorOf(q.FindKey(t.Context(), key)), want)
 			n, err := q.CancelKey(t.Context(), key)

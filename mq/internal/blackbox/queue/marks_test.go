@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
@@ -94,7 +93,7 @@ func TestSendersConfigurationTakesNoSpaceFromItsMessages(t *testing.T) {
 	})
 }
 
-// actAsRelease16 has the broker hide the tag of release.Marks, as it does while an older one is registered.
+// actAsRelease16 has the broker hide wire.MarksTag.
 func actAsRelease16(cluster *mqtest.Cluster) (upgrade func()) {
 	old := cluster.Inject(kmsg.ApiVersions, mqtest.Fault{Times: mqtest.Always, Handle: func(r *mqtest.Request) kmsg.Response {
 		resp := r.Serve().(*kmsg.ApiVersionsResponse)
@@ -110,41 +109,62 @@ func actAsRelease16(cluster *mqtest.Cluster) (upgrade func()) {
 	return func() { old.Remove() }
 }
 
-func TestSenderDeclaresItsWindowOnlyBesideAnOldBroker(t *testing.T) {
+func TestQueueRefusesBrokersThatAreTooOld(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
+		ctx := t.Context()
 		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		cfg := mq.JobQueue("mail")
+		cfg.DuplicateWindow = time.Hour
+		observer := harness.Must(cluster.Connect().NewQueue(cfg))
+		require.NoError(t, observer.Send(ctx, &mq.Message{ID: "dead"}))
+		receiving, cancel := context.WithTimeout(ctx, 5*time.Second)
+		defer cancel()
+		require.NoError(t, observer.Receive(receiving, harness.RejectAll))
+		before := harness.Must(observer.Info(ctx))
+		require.EqualValues(t, 1, before.Dead)
+
 		upgrade := actAsRelease16(cluster)
-		client := cluster.Connect()
-
-		// use returns how many of two equal jobs of another sender run, and how many jobs wait after a move.
-		use := func(name string) (runs int, delayed int64) {
-			cfg := mq.JobQueue(name)
-			plain := harness.Must(client.NewQueue(cfg))
-			cfg.DuplicateWindow = time.Hour
-			careful := harness.Must(client.NewQueue(cfg))
-			for _, replace := range []bool{false, true} {
-				require.NoError(t, careful.Send(t.Context(), &mq.Message{ID: "charge", Key: []byte("k"), Replace: replace, Delay: time.Hour}))
-			}
-			require.NoError(t, plain.Send(t.Context(), twice("a")...))
-			testwait.Sleep(time.Second)
-			return len(harness.TakeJobs(t.Context(), t, client, name)), harness.Must(plain.Info(t.Context())).Delayed
+		q := harness.Must(cluster.Connect().NewQueue(cfg))
+		schedule := &mq.Message{ID: "daily", Repeat: &mq.Schedule{Every: 24 * time.Hour}}
+		_, redriveErr := q.Redrive(ctx)
+		_, deleteErr := q.Delete(ctx)
+		for call, err := range map[string]error{
+			"window":  q.Send(ctx, twice("a")...),
+			"Replace": q.Send(ctx, &mq.Message{ID: "charge", Key: []byte("k"), Replace: true, Delay: time.Hour}),
+			"Repeat":  q.Send(ctx, schedule),
+			"Declare": q.Declare(ctx),
+			"Receive": q.Receive(ctx, harness.RejectAll),
+			"Redrive": redriveErr,
+			"Delete":  deleteErr,
+		} {
+			require.ErrorIs(t, err, errors.ErrUnsupported, call)
+			require.ErrorContains(t, err, "upgrade every broker", call)
 		}
-
-		runs, delayed := use("during")
-		require.Equal(t, 1, runs)
-		require.EqualValues(t, 2, delayed, "an old broker would take a notice for a job, so none is sent")
+		after := harness.Must(observer.Info(ctx))
+		require.Zero(t, after.Unfinished())
+		require.Equal(t, before.Dead, after.Dead)
 
 		upgrade()
-		runs, delayed = use("after")
-		require.Equal(t, 2, runs)
-		require.EqualValues(t, 1, delayed)
+		require.NoError(t, q.Send(ctx, schedule), "the client needs no new connection")
 	})
+}
+
+// declareAsOldSender stores guarantees for the whole queue, as the senders of release 16 have done.
+func declareAsOldSender(t *testing.T, client *mq.Client, queue string, guarantees share.Guarantees) {
+	placeholder := share.ReceiverConfig{Topic: queue, Declares: true, Placeholder: true, Jobs: true, Senders: guarantees}
+	join := &kmsg.ShareGroupHeartbeatRequest{Version: 1, GroupID: queue, MemberID: "old", SubscribedTopicNames: []string{queue}}
+	join.UnknownTags.Set(wire.ReceiverConfigTag, []byte(share.JSON(&placeholder)))
+	leave := &kmsg.ShareGroupHeartbeatRequest{Version: 1, GroupID: queue, MemberID: "old", MemberEpoch: -1}
+	for _, req := range []kmsg.Request{join, leave} {
+		resp, err := client.RoundTrip(t.Context(), 1, req)
+		require.NoError(t, err)
+		require.Zero(t, resp.(*kmsg.ShareGroupHeartbeatResponse).ErrorCode)
+	}
 }
 
 func TestTwoDeclarationsEndTheGuaranteesThatASenderHasStored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
-		upgrade := actAsRelease16(cluster)
 		client := cluster.Connect()
 		cfg := mq.JobQueue("mail")
 		cfg.Concurrency = 1
@@ -170,7 +190,7 @@ func TestTwoDeclarationsEndTheGuaranteesThatASenderHasStored(t *testing.T) {
 
 		require.NoError(t, careful.Send(t.Context(), &mq.Message{Value: []byte("old")}))
 		require.Equal(t, []string{"old"}, harness.TakeJobs(t.Context(), t, client, "mail"))
-		upgrade()
+		declareAsOldSender(t, client, "mail", share.Guarantees{Ordered: true, DuplicateWindow: time.Hour.Milliseconds()})
 		require.NoError(t, plain.Declare(t.Context()))
 		require.Equal(t, []string{"first", "first", "other"}, runs("a"), "a declaration without them leaves them")
 

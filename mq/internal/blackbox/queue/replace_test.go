@@ -15,10 +15,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
-	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
@@ -366,25 +364,6 @@ func TestReplaceInAWrongPartitionIsRefused(t *testing.T) {
 		}
 		require.Equal(t, 1, accepted)
 		require.Equal(t, "delayed=1", t.Counts(t.Queue(mq.QueueConfig{})))
-	})
-}
-
-func TestReplaceIsUnsupportedUntilAllBrokersKnowIt(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
-		client := harness.Must(cluster.ConnectWith(t.Context(), mq.ClientConfig{Logger: new(testlog.Buffer).Logger()}))
-		defer client.Close()
-		q := harness.Must(client.NewQueue(mq.JobQueue("timers")))
-		for _, text := range []string{delay.LacksAddress, delay.NamesUnsupported} { // of an old leader, and of a new one
-			cluster.Inject(kmsg.Produce, mqtest.Fault{Topic: delay.Topic, Handle: func(r *mqtest.Request) kmsg.Response {
-				resp := r.Refuse(mq.ErrInvalidRecord).(*kmsg.ProduceResponse)
-				resp.Topics[0].Partitions[0].ErrorMessage = &text
-				return resp
-			}})
-			require.ErrorIs(t, q.Send(t.Context(), namedJob("a", "refused", time.Second)), errors.ErrUnsupported)
-		}
-		require.NoError(t, q.Send(t.Context(), namedJob("a", "stored", time.Second)))
-		require.Equal(t, []string{"stored"}, harness.TakeJobs(t.Context(), t, client, "timers"))
 	})
 }
 

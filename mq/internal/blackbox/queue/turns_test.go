@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
@@ -523,27 +522,6 @@ func TestDeploysAddAndRemoveKeyConcurrency(t *testing.T) {
 		s.send("a", 11_000, time.Second)
 		testwait.Sleep(time.Second)
 		require.Equal(s, 8, deploy(0))
-	})
-}
-
-func TestReceiverWithLimitsWaitsForTheLastOldBroker(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 3})
-		old := cluster.Inject(kmsg.DescribeConfigs, mqtest.Fault{Broker: 2, Times: mqtest.Always, Handle: func(r *mqtest.Request) kmsg.Response {
-			resp := r.Serve().(*kmsg.DescribeConfigsResponse)
-			isNew := func(c kmsg.DescribeConfigsResponseResourceConfig) bool { return c.Name == share.KeyTurnsByKey }
-			resp.Resources[0].Configs = slices.DeleteFunc(resp.Resources[0].Configs, isNew)
-			return resp
-		}})
-		s := newTenants(t, mq.QueueConfig{KeyConcurrency: 1})
-		s.q = s.newQueue(cluster.Connect(), s.cfg)
-		require.ErrorIs(t, s.q.Declare(t.Context()), errors.ErrUnsupported)
-		s.receive(lastsAsItSays)
-		require.False(t, s.startsWithin("a", time.Minute))
-
-		old.Remove()
-		testwait.Sleep(5 * time.Second)
-		require.Len(t, s.startsOf("a"), 1)
 	})
 }
 

@@ -172,7 +172,7 @@ func (p *Plan) release(index int) Step {
 		return Step{Op: ReadQueues, Topic: t.name, WithOwnName: p.passed == DeleteGroup}
 	case t.queues == OnlySubscribers:
 		return p.releasing(t)
-	case t.queues == NoQueue && !t.isShared && p.brokers.KnowRoles: // without the mark, the queue's successor could not resume
+	case t.queues == NoQueue && !t.isShared:
 		return p.releasing(t)
 	}
 	return Step{}
@@ -188,5 +188,5 @@ func (p *Plan) releasing(t *topic) Step {
 	if t.settings.Retention != OwnLimit && !t.settings.HoldsLetters {
 		changes = append(changes, Change{Key: KeyRetention})
 	}
-	return alter(t.name, GoOn, p.withMark(t, changes, releasedBy(p.queue.Name))...)
+	return alter(t.name, GoOn, withMark(changes, releasedBy(p.queue.Name))...)
 }

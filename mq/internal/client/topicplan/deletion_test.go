@@ -22,15 +22,15 @@ func alterations(t *testing.T, p *Plan) (topics []string) {
 	return nil
 }
 
-var newBrokers = Brokers{Vivarium: true, KnowRoles: true}
+var vivariumBrokers = Brokers{Vivarium: true}
 
 func TestDeletionTakesATopicOnceThatIsNamedTwice(t *testing.T) {
 	q := Queue{Name: "audit", Topics: []string{"orders", "orders.replies"}}
 	users := Users{Used: []string{"orders", "orders.replies", "orders.replies"}}
-	require.Equal(t, q.Topics, alterations(t, Delete(q, newBrokers, users)))
+	require.Equal(t, q.Topics, alterations(t, Delete(q, vivariumBrokers, users)))
 }
 
 func TestDeletionLeavesATopicToAHiddenQueue(t *testing.T) {
 	q := Queue{Name: "mail", Topics: []string{"mail"}}
-	require.Empty(t, alterations(t, Delete(q, newBrokers, Users{Used: q.Topics, WithQueues: q.Topics})))
+	require.Empty(t, alterations(t, Delete(q, vivariumBrokers, Users{Used: q.Topics, WithQueues: q.Topics})))
 }

@@ -28,8 +28,6 @@ type Queue struct {
 // Brokers says what the brokers support.
 type Brokers struct {
 	Vivarium bool
-	// KnowRoles says that all of them accept share.KeyRole.
-	KnowRoles bool
 	// InMemory says that the client embeds them, and that they have no disk. It only spares a warning.
 	InMemory bool
 }

@@ -91,17 +91,13 @@ func (p *Plan) InitialSettings(level int) []Change {
 	case !p.brokers.Vivarium || p.act == keepingLetters:
 		return settings
 	case p.hasOwnName():
-		return p.withMark(&p.topics[level], settings, awaitsWorker)
+		return withMark(settings, awaitsWorker)
 	}
 	return append(settings, Change{share.KeyDeleteFinished, "true"}) // or the topic would seem to await the queue of its name
 }
 
-// withMark adds a value of share.KeyRole to some changes, unless the key is new to the topic and a broker may refuse
-// it.
-func (p *Plan) withMark(t *topic, changes []Change, mark Mark) []Change {
-	if !p.brokers.KnowRoles && t.settings.Mark == unmarked {
-		return changes
-	}
+// withMark adds a value of share.KeyRole to some changes.
+func withMark(changes []Change, mark Mark) []Change {
 	return append(changes, Change{share.KeyRole, string(mark)})
 }
 

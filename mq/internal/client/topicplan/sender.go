@@ -74,7 +74,7 @@ func (p *Plan) keepAll() Step {
 			continue
 		}
 		if role == idleTopic && p.hasOwnName() {
-			step.Changes = p.withMark(&t, step.Changes, awaitsWorker)
+			step.Changes = withMark(step.Changes, awaitsWorker)
 		}
 		return step
 	}

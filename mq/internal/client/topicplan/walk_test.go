@@ -74,7 +74,7 @@ func isOrdinary(w world) bool {
 	if w.hasGroup || t.settings.HoldsLetters || (hasOperatorsSettings && sim.Sampled()) {
 		return false
 	}
-	return w.knowRoles && w.levels == 1 && w.defaults == withRetention
+	return w.levels == 1 && w.defaults == withRetention
 }
 
 // withoutPast clears what matters neither to a plan nor to findLoss.
@@ -138,13 +138,17 @@ func (w *walk) operate(from world) {
 		change(&state, &state.topics[0])
 		w.reach(state, &way{w.ways[from], what})
 	}
-	do("the brokers are upgraded", func(s *world, _ *storedTopic) { s.knowRoles = true })
-	if from.levels == 1 && from.defaults == withRetention {
-		do("an old broker returns", func(s *world, _ *storedTopic) { s.knowRoles = false })
-	}
 	if !from.topics[0].exists {
 		return
 	}
+	do("the settings are from a release without marks", func(s *world, _ *storedTopic) {
+		for level := range s.topics {
+			if t := &s.topics[level]; t.settings.Mark != unmarked {
+				t.settings.Mark = unmarked
+				t.heldUnmarked = t.settings.keepsAll()
+			}
+		}
+	})
 	do("a producer writes", func(_ *world, t *storedTopic) {
 		t.hadRecords = true
 		t.hasHistory = t.hasHistory || !t.forJobs
@@ -275,7 +279,7 @@ func (w *walk) checkCall(from world, call client) {
 		w.fail(from, twice, "%v changes a topic when it is repeated", c)
 	}
 
-	if c.stage == refused || c.queue == audit || !from.knowRoles {
+	if c.stage == refused || c.queue == audit {
 		return
 	}
 	switch c.call {

@@ -37,9 +37,8 @@ type storedTopic struct {
 }
 
 type world struct {
-	levels    int
-	knowRoles bool
-	defaults  Settings // what a topic inherits
+	levels   int
+	defaults Settings // what a topic inherits
 
 	topics   [2]storedTopic
 	listed   [queueCount]bool
@@ -47,7 +46,7 @@ type world struct {
 }
 
 func (w world) String() string {
-	text := fmt.Sprintf("listed %v, consumer group %v, brokers know roles %v", w.listed, w.hasGroup, w.knowRoles)
+	text := fmt.Sprintf("listed %v, consumer group %v", w.listed, w.hasGroup)
 	for level, t := range w.topics {
 		if t.exists {
 			text += fmt.Sprintf("; %s %+v", topicNames[level], t)
@@ -64,7 +63,7 @@ func (w *world) queue(q int) Queue {
 	return Queue{Name: queueNames[q], Kind: kind, Topics: topicNames[:w.levels]}
 }
 
-func (w *world) brokers() Brokers { return Brokers{Vivarium: true, KnowRoles: w.knowRoles} }
+func (w *world) brokers() Brokers { return Brokers{Vivarium: true} }
 
 func (w *world) listsOtherThan(q int) bool {
 	others := w.listed

@@ -50,7 +50,6 @@ func TestEligibleReplicasAreStoredInsideTheISR(t *testing.T) {
 	require.Equal(t, PartitionState{Leader: 3, ISR: []int32{3, 1, 2}}, got, "a list that does not fit is ignored")
 }
 
-// Release 16 knows only the wait for records, which an unclean election ends too.
 func TestWaitForASecondReplicaIsStoredAsAWaitForRecords(t *testing.T) {
 	s := PartitionState{
 		Leader: 1, ISR: []int32{1}, LeaderIncarnation: NoIncarnation, Pending: PendingSecond, Overruled: []int32{2}, Unclean: true,

@@ -30,7 +30,6 @@ func TestRequestsKeepAnyName(t *testing.T) {
 	}
 }
 
-// A broker of release 16 ignores the key, so it must not know the operation.
 func TestRequestWithAKeyNamesAnotherOperation(t *testing.T) {
 	want := &Request{Cancel, []Queue{{Name: "q", Key: "\xff"}}}
 	sent := wire.Tagged(&want.Message().(*kmsg.DescribeShareGroupOffsetsRequest).UnknownTags, wire.QueueAdminTag)

@@ -13,7 +13,7 @@ import (
 type Selector struct {
 	// ID is the value of share.HeaderID to look for.
 	ID Name `json:"id,omitempty"`
-	// Key is the record key to look for. It needs release.Marks.
+	// Key is the record key to look for.
 	Key Name `json:"key,omitempty"`
 }
 
@@ -25,8 +25,8 @@ func (s Selector) Selects(r *share.Record) bool {
 	return s.ID == "" || r.HasID(string(s.ID))
 }
 
-// byKeySuffix ends the operation's name in a request with Selector.Key, as in "findByKey". A broker of release 16
-// refuses that name. Under the plain name it would ignore the key, and choose every message.
+// byKeySuffix ends the operation's name in a request with Selector.Key, as in "findByKey". So a request that has
+// lost its key is refused, and does not choose every message.
 const byKeySuffix = "ByKey"
 
 func (r *Request) hasKey() bool {

@@ -44,14 +44,11 @@ const (
 // TopicIDDigits is the width of HeaderTopicID.
 const TopicIDDigits = 32
 
-// RepeatUnsupported is the text with which a broker refuses a schedule while another broker would not repeat it.
-const RepeatUnsupported = "the header " + HeaderRepeat + " needs all brokers to be upgraded"
-
 // RepeatBytesMax bounds a schedule, so that a batch can hold it together with its tick.
 const RepeatBytesMax = MessageBytesMax - 2*tickGrowthMax
 
 const (
-	// ticking is the NotBefore of a batch of schedules that tick. Earlier releases read it as a time long past.
+	// ticking is the NotBefore of a batch of schedules that tick.
 	ticking = 1
 	// tickGrowthMax is the most bytes that a tick or a copy has more than its schedule.
 	tickGrowthMax = 256

@@ -16,8 +16,6 @@ import (
 //   - A cancelled record that waits behind its key is listed as unfinished until its turn comes, but is never read.
 //   - A dead letter is done when the queue in its header has marked it as redriven or dropped. A queue's marks also
 //     cover the letters of other queues, and say nothing about those.
-//
-// A broker of release 16 reports none of this, and the records then stay.
 
 // RecordNeeds says more exactly than GroupNeeds.Unfinished which records a group needs.
 type RecordNeeds struct {

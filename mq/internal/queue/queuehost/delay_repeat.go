@@ -1,7 +1,6 @@
 package queuehost
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -10,7 +9,6 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/calendar"
 	"github.com/vivarium-go/vivarium/internal/base/escape"
-	"github.com/vivarium-go/vivarium/internal/base/release"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
@@ -49,8 +47,6 @@ func (c storedCalendar) Latest(tick, millis int64) int64 {
 // acceptSchedule checks a client's schedule of size bytes, and fills in its first tick and its topic's id.
 func acceptSchedule(img *metadata.Image, r *batch.Record, size int, now int64) error {
 	switch {
-	case !img.AllWithReplicasHave(release.Marks):
-		return errors.New(delay.RepeatUnsupported)
 	case delay.RepeatOf(r) == nil:
 		return fmt.Errorf("a schedule needs the headers %s, %s and %s", delay.HeaderRepeat, share.HeaderID, share.HeaderReplace)
 	case size > delay.RepeatBytesMax:

@@ -34,8 +34,7 @@ var ErrFormat = errors.New("the znode has a later format")
 // Znode is the data of a znode. One of its pointers is set, as the directory says.
 type Znode struct {
 	Format int `json:"format"`
-	// Reads is set in the znode with which a gateway registers, to the highest format that the gateway reads. A
-	// gateway of release 15 does not serve beside one that reads less than 2.
+	// Reads is set in the znode with which a gateway registers, to the highest format that the gateway reads.
 	Reads int `json:"reads,omitempty"`
 
 	Host     *Host     `json:"host,omitempty"`
