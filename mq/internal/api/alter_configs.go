@@ -7,8 +7,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
-	"github.com/vivarium-go/vivarium/mq/internal/client/topicplan"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
 )
@@ -75,7 +75,7 @@ func withoutValue(config string) backend.Outcome {
 type alteration struct {
 	replacesAll  bool // the other keys are removed
 	validateOnly bool
-	condition    *topicplan.Condition // for a topic, or nil
+	condition    *share.TopicCondition // for a topic, or nil
 }
 
 // alterConfig validates and applies the changes of one resource. A nil value removes its key.

@@ -6,9 +6,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
-	"github.com/vivarium-go/vivarium/mq/internal/client/topicplan"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
 )
@@ -56,7 +56,7 @@ func (s *Server) deleteTopics(cl *call, req *kmsg.DeleteTopicsRequest) {
 }
 
 // deleteTopic deletes one topic by name or by id, and fills in the other of the two for the response.
-func (s *Server) deleteTopic(ctx context.Context, t *kmsg.DeleteTopicsRequestTopic, condition *topicplan.Condition) backend.Outcome {
+func (s *Server) deleteTopic(ctx context.Context, t *kmsg.DeleteTopicsRequestTopic, condition *share.TopicCondition) backend.Outcome {
 	img := s.backend.Metadata.Image()
 	var id zklayout.ID // zero matches any topic of that name
 	if t.Topic == nil {

@@ -7,11 +7,11 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/client/topicplan"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
@@ -27,7 +27,7 @@ func detachCondition(tags *kmsg.Tags) {
 }
 
 // conditionOf returns the condition in a request's tags, or nil.
-func conditionOf(tags *kmsg.Tags) (condition *topicplan.Condition, _ backend.Outcome) {
+func conditionOf(tags *kmsg.Tags) (condition *share.TopicCondition, _ backend.Outcome) {
 	value := wire.Tagged(tags, wire.ConditionTag)
 	if value == nil {
 		return nil, backend.Outcome{}
@@ -39,7 +39,7 @@ func conditionOf(tags *kmsg.Tags) (condition *topicplan.Condition, _ backend.Out
 }
 
 // deleteOnCondition deletes a topic. The condition may be nil, and applies only to a topic that is given by name.
-func (s *Server) deleteOnCondition(ctx context.Context, topic string, id zklayout.ID, condition *topicplan.Condition) backend.Outcome {
+func (s *Server) deleteOnCondition(ctx context.Context, topic string, id zklayout.ID, condition *share.TopicCondition) backend.Outcome {
 	// A gateway's topic belongs to one queue. Those come and go so often that they would keep outdating the condition.
 	t := s.backend.Metadata.Image().Topics.Get(topic)
 	isGateways := t != nil && t.Config[acl.KeyQueue] != ""

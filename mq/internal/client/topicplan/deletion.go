@@ -131,7 +131,7 @@ func (p *Plan) deleteTopic(index int) Step {
 	if t.fate != doomed || !t.exists || servesKeptTopic {
 		return Step{}
 	}
-	condition := &Condition{OnlyUser: []byte(p.queue.Name)}
+	condition := &share.TopicCondition{OnlyUser: []byte(p.queue.Name)}
 	if t.isJudged {
 		condition.Seen = new(t.judgedAs)
 	}

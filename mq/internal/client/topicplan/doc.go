@@ -42,5 +42,5 @@
 // operator has set to keep everything, and a released topic from one of events. Without the mark, records stay.
 //
 // A fact can be outdated when the plan acts on it. So the two steps that could take another queue's jobs have a
-// Condition: deleting a topic, and making the topic of another name delete finished jobs.
+// share.TopicCondition: deleting a topic, and making the topic of another name delete finished jobs.
 package topicplan

@@ -1,6 +1,10 @@
 package topicplan
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+)
 
 // Kind is the kind of a queue.
 type Kind uint8
@@ -70,10 +74,10 @@ type topic struct {
 
 	// These are for a deletion.
 	fate      fate
-	judgedAs  Stamp // the settings by which it is doomed, if it has another queue's name
-	isJudged  bool  // judgedAs is set
-	holdsJobs bool  // the topic is one of the queue's priorities, and not for its replies or dead letters
-	isShared  bool  // see Users.WithQueues
+	judgedAs  share.TopicStamp // the settings by which it is doomed, if it has another queue's name
+	isJudged  bool             // judgedAs is set
+	holdsJobs bool             // the topic is one of the queue's priorities, and not for its replies or dead letters
+	isShared  bool             // see Users.WithQueues
 	queues    Queues
 	hasQueues bool // queues has been read
 }

@@ -132,6 +132,10 @@ func (s Settings) CreatedForJobs() bool {
 // keepsAll is share.KeepsAll.
 func (s Settings) keepsAll() bool { return s.DeleteFinished != On && s.Retention == OwnNone }
 
+func (s Settings) stamp() share.TopicStamp {
+	return share.TopicStamp{KeepsAll: s.keepsAll(), Mark: string(s.Mark)}
+}
+
 // mayAwaitWorker reports whether the topic may have the jobs of the queue of its name, which has only sent so far. A
 // job queue of another name declares itself when it sends.
 func (s Settings) mayAwaitWorker() bool {

@@ -207,7 +207,7 @@ func (p *Plan) startDeleting(level int) Step {
 	}
 	step := alter(t.name, onDenial, changes...)
 	if !p.hasOwnName() { // the sender of the topic's name may begin to rely on the topic, without being listed
-		step.If = &Condition{Seen: new(t.settings.stamp())}
+		step.If = &share.TopicCondition{Seen: new(t.settings.stamp())}
 	}
 	return step
 }

@@ -1,5 +1,7 @@
 package topicplan
 
+import "github.com/vivarium-go/vivarium/mq/internal/core/share"
+
 // Op is the kind of a Step.
 type Op uint8
 
@@ -58,7 +60,7 @@ type Step struct {
 	Changes  []Change
 	OnDenial OnDenial
 	// If is the condition of Alter or DeleteTopic, or nil.
-	If *Condition
+	If *share.TopicCondition
 	// WithOwnName makes ReadQueues count a queue with the name of the deleted one, since that is a new queue.
 	WithOwnName bool
 	// Warnings are repeated with each step, for as long as they hold.
@@ -89,7 +91,7 @@ const (
 	Interrupted
 	// Missing says that the topic does not exist.
 	Missing
-	// Outdated says that the step's Condition was false, so nothing has changed.
+	// Outdated says that the step's condition was false, so nothing has changed.
 	Outdated
 	// NameTaken says of Register that a consumer group has the queue's name.
 	NameTaken

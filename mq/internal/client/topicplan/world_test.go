@@ -138,7 +138,7 @@ func (w *world) alter(t *storedTopic, changes []Change) {
 }
 
 // meets is the brokers' check of a condition of queue q.
-func (w *world) meets(c Condition, t *storedTopic, q int) bool {
+func (w *world) meets(c share.TopicCondition, t *storedTopic, q int) bool {
 	hasOtherUser := c.OnlyUser != nil && w.listsOtherThan(q)
 	return !hasOtherUser && (c.Seen == nil || *c.Seen == t.settings.stamp())
 }

@@ -20,6 +20,7 @@
 //	placeholder.go      the entry of a queue that has had no receiver yet
 //	sources.go          whose dead letters a topic holds; awaited.go lists the job queues that a topic waits for
 //	priority_topics.go  the names of the topics of priorities; process.go has those of Table.Process
+//	topic_condition.go  what must still be true of a topic when a client changes it
 //	redriven.go         which dead letters were sent back
 //
 // # Requests and saved state
