@@ -8,14 +8,15 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/launch"
 	"github.com/vivarium-go/vivarium/internal/testtools/maven"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
 const kafkaRelease = "4.4.0"
 
-// kafkaProperties leave Kafka's defaults alone, but that the files of a deleted topic go at once, and that the system sizes the
-// buffers of sockets, as it does for ours.
+// kafkaProperties leave Kafka's defaults alone, but that the files of a deleted topic go at once, and that the system
+// sizes the buffers of sockets, as it does for ours.
 const kafkaProperties = `node.id=%d
 process.roles=broker,controller
 listeners=PLAINTEXT://%s,CONTROLLER://%s
@@ -103,8 +104,8 @@ func (a *apacheKafka) startNodes(ctx context.Context, classes string) error {
 		}
 		<-format.ended
 		// Heap and collector are those of kafka-server-start.sh.
-		node, err := a.start("java", "-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35",
-			"-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-Dorg.slf4j.simpleLogger.log.kafka.server.KafkaRaftServer=info", "-cp", classes, "kafka.Kafka", file)
+		node, err := a.run(launch.Kafka(classes, file, "-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35",
+			"-Dorg.slf4j.simpleLogger.log.kafka.server.KafkaRaftServer=info"))
 		if err != nil {
 			return err
 		}
@@ -118,8 +119,8 @@ func (a *apacheKafka) startNodes(ctx context.Context, classes string) error {
 	return nil
 }
 
-// warm runs the workloads of the rows, unmeasured, until the compiler has seen them. Small requests get most of the time: code is
-// compiled by how often it has run.
+// warm runs the workloads of the rows, unmeasured, until the compiler has seen them. Small requests get most of the
+// time: code is compiled by how often it has run.
 func (a *apacheKafka) warm(ctx context.Context, env *Env) error {
 	for begin := time.Now(); time.Since(begin) < env.Warm; {
 		for _, w := range []struct {

@@ -9,10 +9,11 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/launch"
 )
 
 // process is a server that a subject has started.
@@ -48,22 +49,20 @@ func newProcesses(env *Env) (*processes, error) {
 }
 
 func (ps *processes) start(name string, args ...string) (*process, error) {
-	p := &process{cmd: exec.Command(name, args...), output: filepath.Join(ps.dir, fmt.Sprint("output-", len(ps.all))), ended: make(chan struct{})}
-	out, err := os.Create(p.output)
+	return ps.run(exec.Command(name, args...))
+}
+
+func (ps *processes) run(cmd *exec.Cmd) (*process, error) {
+	p := &process{cmd: cmd, output: filepath.Join(ps.dir, fmt.Sprint("output-", len(ps.all))), ended: make(chan struct{})}
+	child, err := launch.Start(p.output, cmd)
 	if err != nil {
-		return nil, err
-	}
-	defer out.Close()
-	p.cmd.Stdout, p.cmd.Stderr = out, out
-	p.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // not to outlive us
-	if err := p.cmd.Start(); err != nil {
 		return nil, err
 	}
 	adopt(p.cmd.Process.Pid)
 	ps.all = append(ps.all, p)
 	go func() {
 		defer close(p.ended)
-		_ = p.cmd.Wait() // which says that it was killed
+		<-child.Exited
 		disown(p.cmd.Process.Pid)
 	}()
 	return p, nil

@@ -9,40 +9,39 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/launch"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
 // jars is where Debian's packages zookeeper and liblog4j1.2-java put them.
-const jars = "/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-nop.jar:/usr/share/java/log4j-1.2.jar"
+const jars = launch.ZooKeeperJar + ":/usr/share/java/slf4j-nop.jar:/usr/share/java/log4j-1.2.jar"
 
 // apache is an ensemble of three Apache ZooKeeper servers, each a process.
 type apache struct {
-	dir     string
-	remove  func() error
+	*processes
 	syncs   bool // every write to disk before it is acknowledged
 	addrs   []string
-	servers []*exec.Cmd // nil: not running
+	servers []*process // nil: not running
 }
 
 // newApache prepares an ensemble.
 func newApache(env *Env, syncs bool) (*apache, error) {
-	if _, err := os.Stat("/usr/share/java/zookeeper.jar"); err != nil {
+	if _, err := os.Stat(launch.ZooKeeperJar); err != nil {
 		return nil, fmt.Errorf("ZooKeeper: %w: %w", ErrMissing, err)
 	}
 	if _, err := exec.LookPath("java"); err != nil {
 		return nil, fmt.Errorf("ZooKeeper: %w: %w", ErrMissing, err)
 	}
-	dir, remove, err := env.TempDir()
+	ps, err := newProcesses(env)
 	if err != nil {
 		return nil, err
 	}
-	a := &apache{dir: dir, remove: remove, syncs: syncs, servers: make([]*exec.Cmd, 3)}
+	a := &apache{processes: ps, syncs: syncs, servers: make([]*process, 3)}
 	ports, err := freePorts(9)
 	if err != nil {
-		return nil, errors.Join(err, remove())
+		return nil, errors.Join(err, a.Close())
 	}
 	var members strings.Builder
 	for i := range a.servers {
@@ -52,29 +51,20 @@ func newApache(env *Env, syncs bool) (*apache, error) {
 	}
 	for i := range a.servers {
 		if err := a.configure(i, members.String()); err != nil {
-			return nil, errors.Join(err, remove())
+			return nil, errors.Join(err, a.Close())
 		}
 	}
 	return a, nil
 }
 
 func (a *apache) configure(i int, members string) error {
-	data := a.path(i, "data")
-	if err := os.MkdirAll(data, 0o755); err != nil {
-		return err
-	}
-	if err := os.WriteFile(filepath.Join(data, "myid"), fmt.Append(nil, i+1), 0o644); err != nil {
-		return err
-	}
 	_, port, _ := net.SplitHostPort(a.addrs[i])
-	conf := fmt.Sprintf("tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir=%s\nclientPort=%s\nclientPortAddress=127.0.0.1\n"+
-		"maxClientCnxns=0\nadmin.enableServer=false\n4lw.commands.whitelist=srvr\n%s", data, port, members)
-	return os.WriteFile(a.path(i, "zoo.cfg"), []byte(conf), 0o644)
+	conf := fmt.Sprintf("tickTime=2000\ninitLimit=10\nsyncLimit=5\nclientPort=%s\nclientPortAddress=127.0.0.1\n"+
+		"4lw.commands.whitelist=srvr\n%s", port, members)
+	return launch.ConfigureZooKeeper(a.path(i), i+1, conf)
 }
 
-func (a *apache) path(i int, name string) string {
-	return filepath.Join(a.dir, fmt.Sprint(i+1), name)
-}
+func (a *apache) path(i int) string { return filepath.Join(a.dir, fmt.Sprint(i+1)) }
 
 // freePorts finds ports of 127.0.0.1 that nobody listens on, as addresses.
 func freePorts(n int) ([]string, error) {
@@ -91,32 +81,24 @@ func freePorts(n int) ([]string, error) {
 }
 
 // start starts a server that does not run.
-func (a *apache) start(i int) error {
+func (a *apache) start(i int) (err error) {
 	args := []string{"-Xms256m", "-Xmx1g", "-XX:+UseParallelGC", "-Dzookeeper.jmx.log4j.disable=true"}
 	if !a.syncs {
 		args = append(args, "-Dzookeeper.forceSync=no")
 	}
-	args = append(args, "-cp", jars, "org.apache.zookeeper.server.quorum.QuorumPeerMain", a.path(i, "zoo.cfg"))
-	cmd := exec.Command("java", args...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // not to outlive us
-	if err := cmd.Start(); err != nil {
-		return err
-	}
-	adopt(cmd.Process.Pid)
-	a.servers[i] = cmd
-	return nil
+	a.servers[i], err = a.run(launch.ZooKeeper(jars, a.path(i), args...))
+	return err
 }
 
 // kill is kill -9.
 func (a *apache) kill(i int) error {
-	cmd := a.servers[i]
-	if cmd == nil {
+	server := a.servers[i]
+	if server == nil {
 		return nil
 	}
 	a.servers[i] = nil
-	err := cmd.Process.Kill()
-	_ = cmd.Wait() // which says that it was killed
-	disown(cmd.Process.Pid)
+	err := server.cmd.Process.Kill()
+	<-server.ended
 	return err
 }
 
@@ -127,15 +109,6 @@ func (a *apache) startAll() error {
 		}
 	}
 	return nil
-}
-
-// Close kills the servers and removes their data.
-func (a *apache) Close() error {
-	var errs []error
-	for i := range a.servers {
-		errs = append(errs, a.kill(i))
-	}
-	return errors.Join(append(errs, a.remove())...)
 }
 
 func (a *apache) connect(ctx context.Context, i int) (session, error) {
@@ -153,23 +126,8 @@ func (a *apache) leader() int {
 }
 
 func (a *apache) srvr(i int) string {
-	c, err := net.DialTimeout("tcp", a.addrs[i], time.Second)
-	if err != nil {
-		return ""
-	}
-	defer c.Close()
-	_ = c.SetDeadline(time.Now().Add(time.Second))
-	_, _ = c.Write([]byte("srvr"))
-	var all [4096]byte
-	n := 0
-	for n < len(all) {
-		k, err := c.Read(all[n:])
-		n += k
-		if err != nil {
-			break
-		}
-	}
-	return string(all[:n])
+	response, _ := launch.FourLetterWord(a.addrs[i], "srvr", time.Second)
+	return response
 }
 
 // keptApache is an ensemble that rows share; the end of the run closes it.

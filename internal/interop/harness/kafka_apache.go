@@ -8,12 +8,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/launch"
 	"github.com/vivarium-go/vivarium/internal/testtools/maven"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
@@ -33,12 +33,11 @@ type ApacheBroker struct {
 	Dir, Jars, Addr string
 	Options         []string // of the JVM
 	ID              int32
-	Cmd             *exec.Cmd
-	exited          chan struct{}
+	Process         *launch.Process
 }
 
-// StartApacheKafka starts n brokers of Apache Kafka on the given ZooKeeper connect string, with more options of their JVMs, and
-// stops them when the test has ended.
+// StartApacheKafka starts n brokers of Apache Kafka on the given ZooKeeper connect string, with more options of their
+// JVMs, and stops them when the test has ended.
 func StartApacheKafka(t testing.TB, n int, zookeeper string, options ...string) *KafkaTarget {
 	t.Helper()
 	return StartApacheKafkaOf(t, KafkaJars(t), n, zookeeper, options...)
@@ -109,28 +108,15 @@ func awaitUnregistered(t testing.TB, zookeeper string, id int32) {
 
 // Start starts the broker's JVM; Await waits until it serves.
 func (b *ApacheBroker) Start(t testing.TB) {
-	log, err := os.OpenFile(filepath.Join(b.Dir, "out.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	options := append([]string{"-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xshare:auto"}, b.Options...)
+	cmd := launch.Kafka(filepath.Join(b.Jars, "*"), filepath.Join(b.Dir, "server.properties"), options...)
+	var err error
+	b.Process, err = launch.Start(filepath.Join(b.Dir, "out.log"), cmd)
 	require.NoError(t, err)
-	defer log.Close()
-	args := append([]string{"-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xshare:auto", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"}, b.Options...)
-	b.Cmd = exec.Command("java", append(args, "-cp", filepath.Join(b.Jars, "*"), "kafka.Kafka", filepath.Join(b.Dir, "server.properties"))...)
-	b.Cmd.Stdout, b.Cmd.Stderr = log, log
-	b.Cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	require.NoError(t, b.Cmd.Start())
-	exited := make(chan struct{})
-	b.exited = exited
-	cmd := b.Cmd
-	go func() {
-		defer close(exited)
-		cmd.Wait()
-	}()
 }
 
 // Kill is kill -9; it returns when the process has gone.
-func (b *ApacheBroker) Kill() {
-	b.Cmd.Process.Kill()
-	<-b.exited
-}
+func (b *ApacheBroker) Kill() { b.Process.Kill() }
 
 // Await waits until the broker listens.
 func (b *ApacheBroker) Await(t testing.TB) {
@@ -142,7 +128,7 @@ func (b *ApacheBroker) Await(t testing.TB) {
 			return
 		}
 		select {
-		case <-b.exited:
+		case <-b.Process.Exited:
 			out, _ := os.ReadFile(filepath.Join(b.Dir, "out.log"))
 			t.Fatalf("broker %d of Apache Kafka ended: %s", b.ID, LastLines(out, 20))
 		case <-time.After(100 * time.Millisecond):

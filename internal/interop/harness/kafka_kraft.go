@@ -13,20 +13,23 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// StartKraftKafka starts a release of Apache Kafka as one process that is broker and controller, and returns its address.
+// StartKraftKafka starts a release of Apache Kafka as one process that is broker and controller, and returns its
+// address.
 func StartKraftKafka(t testing.TB, release string) string {
 	t.Helper()
 	return StartKraftKafkas(t, release, 1).Addrs[0]
 }
 
-// StartKraftKafkas starts n brokers of a release of Apache Kafka, the first of which is the controller, too. What the configuration
-// sets is what brokers of ours do by default; that they wait for no more writes to come, and remove no old records.
+// StartKraftKafkas starts n brokers of a release of Apache Kafka, the first of which is the controller, too. What the
+// configuration sets is what brokers of ours do by default; that they wait for no more writes to come, and remove no
+// old records.
 func StartKraftKafkas(t testing.TB, release string, n int) *KafkaSide {
 	t.Helper()
 	return StartKraftKafkasAs(t, release, n, n > 1)
 }
 
-// StartKraftKafkasAs does so with the release's newest features, as it is when it has been installed, or without those that an upgrade leaves to its operator.
+// StartKraftKafkasAs does so with the release's newest features, as it is when it has been installed, or without those
+// that an upgrade leaves to its operator.
 func StartKraftKafkasAs(t testing.TB, release string, n int, newest bool) *KafkaSide {
 	t.Helper()
 	return StartKraftKafkasWith(t, release, n, KraftOptions{Newest: newest})
@@ -84,8 +87,8 @@ func StartKraftKafkasWith(t testing.TB, release string, n int, o KraftOptions) *
 	}
 	side.Kill = func(id int32) { brokers[id-1].Kill() }
 	side.Stop = func(id int32) {
-		require.NoError(t, brokers[id-1].Cmd.Process.Signal(syscall.SIGTERM))
-		<-brokers[id-1].exited
+		require.NoError(t, brokers[id-1].Process.Signal(syscall.SIGTERM))
+		<-brokers[id-1].Process.Exited
 	}
 	side.Start = func(id int32) {
 		brokers[id-1].Start(t)
@@ -94,7 +97,8 @@ func StartKraftKafkasWith(t testing.TB, release string, n int, o KraftOptions) *
 	return side
 }
 
-// KafkaSession is how long one of n brokers may be silent. One that is alone must not be given up when the machine stalls: its leader epochs would change.
+// KafkaSession is how long one of n brokers may be silent. One that is alone must not be given up when the machine
+// stalls: its leader epochs would change.
 func KafkaSession(n int) time.Duration {
 	if n == 1 {
 		return 40 * time.Second

@@ -144,7 +144,7 @@ func (s *securedBroker) launch(t testing.TB, release, file string) {
 		harness.KafkaCommand(t, b.Jars, "kafka.tools.StorageTool", "format", "-t", harness.KraftCluster, "-c", file)
 	}
 	b.Start(t)
-	s.pid = b.Cmd.Process.Pid
+	s.pid = b.Process.Pid
 	t.Cleanup(b.Kill)
 	b.Await(t)
 }
