@@ -18,14 +18,6 @@ type Optional[T any] struct {
 // Some returns a present value.
 func Some[T any](value T) Optional[T] { return Optional[T]{value, true} }
 
-// Or returns the value if it is present, and otherwise fallback.
-func (o Optional[T]) Or(fallback T) T {
-	if o.Present {
-		return o.Value
-	}
-	return fallback
-}
-
 // UserProperty is a name and a value. A name may repeat, and the order counts.
 type UserProperty struct{ Name, Value string }
 

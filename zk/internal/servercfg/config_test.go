@@ -1,8 +1,10 @@
 package servercfg
 
 import (
+	"math"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -52,5 +54,12 @@ func TestPeerListens(t *testing.T) {
 		}
 		cfg := Config{Servers: []membership.ServerSpec{spec(c.own)}}
 		require.Equal(t, strings.Split(c.want, "|"), cfg.PeerListenAddresses(spec(c.is)), "%s is %s", c.own, c.is)
+	}
+}
+
+func TestClampTimeout(t *testing.T) {
+	cfg := Config{MinSessionTimeout: 200 * time.Millisecond, MaxSessionTimeout: 2 * time.Second}
+	for asked, want := range map[int32]int64{-5: 200, 0: 200, 1: 200, 700: 700, 99_999: 2000, math.MaxInt32: 2000} {
+		require.Equal(t, want, cfg.ClampTimeout(asked).Milliseconds(), "%d ms", asked)
 	}
 }

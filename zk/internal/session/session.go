@@ -7,16 +7,13 @@ import (
 
 // Config configures a Table.
 type Config struct {
-	TickMillis       int64 // bucket width; 0: 50
-	MinTimeoutMillis int32 // 0: twice the tick
-	MaxTimeoutMillis int32 // 0: twenty times the tick
+	TickMillis int64 // bucket width; 0: 50
 }
 
 // Table holds the leader's sessions with their deadlines, in milliseconds. A deadline is rounded up to a multiple of
 // the tick, and sessions with the same deadline share a bucket. So finding the expired sessions takes no scan.
 type Table struct {
 	tick     int64
-	min, max int32
 	now      int64
 	sessions map[int64]*timer
 	buckets  map[int64]map[int64]*timer // by deadline, then by session
@@ -31,26 +28,12 @@ type timer struct {
 
 // New returns an empty table.
 func New(cfg Config) *Table {
-	t := &Table{
-		tick: cfg.TickMillis, min: cfg.MinTimeoutMillis, max: cfg.MaxTimeoutMillis,
-		sessions: map[int64]*timer{}, buckets: map[int64]map[int64]*timer{},
-	}
+	t := &Table{tick: cfg.TickMillis, sessions: map[int64]*timer{}, buckets: map[int64]map[int64]*timer{}}
 	if t.tick <= 0 {
 		t.tick = 50
 	}
-
-	const most = 1<<31 - 1
-	if t.min <= 0 {
-		t.min = int32(min(2*t.tick, most))
-	}
-	if t.max <= 0 {
-		t.max = int32(min(20*t.tick, most))
-	}
 	return t
 }
-
-// Clamp limits a requested timeout, in ms, to the configured bounds. Zero and negative values yield the minimum.
-func (t *Table) Clamp(requested int32) int32 { return max(min(requested, t.max), t.min) }
 
 // Len returns the number of sessions.
 func (t *Table) Len() int { return len(t.sessions) }
@@ -99,13 +82,6 @@ func (t *Table) Restart(now int64) {
 	for id, s := range t.sessions { // map order does not affect the result
 		t.restart(id, s, at)
 	}
-}
-
-// Reset empties the table.
-func (t *Table) Reset() {
-	clear(t.sessions)
-	clear(t.buckets)
-	t.order = nil
 }
 
 // Expired appends the sessions whose deadlines have passed at now, in the order of their deadlines, then of their ids.

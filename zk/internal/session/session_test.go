@@ -19,11 +19,7 @@ func TestScripts(t *testing.T) {
 		script.Run(t, file, func(t *testing.T, c *script.Cmd) string {
 			switch c.Name {
 			case "new":
-				tb = session.New(session.Config{
-					TickMillis: c.Int64("tick"), MinTimeoutMillis: int32(c.IntOr("min", 0)), MaxTimeoutMillis: int32(c.IntOr("max", 0)),
-				})
-			case "clamp":
-				return fmt.Sprint(tb.Clamp(int32(c.Int("ms"))))
+				tb = session.New(session.Config{TickMillis: c.Int64("tick")})
 			case "add":
 				tb.Add(c.Int64("id"), int32(c.Int("timeout")), c.Int64("at"))
 			case "touch":
@@ -114,9 +110,6 @@ func TestModel(t *testing.T) {
 			require.Equal(t, some, ok)
 			require.Equal(t, next, at)
 		}
-		tb.Reset()
-		require.Zero(t, tb.Len())
-		require.Empty(t, tb.Expired(now+1e6, nil))
 	}
 }
 
@@ -151,7 +144,7 @@ func BenchmarkTouch(b *testing.B) {
 // A leader's table: a session that is touched lives on, another one expires.
 func Example() {
 	tb := session.New(session.Config{TickMillis: 50})
-	timeout := tb.Clamp(400) // what both clients get
+	const timeout = 400
 	tb.Add(1, timeout, 0)
 	tb.Add(2, timeout, 0)
 	tb.Touch(1, 300)

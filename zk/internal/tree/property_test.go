@@ -417,3 +417,9 @@ func TestSessionOfManyEphemerals(t *testing.T) {
 	n, _ = tr.Lookup("/d")
 	require.Zero(t, n.Stat().NumChildren)
 }
+
+// Path returns the path.
+func (n Node) Path() string { return n.e.path }
+
+// Digest returns the digest of the state.
+func (s *Snapshot) Digest() uint64 { return s.digest }

@@ -25,9 +25,6 @@ type Node struct {
 // Exists reports whether the znode exists.
 func (n Node) Exists() bool { return n.v != nil }
 
-// Path returns the path.
-func (n Node) Path() string { return n.e.path }
-
 // Data returns the data, nil for null. The caller must not change it.
 func (n Node) Data() []byte { return n.v.data }
 

@@ -91,9 +91,6 @@ func (t *Tree) Snapshot() *Snapshot {
 // Zxid returns the last transaction that the snapshot contains.
 func (s *Snapshot) Zxid() int64 { return s.zxid }
 
-// Digest returns the digest of the state.
-func (s *Snapshot) Digest() uint64 { return s.digest }
-
 // Err reports, once everything is encoded, whether the digest of the encoded state differs from the one that was
 // maintained with each change. If so, memory was corrupted, by hardware or by a stray write, and no Loader accepts the
 // bytes. The error wraps ErrDamaged.

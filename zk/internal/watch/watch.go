@@ -326,12 +326,6 @@ func (t *Table[V]) Remove(path string, watcherType int32, w *Watcher[V]) bool {
 	return true
 }
 
-// RemoveAll disarms everything that the watcher has: its connection is gone.
-func (t *Table[V]) RemoveAll(w *Watcher[V]) {
-	for t.RemoveSome(w, 1) {
-	}
-}
-
 // RemoveSome disarms everything that the watcher has on up to n paths, and reports whether there is more.
 func (t *Table[V]) RemoveSome(w *Watcher[V], n int) bool {
 	for ; n > 0 && w.first != nil; n-- {

@@ -306,3 +306,9 @@ func TestPathsAreNotKept(t *testing.T) {
 		})
 	}
 }
+
+// RemoveAll disarms everything that the watcher has: its connection is gone.
+func (t *Table[V]) RemoveAll(w *Watcher[V]) {
+	for t.RemoveSome(w, 1) {
+	}
+}

@@ -72,16 +72,6 @@ func (m *Membership) Validate() error {
 	return nil
 }
 
-// Member returns the member with an id.
-func (m *Membership) Member(id ServerID) (Member, bool) {
-	for _, s := range m.Members {
-		if s.ID == id {
-			return s, true
-		}
-	}
-	return Member{}, false
-}
-
 // self stands for the peer itself where an index into Peer.others is expected.
 const self = -1
 

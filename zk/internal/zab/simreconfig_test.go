@@ -182,3 +182,13 @@ func (c *simCluster) enough(nodes []*simNode) bool {
 	}
 	return true
 }
+
+// Member returns the member with an id.
+func (m *Membership) Member(id ServerID) (Member, bool) {
+	for _, s := range m.Members {
+		if s.ID == id {
+			return s, true
+		}
+	}
+	return Member{}, false
+}

@@ -96,10 +96,6 @@ func TestDecodeOthers(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, ControllerEntry{Broker: 3, Timestamp: 1600000000000, Epoch: -1, EpochVersion: -1}, c)
 
-	ch, err := DecodeConfigChange([]byte(`{"version":1,"entity_type":"topics","entity_name":"t"}`))
-	require.NoError(t, err)
-	require.Equal(t, "topics/t", ch.EntityPath)
-
 	config, err := DecodeConfig(nil)
 	require.NoError(t, err)
 	require.Empty(t, config)
@@ -117,7 +113,6 @@ func TestDecodeRefuses(t *testing.T) {
 		"epoch":       func(b []byte) error { _, err := DecodeControllerEpoch(b); return err },
 		"tombstone":   func(b []byte) error { _, err := DecodeTombstone(b); return err },
 		"config":      func(b []byte) error { _, err := DecodeConfig(append(b, ' ')); return err },
-		"change":      func(b []byte) error { _, err := DecodeConfigChange(b); return err },
 		"cluster":     func(b []byte) error { _, err := DecodeClusterID(b); return err },
 		"producer":    func(b []byte) error { _, err := DecodeProducerIDBlock(b); return err },
 	} {
@@ -232,7 +227,6 @@ func FuzzDecode(f *testing.F) {
 		again(t, b, DecodeControllerEpoch, EncodeControllerEpoch)
 		again(t, b, DecodeTombstone, EncodeTombstone)
 		again(t, b, DecodeConfig, EncodeConfig)
-		again(t, b, DecodeConfigChange, EncodeConfigChange)
 		again(t, b, DecodeClusterID, EncodeClusterID)
 		again(t, b, DecodeProducerIDBlock, EncodeProducerIDBlock)
 		ParsePath(string(b))

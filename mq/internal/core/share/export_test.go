@@ -9,11 +9,11 @@ import (
 func FuzzParseState(f *testing.F) {
 	f.Add((&State{Next: 9, Recall: 2, Runs: []Run{{First: 3, Last: 4, Count: 1, Due: 7, Key: 5}, {First: 6, Last: 6, Fate: Rejected, Due: 8}}}).Encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
-		s, err := ParseState(b)
+		s, err := ParseNamedState(b, nil)
 		if err != nil {
 			return
 		}
-		again, err := ParseState(s.Encode())
+		again, err := ParseNamedState(s.Encode(), nil)
 		require.NoError(t, err)
 		require.Equal(t, s, again)
 		require.LessOrEqual(t, s.Pending(), int64(PendingMax))

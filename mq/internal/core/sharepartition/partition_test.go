@@ -220,7 +220,7 @@ func TestUnlimitedDeliveryCountStops(t *testing.T) {
 	p := NewPartition(0, "g", set, share.State{Next: 1, Recall: 1, Runs: []share.Run{{Count: countMax - 2}}})
 	save := func() {
 		change, _ := p.Change()
-		_, err := share.ParseState(change.Encode())
+		_, err := share.ParseNamedState(change.Encode(), nil)
 		require.NoError(t, err)
 		p.Saved(0)
 	}

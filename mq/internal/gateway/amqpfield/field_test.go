@@ -194,3 +194,6 @@ func FuzzProperties(f *testing.F) {
 		require.True(t, json.Valid([]byte(p.Headers.String())))
 	})
 }
+
+// Bytes returns a value of KindBytes with a copy of b.
+func Bytes(b []byte) Value { return Value{kind: KindBytes, data: string(b)} }

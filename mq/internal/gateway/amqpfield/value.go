@@ -74,9 +74,6 @@ func Timestamp(seconds int64) Value { return Value{kind: KindTimestamp, bits: ui
 // String returns a value of KindString. The string need not be UTF-8.
 func String(s string) Value { return Value{kind: KindString, data: s} }
 
-// Bytes returns a value of KindBytes with a copy of b.
-func Bytes(b []byte) Value { return Value{kind: KindBytes, data: string(b)} }
-
 // Array returns a value of KindArray.
 func Array(values ...Value) Value {
 	var b []byte

@@ -62,14 +62,6 @@ func (b *Builder) Count() int { return int(b.count) }
 // Size is the size in bytes of the batch if it is built uncompressed.
 func (b *Builder) Size() int { return max(len(b.buf), HeaderLen) }
 
-// MaxTimestamp is the largest timestamp appended, NoTimestamp without records.
-func (b *Builder) MaxTimestamp() int64 {
-	if b.count == 0 {
-		return NoTimestamp
-	}
-	return b.maxTS
-}
-
 // Records reads what was appended, until the next Append or Reset. The builder must have a record.
 func (b *Builder) Records() Reader { return NewReader(b.header(NewSpec(), None), b.buf[HeaderLen:]) }
 

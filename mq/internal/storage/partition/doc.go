@@ -14,9 +14,9 @@
 // Every append and truncation carries the epoch it belongs to, and is refused in
 // any other. Config.OnSynced tells how far the log is durable.
 //
-// The first batch of a transaction needs a number from [Transactions.Guard], which the caller takes before it asks the
-// coordinator to confirm the transaction. [Partition.AppendMarker] ends the transaction. [Transactions.LastStable] and
-// [Reader.ReadCommitted] serve consumers that read only committed records.
+// The first batch of a transaction needs a number from [Transactions.GuardSequence], which the caller takes before it
+// asks the coordinator to confirm the transaction. [Partition.AppendMarker] ends the transaction.
+// [Transactions.LastStable] and [Reader.ReadCommitted] serve consumers that read only committed records.
 //
 // # State and log
 //

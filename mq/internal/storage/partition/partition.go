@@ -183,9 +183,6 @@ func (p *Partition) SyncedEnd() int64 { return p.syncedEnd.Load() }
 // Unclean reports whether the run before this one changed the log and did not close it.
 func (p *Partition) Unclean() bool { return p.unclean }
 
-// TopicID is the id of the partition's topic.
-func (p *Partition) TopicID() [16]byte { return p.store.cfg.TopicID }
-
 // Size is the size of the log in bytes, 0 as long as it has not been opened.
 func (p *Partition) Size() int64 {
 	if l := p.store.log.Load(); l != nil {

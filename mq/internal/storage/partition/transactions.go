@@ -49,16 +49,12 @@ func (tx *Transactions) Fenced(producer int64, epoch int16) bool {
 	return q != nil && epoch < q.epoch
 }
 
-// Guard begins the verification of a transactional batch. It returns 0 if the producer's transaction is already open in
-// this partition. Otherwise it returns a number, which the caller passes to [Inspected.Guarded] once the coordinator
-// has confirmed the transaction. A marker of that producer, a newer producer epoch or a new leader epoch invalidates
-// the number.
-func (tx *Transactions) Guard(producer int64, producerEpoch int16) uint64 {
-	return tx.GuardSequence(producer, producerEpoch, batch.NoSequence)
-}
-
-// GuardSequence is like Guard, for a batch that has a sequence. Later sequences are refused until that batch has been
-// appended.
+// GuardSequence begins the verification of a transactional batch. It returns 0 if the producer's transaction is already
+// open in this partition. Otherwise it returns a number, which the caller passes to [Inspected.Guarded] once the
+// coordinator has confirmed the transaction. A marker of that producer, a newer producer epoch or a new leader epoch
+// invalidates the number.
+//
+// If the batch has a sequence, later sequences are refused until that batch has been appended.
 func (tx *Transactions) GuardSequence(producer int64, producerEpoch int16, sequence int32) uint64 {
 	tx.live.mu.Lock()
 	defer tx.live.mu.Unlock()
@@ -68,7 +64,7 @@ func (tx *Transactions) GuardSequence(producer int64, producerEpoch int16, seque
 	return tx.guards.take(producer, producerEpoch, sequence)
 }
 
-// Guarded attaches the result of Guard to the batches. Without a valid guard they cannot begin a transaction
+// Guarded attaches the result of GuardSequence to the batches. Without a valid guard they cannot begin a transaction
 // (ErrTxnState).
 func (in Inspected) Guarded(guard uint64) Inspected {
 	in.guard = guard
