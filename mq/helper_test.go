@@ -80,3 +80,11 @@ func jobQueueWith(ctx context.Context, t *testing.T, client *Client, name string
 	}
 	return q
 }
+
+// requireEmptyBuffer checks that the producer's buffer has space for exactly BufferBytesMax.
+func requireEmptyBuffer(t *testing.T, p *Producer) {
+	t.Helper()
+	require.True(t, p.engine.TryReserve(p.cfg.BufferBytesMax), "bytes were not released")
+	require.False(t, p.engine.TryReserve(1), "bytes were released twice")
+	p.engine.Release(p.cfg.BufferBytesMax)
+}

@@ -1,4 +1,4 @@
-package kafka
+package mq
 
 import (
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -6,13 +6,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 )
 
-// Versions lists the request versions that this client supports. Each connection uses the highest version that
+// clientVersions lists the request versions that this client supports. Each connection uses the highest version that
 // its broker supports too.
 //
 // Most maxima are those of Kafka 2.8, which all later brokers understand. A few are higher, for the newer group
 // protocols and for static group leaders (KIP-814). The minima of Produce and Fetch are the first versions with record
-// batches of format 2. A request that names topics by id sets a higher version itself (consumer_topic_id.go).
-var Versions = map[kmsg.Key]transport.VersionRange{
+// batches of format 2. A request that names topics by id sets a higher version itself (consume/topic_id.go).
+var clientVersions = map[kmsg.Key]transport.VersionRange{
 	kmsg.Produce:                 {Min: 3, Max: 9},
 	kmsg.Fetch:                   {Min: 4, Max: 12},
 	kmsg.ListOffsets:             {Min: 1, Max: 6},
