@@ -86,6 +86,8 @@ type Booter interface {
 	Boot() string
 }
 
+var _ = []Booter{osFS{}, (*Mem)(nil), (*injectFS)(nil)}
+
 // Boot returns the boot ID of fsys, or "" if fsys is not a Booter.
 func Boot(fsys FS) string {
 	if b, ok := fsys.(Booter); ok {

@@ -85,6 +85,8 @@ type injectFS struct {
 	hook func(Op) error
 }
 
+var _ interface{ Unwrap() FS } = (*injectFS)(nil)
+
 // InMemory reports whether fsys is a *Mem, directly or behind Inject or another wrapper with a method Unwrap() FS. Such
 // a disk gains nothing from preallocation or from dropping a cache.
 func InMemory(fsys FS) bool { return unwrapMem(fsys) != nil }
@@ -174,6 +176,13 @@ type injectFile struct {
 	f    File
 	name string
 }
+
+var (
+	_ CacheDropper = (*injectFile)(nil)
+	_ interface {
+		UnwrapForWrite(off int64, n int) (File, error)
+	} = (*injectFile)(nil)
+)
 
 func (f *injectFile) ReadAt(p []byte, off int64) (int, error) {
 	if err := f.i.runHook(Op{Kind: OpRead, Name: f.name, Off: off, Len: len(p)}); err != nil {

@@ -237,6 +237,8 @@ type memFile struct {
 	closed   atomic.Bool
 }
 
+var _ CacheDropper = (*memFile)(nil)
+
 func (f *memFile) checkOpen(op string) error {
 	if f.closed.Load() {
 		return &fs.PathError{Op: op, Path: f.name, Err: fs.ErrClosed}

@@ -16,13 +16,18 @@ type Handle struct{ net *Network }
 // Handle returns the network's handle.
 func (n *Network) Handle() Handle { return Handle{n} }
 
+// inMemory is what Of looks for in a network.
+type inMemory interface{ memory() *Network }
+
+var _ = []inMemory{Handle{}, (*Host)(nil), (*Network)(nil)}
+
 func (h Handle) memory() *Network   { return h.net }
 func (h *Host) memory() *Network    { return h.net }
 func (n *Network) memory() *Network { return n }
 
 // Of returns the Network behind a Network, a Host or a Handle, and nil for anything else.
 func Of(network any) *Network {
-	if m, ok := network.(interface{ memory() *Network }); ok {
+	if m, ok := network.(inMemory); ok {
 		return m.memory()
 	}
 	return nil

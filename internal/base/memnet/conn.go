@@ -7,6 +7,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/internal/base/workers"
 )
 
@@ -22,6 +23,12 @@ type conn struct {
 	closing sync.Mutex
 	closed  bool
 }
+
+var (
+	_ nowait.Conn                     = (*conn)(nil)
+	_ nowait.Reader                   = (*conn)(nil)
+	_ interface{ CloseWrite() error } = (*conn)(nil)
+)
 
 func (c *conn) Read(p []byte) (int, error) { return c.ReadOr(p, nil) }
 

@@ -30,6 +30,11 @@ type guardedDisk struct {
 	policy  Policy
 }
 
+var (
+	_ vfs.Booter                   = (*guardedDisk)(nil)
+	_ interface{ Unwrap() vfs.FS } = (*guardedDisk)(nil)
+)
+
 // Unwrap lets vfs.InMemory see the disk.
 func (d *guardedDisk) Unwrap() vfs.FS { return d.FS }
 
@@ -69,6 +74,12 @@ type guardedFile struct {
 	disk *guardedDisk
 	name string
 }
+
+var (
+	_ vfs.CacheDropper = (*guardedFile)(nil)
+	_ vfs.Reserver     = (*guardedFile)(nil)
+	_ sendfile.Source  = (*guardedFile)(nil)
+)
 
 // SendfileSource implements sendfile.Source.
 func (f *guardedFile) SendfileSource() *os.File { return sendfile.Of(f.File) }

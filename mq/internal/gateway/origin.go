@@ -60,6 +60,8 @@ type tlsConn interface {
 	ConnectionState() tls.ConnectionState
 }
 
+var _ tlsConn = (*tls.Conn)(nil)
+
 // originOf completes the TLS handshake of a connection that has one.
 func originOf(ctx context.Context, c net.Conn) (Origin, error) {
 	o := Origin{Local: loopback.IsLocal(c.RemoteAddr())}

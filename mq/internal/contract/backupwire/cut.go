@@ -39,6 +39,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 const (
@@ -103,6 +104,8 @@ type Args struct {
 
 // message has the methods that Request and Response share as messages of kmsg. There is one version.
 type message struct{}
+
+var _ wire.SelfChecker = message{}
 
 func (message) Key() int16        { return Key }
 func (message) MaxVersion() int16 { return 0 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // This file encodes the request by which clients publish and subscribe through a broker, without storage. A request and
@@ -136,6 +137,8 @@ func Decode(body []byte) batch.Record {
 
 // message has the methods that Request and Response share as messages of kmsg. There is one version.
 type message struct{}
+
+var _ wire.SelfChecker = message{}
 
 func (message) Key() int16        { return Key }
 func (message) MaxVersion() int16 { return 0 }

@@ -147,6 +147,8 @@ type Store struct {
 	loadDate    int64 // of the records that are being loaded
 }
 
+var _ fsm.Dated = (*Store)(nil)
+
 // NewStore returns the store of an empty partition.
 func NewStore() *Store { return &Store{groups: map[string]map[share.Part]*storedState{}} }
 

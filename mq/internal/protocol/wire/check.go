@@ -72,11 +72,14 @@ func check(m Message, b []byte) (int, error) {
 	return len(b) - len(w.b), err
 }
 
+// SelfChecker is a Message that has no layout here, and checks its own lengths as it decodes.
+type SelfChecker interface{ ChecksItself() }
+
 // walk walks through the message at the start of b.
 func walk(m Message, b []byte) (walker, error) {
 	l, version := layoutOf(m, b)
 	if l == nil {
-		if _, own := m.(interface{ ChecksItself() }); own { // not one of kmsg's
+		if _, own := m.(SelfChecker); own { // not one of kmsg's
 			return walker{budgetLeft: budget(len(b))}, nil
 		}
 		return walker{}, fmt.Errorf("wire: no layout of %T", m)

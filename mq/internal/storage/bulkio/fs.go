@@ -25,6 +25,8 @@ type FS struct {
 	coalescer *rounds         // replaces many concurrent syncs with one sync of the file system
 }
 
+var _ vfs.Booter = (*FS)(nil)
+
 // Open returns the FS for a directory that is durable, as are its ancestors.
 func Open(root string) *FS {
 	f := &FS{FS: vfs.OS, ancestors: map[string]bool{}}

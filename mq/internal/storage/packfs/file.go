@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -20,6 +21,13 @@ type file struct {
 	access int                      // O_RDONLY or O_RDWR
 	onDisk atomic.Pointer[vfs.File] // set by Unpack, with Dir.ioMu and FS.mu
 }
+
+var (
+	_ vfs.CacheDropper                   = (*file)(nil)
+	_ vfs.Reserver                       = (*file)(nil)
+	_ descriptors.LateSyncer             = (*file)(nil)
+	_ interface{ ChangesInOrder() bool } = (*file)(nil)
+)
 
 // openFile opens a file of a packed directory. The caller holds ioMu.
 func (d *Dir) openFile(name string, flag int) (vfs.File, error) {

@@ -52,6 +52,8 @@ type FS struct {
 	}
 }
 
+var _ vfs.Booter = (*FS)(nil)
+
 // The depths of paths. A greater depth lies inside a partition's directory.
 const (
 	depthOutside = -1 // not below the root
