@@ -13,15 +13,14 @@ import (
 )
 
 // brokerSide are the files of package mq that declare brokers and clusters. The client, in the other files and
-// in package transport, speaks to any Kafka and imports neither the broker nor ZooKeeper.
+// in mq/internal/client, speaks to any Kafka and imports neither the broker nor ZooKeeper.
 var brokerSide = []string{
-	"mq/broker.go", "mq/cluster.go", "mq/fronts.go", "mq/node.go", "mq/open.go", "mq/open_node.go", "mq/open_settings.go", "mq/open_unlisted.go", "mq/config.go",
-	"mq/config_file.go",
+	"mq/broker.go", "mq/cluster.go", "mq/fronts.go", "mq/node.go", "mq/open.go", "mq/config.go", "mq/config_file.go",
 }
 
 func TestClientKnowsNoBroker(t *testing.T) {
 	for _, s := range sources(t) {
-		if (s.dir != "mq" && s.dir != "mq/internal/client/transport") || s.test || slices.Contains(brokerSide, s.path) {
+		if (s.dir != "mq" && !within(s.dir, "mq/internal/client")) || s.test || slices.Contains(brokerSide, s.path) {
 			continue
 		}
 		for _, imp := range s.ast.Imports {

@@ -1,5 +1,5 @@
-// Package retrytopics decides what a queue's client does on Apache Kafka about the messages that fail or must wait. It is
-// pure: the files queue_apache*.go of package mq do the reading and writing.
+// Package retrytopics decides what a queue's client does on Apache Kafka about the messages that fail or must wait. It
+// is pure: the files queue_apache*.go of package mq do the reading and writing.
 //
 // Apache Kafka gives a message up even if it cannot write the dead letter. It cannot delay a delivery, and it delivers
 // nothing that lies too far beyond an unfinished record. So the receiver replaces a failed message with a new record,
