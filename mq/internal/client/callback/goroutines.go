@@ -1,57 +1,64 @@
 package callback
 
 import (
-	"slices"
 	"sync"
 
 	"github.com/vivarium-go/vivarium/internal/base/goid"
 )
 
-// Goroutine identifies a goroutine. The zero value is none.
-type Goroutine uint64
-
-// Caller returns the calling goroutine. It takes a stack trace, so keep it off the way of a record.
-func Caller() Goroutine { return Goroutine(goid.Current()) }
-
-// roles has what each goroutine is doing for the program, the outermost first. Like a context's values, the roles have
-// types that other packages declare. A slice in the map is never changed.
-var roles = struct {
-	sync.Mutex
-	byGoroutine map[Goroutine][]any
-}{byGoroutine: map[Goroutine][]any{}}
-
-// Enter gives the calling goroutine a role, such as a loop that it runs, until any goroutine calls leave.
-func Enter[Role any](role *Role) (leave func()) {
-	g := Caller()
-	roles.Lock()
-	defer roles.Unlock()
-	roles.byGoroutine[g] = append(slices.Clip(roles.byGoroutine[g]), role)
-	return func() { remove(g, role) }
+// Entry says that a goroutine has a role, such as a loop that it runs. Like a context's values, the roles have types
+// that other packages declare. An Entry is used once.
+type Entry struct {
+	goroutine uint64
+	role      any
+	outer     *Entry // the goroutine's next role; guarded by registry
 }
 
-func remove(g Goroutine, role any) {
-	roles.Lock()
-	defer roles.Unlock()
-	left := slices.DeleteFunc(slices.Clone(roles.byGoroutine[g]), func(other any) bool { return other == role })
-	if len(left) == 0 {
-		delete(roles.byGoroutine, g)
-	} else {
-		roles.byGoroutine[g] = left
+// registry has the innermost entry of each goroutine that has a role.
+var registry = struct {
+	sync.Mutex
+	innermost map[uint64]*Entry
+}{innermost: map[uint64]*Entry{}}
+
+// Enter gives the calling goroutine a role, and returns e. It takes a stack trace, so keep it off the way of a record.
+func (e *Entry) Enter[Role any](role *Role) *Entry {
+	e.goroutine = goid.Current()
+	e.role = role
+
+	registry.Lock()
+	defer registry.Unlock()
+	e.outer = registry.innermost[e.goroutine]
+	registry.innermost[e.goroutine] = e
+	return e
+}
+
+// Leave ends the role. Any goroutine may call it, once, and in any order.
+func (e *Entry) Leave() {
+	registry.Lock()
+	defer registry.Unlock()
+	inner := registry.innermost[e.goroutine]
+	switch {
+	case inner != e:
+		for inner.outer != e {
+			inner = inner.outer
+		}
+		inner.outer = e.outer
+	case e.outer != nil:
+		registry.innermost[e.goroutine] = e.outer
+	default:
+		delete(registry.innermost, e.goroutine)
 	}
 }
 
-// Roles returns the calling goroutine's roles of one type, the innermost first.
+// Roles returns the calling goroutine's roles of one type, the innermost first. It takes a stack trace.
 func Roles[Role any]() (found []*Role) {
-	for _, role := range slices.Backward(rolesOf(Caller())) {
-		if typed, ok := role.(*Role); ok {
-			found = append(found, typed)
+	goroutine := goid.Current()
+	registry.Lock()
+	defer registry.Unlock()
+	for e := registry.innermost[goroutine]; e != nil; e = e.outer {
+		if role, ok := e.role.(*Role); ok {
+			found = append(found, role)
 		}
 	}
 	return found
-}
-
-func rolesOf(g Goroutine) []any {
-	roles.Lock()
-	defer roles.Unlock()
-	return roles.byGoroutine[g]
 }

@@ -17,10 +17,10 @@ func onAnotherGoroutine(f func()) {
 
 func TestRolesBelongToOneGoroutine(t *testing.T) {
 	outer, inner := &testRole{"outer"}, &testRole{"inner"}
-	leaveOuter := Enter(outer)
+	outerEntry := new(Entry).Enter(outer)
 	var runner Runner
 	runner.Run(func() {
-		defer Enter(inner)()
+		defer new(Entry).Enter(inner).Leave()
 		require.Equal(t, []*testRole{inner, outer}, Roles[testRole]())
 		require.True(t, runner.IsCaller())
 
@@ -33,10 +33,10 @@ func TestRolesBelongToOneGoroutine(t *testing.T) {
 		require.Empty(t, others)
 		require.False(t, isCaller)
 
-		onAnotherGoroutine(leaveOuter) // as when a stop ends a loop whose body still runs
+		onAnotherGoroutine(outerEntry.Leave) // as when a stop ends a loop whose body still runs
 		require.Equal(t, []*testRole{inner}, Roles[testRole]())
 	})
 
 	require.False(t, runner.IsCaller())
-	require.Empty(t, roles.byGoroutine)
+	require.Empty(t, registry.innermost)
 }

@@ -63,14 +63,14 @@ type Loop struct {
 
 	set   *Set
 	done  chan struct{}
-	leave func()
+	entry callback.Entry
 }
 
 // Begin adds a loop that runs on the calling goroutine, and that the caller must end. After StopLoops, the new loop's
 // intake has ended already.
 func (s *Set) Begin(ctx context.Context, name string, source Child) *Loop {
 	l := &Loop{Name: name, Source: source, set: s, done: make(chan struct{})}
-	l.leave = callback.Enter(l)
+	l.entry.Enter(l)
 	ctx = context.WithValue(ctx, s, l) // for GaveContext
 	l.HandlerCtx, l.CancelHandlers = context.WithCancel(loglimit.NewContext(ctx, s.log))
 	l.IntakeCtx, l.StopIntake = context.WithCancel(l.HandlerCtx)
@@ -91,7 +91,7 @@ func (s *Set) Begin(ctx context.Context, name string, source Child) *Loop {
 func (l *Loop) End() {
 	l.CancelHandlers()
 	close(l.done)
-	l.leave()
+	l.entry.Leave()
 
 	l.set.mu.Lock()
 	defer l.set.mu.Unlock()
@@ -171,16 +171,17 @@ func (s *Set) Children[T Child]() (children []T) {
 	return children
 }
 
-// BeginShutdown ends UntilShutdown, and returns the children of that moment. It returns false if another Shutdown or a
-// Close came first.
-func (s *Set) BeginShutdown() (_ []Child, first bool) {
+// BeginShutdown passes the children to plan, which must take no lock, and ends UntilShutdown before another is added.
+// It returns false if another Shutdown or a Close came first.
+func (s *Set) BeginShutdown(plan func([]Child)) (first bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.Closed() || s.Stopping() {
-		return nil, false
+		return false
 	}
+	plan(slices.Collect(maps.Keys(s.mu.children)))
 	s.endAccepting()
-	return slices.Collect(maps.Keys(s.mu.children)), true
+	return true
 }
 
 // StopLoops keeps later loops from taking work, and returns those that are running.

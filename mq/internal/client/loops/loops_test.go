@@ -46,12 +46,12 @@ func TestStop(t *testing.T) {
 	defer early.End()
 	require.False(t, s.ShutdownCovers(c))
 
-	children, first := s.BeginShutdown()
-	require.True(t, first)
-	require.Equal(t, []loops.Child{c}, children)
+	require.True(t, s.BeginShutdown(func(children []loops.Child) {
+		require.Equal(t, []loops.Child{c}, children)
+		require.False(t, s.Stopping(), "nothing that the stop has caused may change its plan")
+	}))
 	require.True(t, s.ShutdownCovers(c))
-	_, first = s.BeginShutdown()
-	require.False(t, first)
+	require.False(t, s.BeginShutdown(nil))
 
 	require.Equal(t, []*loops.Loop{early}, s.StopLoops())
 	require.NoError(t, early.IntakeCtx.Err(), "the stop chooses when each running loop ends")
