@@ -44,7 +44,11 @@ func TestTurnsAreUnsupportedOnApacheKafka(t *testing.T) {
 			d.send(q, &mq.Message{ID: "1", Key: []byte("a"), Value: []byte("1")})
 			err := q.Receive(d.Context(), func(context.Context, *mq.Message) error { return mq.PostponeKey(time.Second) })
 			require.ErrorIs(d, err, errors.ErrUnsupported)
-			require.Equal(d, cfg.TurnsByKey || cfg.KeyConcurrency > 0 || cfg.KeyInterval > 0, strings.Contains(err.Error(), "TurnsByKey"))
+			hasLimits := cfg.TurnsByKey || cfg.KeyConcurrency > 0 || cfg.KeyInterval > 0
+			require.Equal(d, hasLimits, strings.Contains(err.Error(), "TurnsByKey"))
+			if hasLimits {
+				require.ErrorIs(d, q.Declare(d.Context()), errors.ErrUnsupported)
+			}
 		}
 	})
 }
