@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -43,6 +44,8 @@ func TestFaultsAndHealing(t *testing.T) {
 		b.call("fault", `{"action":"kill","kind":"broker","id":4294967297}`, http.StatusNotFound)
 		b.call("fault", `{"action":"wipe","kind":"broker","id":1}`, http.StatusBadRequest)
 
+		// A poll between two kills would rightly find the lag unknown. So the poll of this instant ends first.
+		synctest.Wait()
 		for _, id := range b.cluster.IDs() {
 			b.fault("kill", "broker", id)
 		}
