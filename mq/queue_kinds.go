@@ -49,6 +49,7 @@ func init() {
 	queueseam.MarkBare = func(cfg any) { cfg.(*QueueConfig).bare = true }
 	queueseam.AwaitOutputs = awaitOutputs
 	queueseam.MarkReadsCopies = func(cfg any) { cfg.(*ConsumerConfig).readsCopies = true }
+	queueseam.MarkBoundReadsCopies = func(from any) { from.(*Bound).readsCopies = true }
 }
 
 func (cfg QueueConfig) isJobQueue() bool { return cfg.DeleteFinished && !cfg.bare }

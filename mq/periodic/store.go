@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -19,9 +18,6 @@ import (
 const topicPrefix = "periodic."
 
 var validName = lazy.Regexp{Expr: `^[a-zA-Z0-9._-]{1,240}$`}
-
-// endPoll is the longest pause between lastCommitted's checks whether its consumer has reached the end of the log.
-const endPoll = 100 * time.Millisecond
 
 var errInvalidState = errors.New("the record is not the state of a schedule")
 
@@ -73,17 +69,22 @@ func (s store) read(ctx context.Context) (_ *state, end int64, _ error) {
 	if err := s.ensureTopic(ctx); err != nil {
 		return nil, 0, err
 	}
+	starts, err := s.client.ListOffsets(ctx, s.topic, mq.OffsetEarliest)
+	if err != nil {
+		return nil, 0, err
+	}
 	ends, err := s.client.ListOffsets(ctx, s.topic, mq.OffsetLatest)
 	if err != nil {
 		return nil, 0, err
 	}
 
+	start := starts[0].Offset
 	end = ends[0].Offset
 	// The log ends with the state and its commit marker, unless transactions were aborted since. So read the last two
 	// offsets first, and then ever longer tails.
 	from := end
-	for tailLength := int64(2); from > 0; tailLength *= 16 {
-		from = max(end-tailLength, 0)
+	for tailLength := int64(2); from > start; tailLength *= 16 {
+		from = max(end-tailLength, start)
 		r, err := s.lastCommitted(ctx, from, end)
 		if err != nil {
 			return nil, 0, err
@@ -100,32 +101,13 @@ func (s store) read(ctx context.Context) (_ *state, end int64, _ error) {
 	return nil, end, nil
 }
 
-// lastCommitted reads the committed records from an offset up to end at least, and returns the last one, or nil.
-func (s store) lastCommitted(ctx context.Context, from, end int64) (last *mq.Record, err error) {
-	tp := mq.TopicPartition{Topic: s.topic}
-	c, err := s.client.NewConsumer(mq.ConsumerConfig{Partitions: map[mq.TopicPartition]int64{tp: from}, Isolation: mq.ReadCommitted, FetchWaitMax: endPoll, DisableHooks: true})
-	if err != nil {
-		return nil, err
-	}
-	defer c.Close()
-
-	backoff := retry.Backoff{First: time.Millisecond, Max: endPoll}
-	// The consumer yields nothing for markers and aborted records, so only its position shows that it has reached end.
-	position := from
-	for polls := 1; position < end; polls++ {
-		poll, cancel := context.WithTimeout(ctx, backoff.Delay(polls))
-		for record, err := range c.Records(poll) { // ends without an error when poll does
-			if err != nil {
-				cancel()
-				return nil, err
-			}
-			last = record
-		}
-		cancel()
-		if err := ctx.Err(); err != nil {
+// lastCommitted returns the last committed record from an offset up to end, or nil.
+func (s store) lastCommitted(ctx context.Context, from, end int64) (last *mq.Record, _ error) {
+	for record, err := range s.client.Read(ctx, s.topic, mq.AtOffsets(map[int32]int64{0: from}), mq.AtOffsets(map[int32]int64{0: end})) {
+		if err != nil {
 			return nil, err
 		}
-		position, _ = c.Position(tp)
+		last = record
 	}
 	return last, nil
 }
