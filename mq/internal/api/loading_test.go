@@ -37,6 +37,8 @@ func (a away) MetadataBytesMax(string) int { return 100 }
 
 func (a away) Commit(_ classicgroup.Commit, done func(kerr.Code)) { done(kerr.Code(a)) }
 
+func (a away) Reset(_ classicgroup.Commit, done func(int64, kerr.Code)) { done(0, kerr.Code(a)) }
+
 func (a away) CommitTxn(_ backend.Txn, _ classicgroup.Commit, done func(kerr.Code)) {
 	done(kerr.Code(a))
 }

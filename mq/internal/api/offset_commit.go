@@ -2,6 +2,7 @@ package api
 
 import (
 	"cmp"
+	"encoding/binary"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -32,8 +33,11 @@ func (s *Server) offsetCommit(cl *call, req *kmsg.OffsetCommitRequest) {
 		}
 	}
 
-	reply := func(code kerr.Code) {
+	replyWithPause := func(pause int64, code kerr.Code) {
 		resp := response[*kmsg.OffsetCommitResponse](cl)
+		if pause > 0 && code == kerr.None {
+			resp.UnknownTags.Set(wire.GroupResetTag, binary.BigEndian.AppendUint32(nil, uint32(pause)))
+		}
 		for _, t := range req.Topics {
 			out := kmsg.OffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
 			for _, p := range t.Partitions {
@@ -43,12 +47,16 @@ func (s *Server) offsetCommit(cl *call, req *kmsg.OffsetCommitRequest) {
 		}
 		cl.reply(resp)
 	}
+	reply := func(code kerr.Code) { replyWithPause(0, code) }
 
 	switch {
 	case !c.anyExists:
 		reply(kerr.None) // each partition has its own error in c.codes
 	case cl.version == 0: // as in Kafka, this version keeps offsets in ZooKeeper
 		cl.background(func() { reply(s.backend.ZnodeOffsets.CommitToZnodes(s.ctx, c.Group, c.Offsets)) })
+	case wire.Tagged(&req.UnknownTags, wire.GroupResetTag) != nil:
+		cl.inline = false
+		s.backend.Offsets.Reset(c.Commit, replyWithPause)
 	default:
 		cl.inline = false // reply may run on the coordinator's goroutine, which must not block on the socket
 		s.backend.Offsets.Commit(c.Commit, reply)

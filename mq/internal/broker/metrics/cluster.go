@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/offsetlag"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
@@ -38,7 +39,7 @@ type progress struct{ offset, lag int64 }
 
 var progressColumns = []column[progress]{
 	{"kafka_consumergroup_current_offset", "The committed offset.", func(p progress) int64 { return p.offset }},
-	{"kafka_consumergroup_lag", "Offsets between the committed one and the high watermark.", func(p progress) int64 { return p.lag }},
+	{"kafka_consumergroup_lag", "Offsets from the committed one, or the log start offset, to the high watermark.", func(p progress) int64 { return p.lag }},
 }
 
 var progressSumColumns = []column[progress]{
@@ -83,14 +84,14 @@ func (p *page) cluster(s clusterScrape) {
 		}
 	}
 	writeTable(p, rows, partitionColumns)
-	p.groups(s, newest)
+	p.groups(s, oldest, newest)
 	p.shareGroups(s)
 	p.queues(s.Queues)
 }
 
 // groups writes the series of consumer groups. It deduplicates groups by name, because two brokers may report the same
 // group while its coordinator changes.
-func (p *page) groups(s clusterScrape, newest offsets) {
+func (p *page) groups(s clusterScrape, oldest, newest offsets) {
 	members := map[string]int{}
 	committed := map[string][]kmsg.OffsetFetchResponseGroupTopic{}
 	for _, b := range s.Brokers {
@@ -111,7 +112,7 @@ func (p *page) groups(s clusterScrape, newest offsets) {
 				}
 				at := progress{offset: part.Offset, lag: unknown}
 				if end := newest.of(t.Topic, part.Partition); end != unknown {
-					at.lag = max(end-at.offset, 0) // the two offsets were read at different times
+					at.lag = offsetlag.Of(at.offset, oldest.of(t.Topic, part.Partition), end)
 					sum.lag += at.lag
 				} else {
 					allLagsKnown = false

@@ -43,6 +43,9 @@ type Offsets interface {
 	MetadataBytesMax(group string) int
 	// Commit calls done once, on any goroutine, when the offsets are replicated or refused. One code covers them all.
 	Commit(c classicgroup.Commit, done func(kerr.Code))
+	// Reset is Commit in place of the group's members, which it removes. After None, the group admits no member for
+	// pause milliseconds.
+	Reset(c classicgroup.Commit, done func(pause int64, _ kerr.Code))
 	// CommitTxn is Commit within a transaction.
 	CommitTxn(t Txn, c classicgroup.Commit, done func(kerr.Code))
 	// Fetch returns the committed offset of each partition, in order. nil partitions select all of the group's. With

@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/release"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/locate"
@@ -40,6 +41,21 @@ func (g *Host) Commit(c classicgroup.Commit, done func(kerr.Code)) {
 	code := askGroups(g, c.Group, func(groups *consumergroup.Groups, now int64, token fsm.Token) { groups.Commit(now, token, c) }, done)
 	if code != kerr.None {
 		done(code)
+	}
+}
+
+// Reset implements backend.Offsets. While a broker of an earlier release could become the coordinator, it is a plain
+// commit, as on that broker, and so fails if the group has members.
+func (g *Host) Reset(c classicgroup.Commit, done func(pause int64, _ kerr.Code)) {
+	var pause int64
+	reply := func(code kerr.Code) { done(pause, code) }
+	if !g.cfg.Image().AllWithReplicasHave(release.GroupReset) {
+		g.Commit(c, reply)
+		return
+	}
+	code := askGroups(g, c.Group, func(groups *consumergroup.Groups, now int64, token fsm.Token) { pause = groups.Reset(now, token, c) }, reply)
+	if code != kerr.None {
+		reply(code)
 	}
 }
 

@@ -68,18 +68,29 @@ func (g *Groups) commit(now int64, token fsm.Token, c Commit, txn *fsm.Txn) {
 		return
 	}
 
+	g.stamp(&c)
+	g.writeOffsets(token, c, txn)
+}
+
+// stamp dates the offsets of a commit.
+func (g *Groups) stamp(c *Commit) {
 	for i := range c.Offsets {
 		o := &c.Offsets[i]
-		o.CommitTime = g.Date(now)
+		o.CommitTime = g.Date(g.now)
 		if c.Retention > 0 {
 			o.ExpireTime = o.CommitTime + min(c.Retention, math.MaxInt64-o.CommitTime)
 		}
 	}
-	g.writeOffsets(token, c, txn)
 }
 
 // writeOffsets writes the offsets of a commit as they are.
 func (g *Groups) writeOffsets(token fsm.Token, c Commit, txn *fsm.Txn) {
+	w, records := g.offsetsWrite(token, c, txn)
+	g.write(w, records...)
+}
+
+// offsetsWrite returns the write of a commit's offsets, which the caller must queue.
+func (g *Groups) offsetsWrite(token fsm.Token, c Commit, txn *fsm.Txn) (*write, []fsm.Record) {
 	w := &write{token: token, txn: txn}
 	records := make([]fsm.Record, len(c.Offsets))
 	for i, o := range c.Offsets {
@@ -91,7 +102,7 @@ func (g *Groups) writeOffsets(token fsm.Token, c Commit, txn *fsm.Txn) {
 		g.txn(txn.Producer).writes++
 	}
 	w.onDone = func(offset int64, code kerr.Code) { g.applyCommit(c, txn, offset, code) }
-	g.write(w, records...)
+	return w, records
 }
 
 // renewable filters a renewal's offsets. It keeps those that equal the stored ones and that no write in flight changes.

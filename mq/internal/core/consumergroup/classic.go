@@ -29,6 +29,10 @@ func (g *Groups) Join(now int64, name string, j classicgroup.Join) {
 		g.reply(j.Token, classicgroup.JoinReply{Token: j.Token, Code: kerr.InconsistentGroupProtocol, Generation: -1, MemberID: j.MemberID})
 		return
 	}
+	if j.MemberID == "" && g.closures[name] != nil { // a former member first learns below that its id is unknown
+		g.reply(j.Token, classicgroup.JoinReply{Token: j.Token, Code: kerr.CoordinatorLoadInProgress, Generation: -1})
+		return
+	}
 	e := g.consumerAt(now, name)
 	if e != nil && len(e.sortedMembers) > 0 {
 		g.refreshTopics(e)
