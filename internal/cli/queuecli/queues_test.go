@@ -163,7 +163,7 @@ func TestDeclareNamesWhatItTurnsOff(t *testing.T) {
 			require.NoError(t, RunOn(t.Context(), cluster.Network, args, t.Output(), &stderr))
 			return stderr.String()
 		}
-		const all = "-subject a.b -order-by-key -durable-locks -duplicate-window 1m -duplicate-window-fixed -dead-letters dead -deliveries-max 70 -lock-duration 7s" +
+		const all = "-subject a.b -order-by-key -durable-locks -duplicate-window 1m -dead-letters dead -deliveries-max 70 -lock-duration 7s" +
 			" -key-concurrency 2 -key-interval 1s"
 		require.Empty(t, warnings(all))
 		require.Empty(t, warnings(all))
@@ -175,7 +175,7 @@ func TestDeclareNamesWhatItTurnsOff(t *testing.T) {
 		require.NoError(t, err)
 		require.Contains(t, said, "lacks queue.order.by.key=true")
 		for i, setting := range before {
-			if setting.Name != "queue.receivers" {
+			if setting.Name != "queue.receivers" && setting.Name != "queue.duplicate.window.fixed" { // no flag sets these
 				require.Equal(t, setting.Value != after[i].Value, strings.Contains(said, setting.Name+"="), setting.Name)
 			}
 		}

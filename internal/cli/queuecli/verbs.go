@@ -39,14 +39,13 @@ func (c *call) declare(q *mq.Queue) error {
 	}
 
 	omitted := map[string]bool{
-		"queue.filter":                 len(c.queueConfig.Filter.Subjects)+len(c.queueConfig.Filter.Headers) == 0,
-		"queue.order.by.key":           !c.queueConfig.OrderByKey,
-		"queue.turns.by.key":           !c.queueConfig.TurnsByKey && c.queueConfig.KeyConcurrency == 0 && c.queueConfig.KeyInterval == 0,
-		"queue.key.concurrency":        c.queueConfig.KeyConcurrency == 0,
-		"queue.key.interval.ms":        c.queueConfig.KeyInterval == 0,
-		"queue.durable.locks":          !c.queueConfig.DurableLocks,
-		"queue.duplicate.window.ms":    c.queueConfig.DuplicateWindow == 0,
-		"queue.duplicate.window.fixed": !c.queueConfig.DuplicateWindowFixed,
+		"queue.filter":              len(c.queueConfig.Filter.Subjects)+len(c.queueConfig.Filter.Headers) == 0,
+		"queue.order.by.key":        !c.queueConfig.OrderByKey,
+		"queue.turns.by.key":        !c.queueConfig.TurnsByKey && c.queueConfig.KeyConcurrency == 0 && c.queueConfig.KeyInterval == 0,
+		"queue.key.concurrency":     c.queueConfig.KeyConcurrency == 0,
+		"queue.key.interval.ms":     c.queueConfig.KeyInterval == 0,
+		"queue.durable.locks":       !c.queueConfig.DurableLocks,
+		"queue.duplicate.window.ms": c.queueConfig.DuplicateWindow == 0,
 	}
 	for _, setting := range before {
 		wasOn := setting.Value != "" && setting.Value != "false" && setting.Value != "0"

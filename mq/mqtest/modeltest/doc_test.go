@@ -19,7 +19,6 @@
 // Each seed draws the options of queues and messages independently (options_test.go), and TestSequences fails unless
 // every pair of them has occurred.
 //
-// The model leaves out transactions that stay open, DurableLocks, DuplicateWindowFixed, size limits, compaction, the
-// order of priorities and of turns, two receivers at once on one queue and topic, and receivers that differ in
-// OrderByKey or DuplicateWindow.
+// The model leaves out transactions that stay open, DurableLocks, size limits, compaction, the order of priorities and
+// of turns, two receivers at once on one queue and topic, and receivers that differ in OrderByKey or DuplicateWindow.
 package modeltest_test

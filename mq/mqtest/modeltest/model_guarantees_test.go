@@ -270,7 +270,11 @@ func (m *model) isDuplicate(q *queue, r *record) certainty {
 		if !q.hasWindow(earlier) || !earlier.isFor(q.name) {
 			return no
 		}
-		return min(hasReceiver, m.precedesWithID(earlier, r), m.areWithinWindow(earlier, r), m.knowsID(q, earlier))
+		repeats := min(hasReceiver, m.precedesWithID(earlier, r), m.areWithinWindow(earlier, r), m.knowsID(q, earlier))
+		if repeats != surely { // the two may be in either order, and the next line would then not end
+			return repeats
+		}
+		return not(m.isDuplicate(q, earlier)) // a skipped copy opens no window
 	})
 }
 

@@ -115,6 +115,10 @@ var scenes = []struct {
 		"send job:a/a,once; receive job:a/a,once; kill; send job:a/a,once again; receive job:a/a,once; month; send job:a/a,once again; receive job:a/a,once",
 	},
 	{
+		"a skipped copy does not extend the duplicate window", inMemory,
+		"listen job:a/a,once; send job:a/a,once; wait; send job:a/a,once again; wait; send job:a/a,once again; look",
+	},
+	{
 		"a killed receiver's job goes to the next one", inMemory,
 		"listen job:a/a,ordered hold elsewhere; send job:a/a,ordered key1; crash; look; receive job:a/a,ordered; wait; look",
 	},

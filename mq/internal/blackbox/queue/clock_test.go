@@ -119,18 +119,17 @@ func TestDuplicateWindowGoesByTheTimeOfSending(t *testing.T) {
 	})
 }
 
-func TestFixedDuplicateWindow(t *testing.T) {
+func TestSkippedCopiesDoNotExtendTheDuplicateWindow(t *testing.T) {
 	harness.WithLoggedQueues(t, 1, func(t *harness.QueueTest, _ *harness.Lines) {
-		_, err := t.Client.NewQueue(mq.QueueConfig{Name: "n", Topic: "t", DuplicateWindowFixed: true})
-		require.ErrorContains(t, err, "DuplicateWindowFixed needs")
-		fixed := t.Queue(mq.QueueConfig{DuplicateWindow: 10 * time.Second, DuplicateWindowFixed: true})
+		fixed := t.Queue(mq.QueueConfig{DuplicateWindow: 10 * time.Second})
 		var got []string
 		for i := range 12 { // each Receive rereads the ids, as a new leader does
 			require.NoError(t, fixed.Send(t.Ctx, &mq.Message{ID: "a", Value: fmt.Append(nil, "a", i)}, &mq.Message{ID: fmt.Sprint("b", min(i, 2)), Value: fmt.Append(nil, "b", i)}))
 			got = append(got, t.Receive(fixed, 3*time.Second, nil)...)
 		}
 		require.Equal(t, "a0/1 b0/1 b1/1 b2/1 a4/1 b6/1 a8/1 b10/1", strings.Join(got, " "))
-		require.Len(t, t.Receive(t.Queue(mq.QueueConfig{Name: "sliding", DuplicateWindow: 10 * time.Second}), time.Second, nil), 4)
+		require.Equal(t, "true", t.Setting(share.KeyFixedWindow), "for a leader of release 17")
+		require.Len(t, t.Receive(t.Queue(mq.QueueConfig{Name: "late", DuplicateWindow: 10 * time.Second}), time.Second, nil), 8)
 	})
 }
 

@@ -90,7 +90,7 @@ var groupKeys = lazy.Value[[]groupKey]{New: func() []groupKey {
 		boolKey(share.KeyLetterCopy, "false", "whether a dead letter has the key, value and headers of its record"),
 		boolKey(share.KeyDurableLocks, "false", "whether locks are replicated, and outlast leaders and connections"),
 		boolKey(share.KeyPaused, "false", "whether members get no records"),
-		boolKey(share.KeyFixedWindow, "false", "whether the duplicate window counts from the copy that was taken, and not from the last one"),
+		boolKey(share.KeyFixedWindow, "false", "only for brokers of release 17; later ones never let a skipped copy extend the duplicate window"),
 		plainKey(share.KeyGrace, kmsg.ConfigTypeLong, "600000", "how long other receivers run before the filter of one that has left ends",
 			"a whole number, 0 or more", func(v string) bool { _, err := strconv.ParseUint(v, 10, graceBits); return err == nil }),
 		plainKey(share.KeyReceivers, kmsg.ConfigTypeString, "", "what the receivers of a queue ask for; the brokers keep it",
@@ -114,7 +114,7 @@ var groupKeys = lazy.Value[[]groupKey]{New: func() []groupKey {
 			"read_committed or read_uncommitted", func(v string) bool { return v == "read_committed" || v == "read_uncommitted" }),
 		plainKey(share.KeyReset, kmsg.ConfigTypeString, "latest", "where a share group begins in a partition",
 			"earliest, latest, or a duration such as by_duration:P1DT12H", func(v string) bool { _, ok := share.ParseStart(v); return ok }),
-		plainKey(share.KeyDuplicateWindow, kmsg.ConfigTypeLong, "0", "a record is left out if the last one with its "+share.HeaderID+" is less than this much older",
+		plainKey(share.KeyDuplicateWindow, kmsg.ConfigTypeLong, "0", "a record is left out if one with its "+share.HeaderID+" was taken that is less than this much older",
 			"a whole number, 0 or more", func(v string) bool { _, err := strconv.ParseUint(v, 10, windowBits); return err == nil }),
 		{
 			name: share.KeyFilter, kind: kmsg.ConfigTypeString, doc: "which records the group wants", def: func(*Config) string { return "" },

@@ -9,7 +9,7 @@ import (
 // So they end with the last program that asks for them. A mark has three fields, as in "3600000,fo,mail":
 //
 //  1. the duplicate window in milliseconds, or 0;
-//  2. the letter f if that window is fixed, and the letter o for order by key;
+//  2. the letter f with every window (see Guarantees.FixedWindow), and the letter o for order by key;
 //  3. the only group that heeds the mark.
 
 const (
@@ -21,7 +21,7 @@ const (
 func (g Guarantees) Mark(group string) []byte {
 	mark := strconv.AppendInt(nil, g.DuplicateWindow, 10)
 	mark = append(mark, ',')
-	if g.FixedWindow {
+	if g.DuplicateWindow > 0 {
 		mark = append(mark, markFixed)
 	}
 	if g.Ordered {
@@ -41,7 +41,6 @@ func ParseMark(mark []byte, group string) Guarantees {
 	}
 	return Guarantees{
 		DuplicateWindow: min(window, WaitMax),
-		FixedWindow:     bytes.IndexByte(flags, markFixed) >= 0,
 		Ordered:         bytes.IndexByte(flags, markOrdered) >= 0,
 	}
 }

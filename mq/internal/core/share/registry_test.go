@@ -37,3 +37,12 @@ func TestMembersOfTheLastCoordinatorMayHaveAnyReceiverConfig(t *testing.T) {
 	require.True(t, ordered(lax, true))
 	require.False(t, ordered(lax, false))
 }
+
+// An upgraded worker may lack the right to alter its group, which it would need if it asked for something new.
+func TestAWindowOfRelease17IsTheSameWindow(t *testing.T) {
+	old := ReceiverConfig{Topic: "t", DuplicateWindow: 1000}
+	upgraded := ReceiverConfig{Topic: "t", DuplicateWindow: 1000, FixedWindow: true}
+	set := Settings{DuplicateWindow: 1000, Registry: &Registry{ReceiverConfigs: []Listed{{ReceiverConfig: old}}}}
+	require.True(t, set.Knows(&upgraded))
+	require.Empty(t, differences([]ReceiverConfig{old, upgraded}))
+}

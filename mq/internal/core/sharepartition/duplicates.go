@@ -7,11 +7,8 @@ import (
 )
 
 // A queue with a duplicate window skips a record if an earlier one with the same id was sent within that time of it.
-// Suppose that the window is 10 minutes, and one id is sent at minutes 0, 8 and 16:
-//
-//	                0          8        16
-//	sliding window  delivered  skipped  skipped     every copy opens a window
-//	fixed window    delivered  skipped  delivered   only a copy that is no duplicate opens one
+// Only a copy that is not skipped opens a window. Suppose that the window is 10 minutes, and one id is sent at minutes
+// 0, 8 and 16: the second copy is skipped, and the third is delivered.
 //
 // The partition's leader adds each id as it reads the log (addAndCheck), and drops ids when no record can repeat them
 // any more (ForgetIDs). The ids are not saved, only the offset of the oldest: a new leader rereads them from there.
@@ -44,8 +41,8 @@ type dedupEntry struct {
 	// wall clock. They differ for a delayed message, so the list is not in the order of sent.
 	sent, appended int64
 	previous       int64 // the number of the last entry with this id that opens a window, or -1
-	// lastDuplicate is 0 unless a duplicate has fallen into a fixed window. If the entries 7 and 9 repeat entry 5, then
-	// entry 5 has 9 here, and the other two have opensNoWindow.
+	// lastDuplicate is 0 unless a duplicate has fallen into the entry's window. If the entries 7 and 9 repeat entry 5,
+	// then entry 5 has 9 here.
 	lastDuplicate int64
 	// clockSetBack is 0 unless the wall clock has jumped; see the end of this file.
 	clockSetBack int64
@@ -53,14 +50,11 @@ type dedupEntry struct {
 	isDuplicate  bool
 }
 
-// opensNoWindow is the lastDuplicate of an entry that is itself a duplicate within a fixed window.
-const opensNoWindow = -1
+// sharesWindow reports whether the entry is a duplicate, or the first copy of one.
+func (e *dedupEntry) sharesWindow() bool { return e.isDuplicate || e.lastDuplicate != 0 }
 
-// sharesFixedWindow reports whether the entry is a duplicate within a fixed window, or the first copy of such a one.
-func (e *dedupEntry) sharesFixedWindow() bool { return e.lastDuplicate != 0 }
-
-// addAndCheck adds a record's id, and reports whether an earlier record with that id was sent less than the duplicate
-// window before or after it.
+// addAndCheck adds a record's id, and reports whether the record is a duplicate: an earlier one with that id, which is
+// no duplicate itself, was sent less than the duplicate window before or after it.
 func (s *dedupWindow) addAndCheck(date share.Date, r *share.Record, headers share.QueueHeaders, g share.Guarantees) (duplicate bool) {
 	if len(s.list) >= dedupEntriesMax {
 		s.drop(1)
@@ -79,15 +73,14 @@ func (s *dedupWindow) addAndCheck(date share.Date, r *share.Record, headers shar
 	duplicate = original != nil
 	e.key = uint32(keyOf(r))
 	e.isDuplicate = duplicate
-	if duplicate && g.FixedWindow {
+	if duplicate {
 		original.lastDuplicate = number
-		e.lastDuplicate = opensNoWindow
 	}
 
 	if s.newest == nil {
 		s.newest = map[[16]byte]int64{}
 	}
-	if e.lastDuplicate != opensNoWindow {
+	if !e.isDuplicate {
 		s.newest[e.id] = number
 	}
 	s.list = append(s.list, e)
@@ -172,13 +165,13 @@ func (p *Partition) ForgetIDs(end, sent int64) {
 
 // forget drops entries from the front of the list, and stops at the first window that was opened after the time upTo.
 //
-// It keeps the first copy of a fixed window until that copy's lastDuplicate can go too. A leader that reread only the
+// It keeps the first copy of a window until that copy's lastDuplicate can go too. A leader that reread only the
 // duplicate would take it for a first copy.
 func (s *dedupWindow) forget(upTo int64) (dropped int) {
 	lastDependent := int64(0) // the highest lastDuplicate so far
 	for i := range s.list {
 		e := &s.list[i]
-		windowIsOpen := e.lastDuplicate != opensNoWindow && e.sentByPresentClock() > upTo
+		windowIsOpen := !e.isDuplicate && e.sentByPresentClock() > upTo
 		if windowIsOpen {
 			break
 		}

@@ -70,16 +70,16 @@ func (p *Partition) IDNeeds(h Horizon) (share.IDNeeds, bool) {
 	near := func(sent int64) bool { return h.Sent.Count(sent-window, sent+min(window, share.Never/2)) > 0 } // min avoids an overflow
 	mayBeRepeated := func(e *dedupEntry) bool { return near(e.sent) || near(e.sentByPresentClock()) }
 
-	// Some older records are needed too. A fixed window counts from the first copy, and duplicates do not extend it.
+	// Some older records are needed too. A window counts from the first copy, and duplicates do not extend it.
 	// Say that it is 10 minutes, and an id is sent at 12:00, 12:08 and 12:12: only the second is a duplicate. If the
 	// first record were removed, a new leader would count from 12:08, and drop the third. So a first copy and its
-	// duplicates (sharesFixedWindow) stay while any record with their id may be repeated. This loop finds those ids.
+	// duplicates (sharesWindow) stay while any record with their id may be repeated. This loop finds those ids.
 	list := p.recentIDs.list
 	idIsNeeded := map[[16]byte]bool{}
 	for i := range list {
 		e := &list[i]
 		hasEarlierCopy := e.previous >= 0
-		if (hasEarlierCopy || e.sharesFixedWindow()) && mayBeRepeated(e) {
+		if (hasEarlierCopy || e.sharesWindow()) && mayBeRepeated(e) {
 			idIsNeeded[e.id] = true
 		}
 	}
@@ -88,7 +88,7 @@ func (p *Partition) IDNeeds(h Horizon) (share.IDNeeds, bool) {
 	needs := share.IDNeeds{Below: h.End, From: p.recentIDs.oldest(h.End), Repeated: p.recentIDs.repeatedIDs()}
 	for i := range list {
 		e := &list[i]
-		if mayBeRepeated(e) || (e.sharesFixedWindow() && idIsNeeded[e.id]) {
+		if mayBeRepeated(e) || (e.sharesWindow() && idIsNeeded[e.id]) {
 			needs.Offsets = needs.Offsets.Append(e.offset, e.offset+1)
 		}
 	}

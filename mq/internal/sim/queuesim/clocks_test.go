@@ -45,11 +45,8 @@ func (q *queue) noteID(id string, sent int64) bool {
 	duplicate := slices.ContainsFunc(q.sent[id], func(other int64) bool { return max(sent-other, other-sent) < q.settings.DuplicateWindow })
 	if duplicate {
 		q.engine.Mark("duplicate")
-	}
-	if !duplicate || !q.settings.FixedWindow {
-		q.sent[id] = append(q.sent[id], sent)
 	} else {
-		q.engine.Mark("window not extended")
+		q.sent[id] = append(q.sent[id], sent)
 	}
 	return duplicate
 }

@@ -96,7 +96,7 @@ func newQueue(w *world) *queue {
 		DeliveriesMax: int16(2 + w.rng.IntN(4)), LockDuration: lockMillis, LocksMax: 10 + w.rng.IntN(50), Renew: true, DeadLetters: "dead", DurableLocks: sim.Chance(w.rng, 0.5),
 		Ordered: sim.Chance(w.rng, 0.5), DuplicateWindow: w.rng.Int64N(2) * 800, Filter: share.Filter{Subjects: []string{"orders.*.eu"}},
 	}
-	q.settings.FixedWindow = q.settings.DuplicateWindow > 0 && sim.Chance(w.rng, 0.5)
+	q.settings.FixedWindow = q.settings.DuplicateWindow > 0 && sim.Chance(w.rng, 0.5) // release 17 may have stored either
 	q.isolatesSuspects = sim.Chance(w.rng, 0.6)
 	if sim.Chance(w.rng, 0.6) {
 		q.settings.EntriesMax = 20 + w.rng.IntN(60)

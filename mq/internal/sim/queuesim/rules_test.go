@@ -97,8 +97,8 @@ func TestRuleTheNextLeaderWaitsOutUnsavedRenewals(t *testing.T) {
 
 // The window of the first "a" has ended, but that of "b" keeps the duplicate's id. A leader that reread the duplicate
 // alone would let it open a window.
-func TestRuleTheNextLeaderKnowsTheFirstCopyOfAFixedWindow(t *testing.T) {
-	set := share.Settings{DuplicateWindow: 1000, FixedWindow: true}
+func TestRuleTheNextLeaderKnowsTheFirstCopyOfAWindow(t *testing.T) {
+	set := share.Settings{DuplicateWindow: 1000}
 	b := newBench(set, share.State{})
 	send := func(at int64, id string) {
 		b.now = at

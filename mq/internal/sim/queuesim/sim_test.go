@@ -38,7 +38,7 @@ func TestSim(t *testing.T) {
 			"suspect waited", "alone", "alone after a leader", "retired", "backlog",
 			"worker crashed", "connection broke", "leader moved", "reclaimed", "last try", "suspect retried",
 			"drained", "reclaimed in a drain", "job queue", "priorities", "in-flight limit", "credit",
-			"for one member", "receiver config waits", "receiver config lapsed", "keys restored", "skewed", "window not extended", "swept",
+			"for one member", "receiver config waits", "receiver config lapsed", "keys restored", "skewed", "swept",
 		},
 	}.Test(t)
 }

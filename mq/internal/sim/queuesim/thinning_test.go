@@ -110,7 +110,7 @@ func (t *thinning) final() {
 		near := func(sent int64) bool {
 			return len(t.reminders) > 0 && sent <= t.reminders[0]+t.settings.DuplicateWindow
 		}
-		hasNearCopy := t.settings.FixedWindow && slices.ContainsFunc(t.sent[idOf(r)], func(first int64) bool { return near(first - t.settings.DuplicateWindow) })
+		hasNearCopy := slices.ContainsFunc(t.sent[idOf(r)], func(first int64) bool { return near(first - t.settings.DuplicateWindow) })
 		t.assert(near(sent) || hasNearCopy, "%d stays in the log, and nobody needs it", i)
 	}
 }
