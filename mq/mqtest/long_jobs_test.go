@@ -174,3 +174,74 @@ func runJobsThroughFaults(t *testing.T, cfg mq.QueueConfig) {
 	c.Patience = 5 * time.Minute
 	c.WaitQueueEmpty("q")
 }
+
+// The first receiver runs a job when it is cut off: from all brokers, or together with the leader, which goes on
+// renewing its lock for a while. A second receiver waits.
+func TestCutOffHandlerEndsBeforeItsSuccessorStarts(t *testing.T) {
+	key := []byte("ann")
+	for name, job := range map[string]struct {
+		cfg     mq.QueueConfig
+		message mq.Message
+		isPlain bool
+	}{
+		"ordered":         {cfg: mq.QueueConfig{OrderByKey: true}, message: mq.Message{Key: key}},
+		"limited":         {cfg: mq.QueueConfig{KeyConcurrency: 1}, message: mq.Message{Key: key}},
+		"version":         {message: mq.Message{ID: "a", Replace: true}},
+		"plain":           {message: mq.Message{ID: "a", Key: key}, isPlain: true},
+		"ordered, no key": {cfg: mq.QueueConfig{OrderByKey: true}, isPlain: true},
+		"only turns":      {cfg: mq.QueueConfig{TurnsByKey: true}, message: mq.Message{Key: key}, isPlain: true},
+	} {
+		for _, withLeader := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, ", with the leader ", withLeader), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					overlaps, took := takeOver(t, job.cfg, job.message, withLeader)
+					require.Equal(t, job.isPlain, overlaps, "after %v", took)
+					if job.isPlain {
+						require.Less(t, took, 15*time.Second)
+					}
+				})
+			})
+		}
+	}
+}
+
+// takeOver returns whether the second handler starts while the context of the first lasts, and how long after the cut.
+func takeOver(t *testing.T, cfg mq.QueueConfig, m mq.Message, withLeader bool) (overlaps bool, took time.Duration) {
+	c := mqtest.Start(t, mq.ClusterConfig{Brokers: 3, Servers: 1, Broker: mq.Config{ZookeeperSessionTimeout: 6 * time.Second}})
+	require.NoError(t, c.Connect().CreateTopic(t.Context(), mq.TopicSpec{Name: "t", Assignment: [][]int32{{3, 1, 2}}}))
+	cfg.Name = "q"
+	cfg.Topic = "t"
+	cfg.LockDuration = 20 * time.Second
+	started := make(chan context.Context, 2)
+	receive := func(host string) *mq.Queue {
+		client, err := c.ConnectWith(t.Context(), mq.ClientConfig{Network: c.Network.Host(host)})
+		require.NoError(t, err)
+		q, err := client.NewQueue(cfg)
+		require.NoError(t, err)
+		go func() {
+			_ = q.Receive(t.Context(), func(ctx context.Context, _ *mq.Message) error {
+				started <- ctx
+				<-ctx.Done()
+				return ctx.Err()
+			})
+		}()
+		return q
+	}
+	require.NoError(t, receive("first").Send(t.Context(), &m))
+	first := <-started
+	receive("second")
+	testwait.Sleep(5 * time.Second)
+
+	defer c.Heal()
+	cut := time.Now()
+	c.Network.Isolate("first", mqtest.Host(1), mqtest.Host(2))
+	if withLeader {
+		c.Network.Isolate("second", mqtest.Host(3))
+		c.Isolate(3)
+	} else {
+		c.Network.Reset("first", mqtest.Host(3))
+		c.Network.Isolate("first", mqtest.Host(3))
+	}
+	<-started
+	return first.Err() == nil, time.Since(cut)
+}

@@ -433,7 +433,7 @@ func TestWaitingSuspectHoldsNoSlot(t *testing.T) {
 		}
 		job("suspect", time.Hour)
 		s.crashDuring("suspect", 3)
-		s.live(afterRestart)
+		s.live(afterRestart + 30*time.Second) // under KeyConcurrency a new leader waits out the lock
 		require.Equal(s, mq.StateRetrying, s.find("work", "suspect").State)
 
 		job("next", time.Minute)

@@ -94,7 +94,7 @@ type Delivery struct {
 // NextReadOffset returns the offset that the next page of a fetch must include, or false if the fetch is complete.
 func (p *Partition) NextReadOffset(f *Fetch) (int64, bool) {
 	p.noteWorker(f)
-	f.Reserved = p.window.reservedUntil != 0 || p.anyReserved
+	f.Reserved = p.window.reserves || p.anyReserved
 	suspended := p.settings.Paused || p.Requeuing()
 	if f.complete || !p.hasCapacity(f) || suspended {
 		return 0, false

@@ -79,7 +79,7 @@ func (p *Partition) reservedSince(e *entry) int64 {
 	if p.settings.DurableLocks {
 		return p.dueOf(e) - p.settings.LockDuration
 	}
-	return p.dueOf(e) - min(share.ReclaimWait, p.settings.LockDuration)
+	return p.dueOf(e) - p.reservationOf(e)
 }
 
 // Retrying returns the first n records from an offset on that wait for their next delivery.

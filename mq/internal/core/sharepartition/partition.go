@@ -155,8 +155,8 @@ type Partition struct {
 	currentRules int64        // the Settings.readingRules that apply to provisional records
 	toChain      []chainPlace // filled by rejudge, while the provisional records are read again
 
-	// anyReserved says that an entry was reserved at the last Tick or since. It leaves out durable locks, which may
-	// last for days.
+	// anyReserved says that an entry was reserved at the last Tick or since. It leaves out the entries that wait
+	// out a lock, which may last for days.
 	anyReserved bool
 
 	wakeAt     int64 // no lock or backoff ends earlier
@@ -449,7 +449,8 @@ const entriesPerMilli = 256
 
 // keepWaiting notes an entry in the phase waiting, until the next Tick.
 func (p *Partition) keepWaiting(e *entry) {
-	p.anyReserved = p.anyReserved || (e.reserved() && !p.settings.DurableLocks)
+	endsSoon := e.reserved() && !p.settings.DurableLocks && !p.waitsOutLock(e)
+	p.anyReserved = p.anyReserved || endsSoon
 	p.wakeForWait(p.dueOf(e))
 }
 

@@ -18,6 +18,13 @@ import (
 // If the record goes to another member instead, its entry is saved first, so that the old claimant cannot reclaim it.
 //
 // A leader cannot tell a member's death from a broken connection. So it reserves that member's records in the same way.
+//
+// A member that is cut off runs its job until its lock ends. So a record that must run apart from others is reserved
+// for as long as that lock can last (waitsOutLock):
+//
+//	after                  an ordinary record is reserved   one that must run apart
+//	a broken connection    for ReclaimWait                  until its lock ends
+//	a change of leader     for ReclaimWait                  for a whole lock, and the last leader's Overstay
 
 // claimantOf returns the claimant of the records that a fetch locks, or 0 if their locks cannot be reclaimed.
 func (p *Partition) claimantOf(f *Fetch) share.Claimant {
@@ -33,16 +40,36 @@ func (e *entry) reserved() bool { return e.phase == waiting && e.claimant != 0 }
 // awaitsItsHolder reports whether an entry is reserved for a known member, which may still be running the job.
 func (e *entry) awaitsItsHolder() bool { return e.reserved() && e.claimant != share.AnyClaimant }
 
-// reservationEnd returns the end of a reservation that begins now.
-func (p *Partition) reservationEnd(now int64) int64 {
-	return now + min(share.ReclaimWait, p.settings.LockDuration)
+// waitsOutLock reports whether an entry stays reserved until its claimant's lock must have ended. That holds for a
+// version, and for a record that is ordered or counts towards its key's KeyConcurrency.
+func (p *Partition) waitsOutLock(e *entry) bool {
+	hasKey := e.key != 0 && e.key != share.Keyless
+	keyIsLimited := e.link == share.UntilFinished || p.settings.KeyConcurrency > 0
+	runsApart := e.name != noName || (hasKey && keyIsLimited)
+	return runsApart && !p.settings.OwnNetwork
+}
+
+// ordinaryReservation returns for how long a record is reserved, unless it waits out its lock.
+func (p *Partition) ordinaryReservation() int64 {
+	return min(share.ReclaimWait, p.settings.LockDuration)
+}
+
+// longestReservation returns for how long after a new leader's start a lock from the last leader may hold.
+func (p *Partition) longestReservation() int64 { return p.settings.LockDuration + p.settings.Overstay }
+
+// reservationOf returns for how long a new leader reserves an entry.
+func (p *Partition) reservationOf(e *entry) int64 {
+	if p.waitsOutLock(e) {
+		return p.longestReservation()
+	}
+	return p.ordinaryReservation()
 }
 
 // reserveInherited reserves an entry that the last leader had locked. The end is saved, so that leaders that come and
 // go do not keep the record from everybody.
 func (p *Partition) reserveInherited(now int64, e *entry) {
 	if e.claimant != 0 && e.due == noDue && e.fate == share.Open { // the record is unfinished, and has no saved end to wait for
-		e.due = p.reservationEnd(now)
+		e.due = now + p.reservationOf(e)
 		p.saveEntry(e)
 	}
 }
@@ -51,7 +78,11 @@ func (p *Partition) reserveInherited(now int64, e *entry) {
 func (p *Partition) reserveLocked(now int64, e *entry) {
 	p.interrupt(e)
 	delete(p.cancelledLocks, e.offset)
-	e.due = p.reservationEnd(now)
+	lockEnd := e.due
+	e.due = now + p.ordinaryReservation()
+	if p.waitsOutLock(e) {
+		e.due = max(e.due, lockEnd)
+	}
 	e.since = p.clockLevel
 	e.asOf = p.Date.AsOf()
 	p.saveEntry(e)

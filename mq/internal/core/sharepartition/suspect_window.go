@@ -35,7 +35,8 @@ type suspectWindow struct {
 
 	// What is left of an earlier leader's window.
 	suspectsEnd   int64 // the unread records below this offset are suspects
-	reservedUntil int64 // until when its records are reserved; 0 if they are not
+	reservedUntil int64 // until when its ordinary records are reserved; 0 once the longest reservation has ended too
+	reserves      bool  // that time had not come at the last Tick
 }
 
 // announcement is what one change told the store (State.Next, Window and Reclaimable), and
@@ -178,18 +179,27 @@ func (p *Partition) suspectInWindow(e *entry) {
 	e.claimant = share.AnyClaimant // the state does not say which member has got the record
 	// Other members wait until due. If nothing is reserved, due is 1, a time long past. With noDue (0), the next
 	// leader would take the entry for locked, and reserve it (reserveInherited).
-	e.due = max(p.window.reservedUntil, noDue+1)
+	e.due = noDue + 1
+	if p.window.reservedUntil != 0 {
+		e.due = p.window.reservedUntil - p.ordinaryReservation() + p.reservationOf(e)
+	}
 	e.since = p.clockLevel // the sum of the clock's jumps so far, so that due can follow later ones
 }
 
-// reserveWindow sets until when the records of an earlier leader's window are reserved, within one reservation's time.
+// reserveWindow sets until when the ordinary records of an earlier leader's window are reserved, within one
+// reservation's time. A record that waits out its lock may be read only after that time, which is therefore kept.
 func (p *Partition) reserveWindow(now, until int64) {
-	if until <= now {
-		p.window.reservedUntil = 0
-		return
+	w := &p.window
+	w.reservedUntil = min(until, now+p.ordinaryReservation())
+	began := w.reservedUntil - p.ordinaryReservation()
+	if began+p.longestReservation() <= now {
+		w.reservedUntil = 0
 	}
-	p.window.reservedUntil = min(until, p.reservationEnd(now))
-	p.wakeAt = min(p.wakeAt, p.window.reservedUntil)
+
+	w.reserves = w.reservedUntil > now
+	if w.reserves {
+		p.wakeAt = min(p.wakeAt, w.reservedUntil)
+	}
 }
 
 // stepWindow lets the window's reservation keep its remaining time when the clock steps.

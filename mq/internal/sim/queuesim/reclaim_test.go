@@ -256,3 +256,38 @@ func TestRuleAReclaimedRecordCountsNoCrash(t *testing.T) {
 	b.p.Retire()
 	require.Equal(t, []share.Run{{Crashes: 2, Claimant: 7}}, b.accept().Runs)
 }
+
+// The last leader may have handed out both records without a save. A first successor dies before it has read them.
+func TestRuleAnOrderedSuspectWaitsOutItsLockHoweverLateItIsRead(t *testing.T) {
+	for _, ownNetwork := range []bool{false, true} {
+		set := share.Settings{
+			DeliveriesMax: 5, LocksMax: 10, LockDuration: 30_000, Overstay: 12_000, Renew: true, Ordered: true, OwnNetwork: ownNetwork,
+		}
+		b := &bench{r: rand.New(rand.NewPCG(1, 1)), now: 1e9}
+		b.add(1, "ann")
+		b.log.add(0, nil, nil)
+		elect := func(s share.State) {
+			b.p = sharepartition.NewPartition(b.now, group, &set, s)
+			b.p.Recover(b.now, s, 2)
+		}
+		fetchAfter := func(millis int64) []int64 {
+			b.now += millis
+			b.p.Tick(b.now)
+			got, _ := b.fetch(share.StopAtSuspect, 2)
+			b.accept(got...)
+			return got
+		}
+
+		elect(share.State{Window: 2, Reclaimable: true})
+		b.now += 10_000
+		b.p.Tick(b.now)
+		elect(b.accept())
+		if ownNetwork {
+			require.Equal(t, []int64{0, 1}, fetchAfter(0))
+			continue
+		}
+		require.Equal(t, []int64{1}, fetchAfter(0))
+		require.Empty(t, fetchAfter(31_999))
+		require.Equal(t, []int64{0}, fetchAfter(1))
+	}
+}
