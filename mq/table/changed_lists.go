@@ -62,7 +62,7 @@ func (l *listLosses) find(t reflect.Type, stored, before json.RawMessage) {
 	case reflect.Struct, reflect.Map:
 		storedMembers, beforeMembers := decodeAs[object](stored), decodeAs[object](before)
 		for key, value := range storedMembers {
-			name, memberType := memberOf(t, key, storedMembers, beforeMembers)
+			name, memberType, _ := memberOf(t, key, storedMembers, beforeMembers)
 			if memberType == nil {
 				l.fields = append(l.fields, key)
 				continue
@@ -107,7 +107,7 @@ func (l *listLosses) restore(t reflect.Type, data json.RawMessage) (_ json.RawMe
 	case isObject && data.Kind() == jsontext.KindBeginObject:
 		members := decodeAs[object](data)
 		for key, value := range members {
-			_, memberType := memberOf(t, key, members, members)
+			_, memberType, _ := memberOf(t, key, members, members)
 			if members[key], err = l.restore(memberType, value); err != nil {
 				return nil, err
 			}
