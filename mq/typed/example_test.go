@@ -46,6 +46,66 @@ func Example() {
 	// two teas: cannot decode typed_test.order: invalid character 'w' in literal true (expecting 'r')
 }
 
+type (
+	orderPlaced struct {
+		ID   int
+		Item string
+	}
+	orderCancelled struct {
+		ID     int
+		Reason string
+	}
+)
+
+// A header says which event a record is. A queue selects by it, and a consumer chooses its handler by it.
+func Example_severalEvents() {
+	ctx := context.Background()
+	client := must(mq.Open(ctx, "mem:"))
+	defer client.Close()
+	cfg := mq.EventQueue("shipping.orders", "orders")
+	cfg.Filter.Headers = map[string]string{"event": "placed"}
+	shipping := must(client.NewQueue(cfg))
+	check(shipping.Declare(ctx))
+
+	var placed typed.Adapter[orderPlaced]
+	var cancelled typed.Adapter[orderCancelled]
+	producer := must(client.NewProducer(mq.ProducerConfig{}))
+	publish := func(event string, r *mq.Record) {
+		r.Headers = append(r.Headers, mq.Header{Key: "event", Value: []byte(event)})
+		check(producer.SendSync(ctx, r))
+	}
+	publish("placed", must(placed.Record("orders", []byte("1"), orderPlaced{1, "tea"})))
+	publish("cancelled", must(cancelled.Record("orders", []byte("1"), orderCancelled{1, "fraud"})))
+
+	client.Go(func(ctx context.Context) error {
+		return shipping.Receive(ctx, placed.Handler(func(_ context.Context, o orderPlaced, _ *mq.Message) error {
+			fmt.Println("ship", o.Item)
+			return nil
+		}))
+	})
+	check(client.WaitIdle(ctx))
+
+	refund := cancelled.RecordHandler(func(_ context.Context, o orderCancelled, _ *mq.Record) error {
+		fmt.Println("refund for", o.Reason)
+		return nil
+	})
+	billing := must(client.NewConsumer(mq.ConsumerConfig{Group: "billing", Topics: []string{"orders"}}))
+	client.Go(func(ctx context.Context) error {
+		return billing.Handle(ctx, mq.HandleConfig{}, func(ctx context.Context, r *mq.Record) error {
+			if event, _ := r.Header("event"); string(event) == "cancelled" {
+				return refund(ctx, r)
+			}
+			return nil
+		})
+	})
+	check(client.WaitIdle(ctx))
+	fmt.Println(must(shipping.Info(ctx)).Dead, "dead letters")
+	// Output:
+	// ship tea
+	// refund for fraud
+	// 0 dead letters
+}
+
 // decimal is a Codec for numbers as text.
 type decimal struct{}
 

@@ -19,13 +19,13 @@ type (
 	invoice struct{ Customer int }
 )
 
-func TestJobOfAnotherTypeIsADeadLetter(t *testing.T) {
+func TestMessageOfAnotherTypeIsADeadLetter(t *testing.T) {
 	for name, test := range map[string]struct {
 		cfg           mq.QueueConfig
 		handled, dead int
 	}{
 		"job":   {mq.JobQueue("mail"), 2, 1},
-		"event": {mq.EventQueue("audit.mail", "mail"), 3, 0},
+		"event": {mq.EventQueue("audit.mail", "mail"), 2, 1},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			client, err := mq.OpenWith(t.Context(), "mem:", mq.ClientConfig{Logger: new(testlog.Buffer).Logger()})
