@@ -47,6 +47,24 @@ func (cn *clientConn) leaseAge(now, floor int64) time.Duration {
 	return time.Duration(now - max(cn.lease.renewed.Load(), floor))
 }
 
+// noteConfirmationLocked takes the session's last renewal from the present connection, if there is one.
+func (c *Client) noteConfirmationLocked() {
+	cn := c.mu.conn
+	if cn == nil || cn.readOnly {
+		return
+	}
+	renewed := cn.lastRead.Load()
+	if cn.lease.enabled {
+		renewed = cn.lease.renewed.Load()
+	}
+	if cn.mayExcuseSilence && c.mu.online.Err() == nil { // the servers have not counted a longer silence either
+		renewed = max(renewed, cn.age()-int64(cn.silenceMax()))
+	}
+	if at := cn.openedAt.Add(time.Duration(renewed)); at.After(c.mu.confirmedAt) {
+		c.mu.confirmedAt = at
+	}
+}
+
 // startLeases handles the server's consent to send leases, which the client asked for at the given time. The first
 // lease counts from before the session's commit. If that commit was slow, startLeases waits for a newer lease.
 func (cn *clientConn) startLeases(asked int64, body *jute.Reader) error {

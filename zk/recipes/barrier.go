@@ -250,7 +250,7 @@ func (b *DoubleBarrier) waitOpen(ctx context.Context, g *Grant) (round int32, er
 		}
 		names = parties(names)
 		if len(names) < b.parties {
-			if err := state.waitOr(ctx, g.Done()); err != nil {
+			if err := state.waitOr(ctx, g.ended()); err != nil {
 				return 0, err
 			}
 			continue

@@ -39,7 +39,8 @@
 //   - [Grant.Doubt] is closed while the client has no connection. The grant may or may not be lost then, so stop
 //     working, and call [Grant.Confirm] or wait.
 //   - [Grant.Done] is closed when the grant has ended. [Grant.Err] says whether it was lost with the session, deleted
-//     by another client, or released. A holder that is cut off learns of that only when it reconnects.
+//     by another client, or released. A holder that has called Done, and is cut off, loses its grant shortly before
+//     its session can expire.
 //
 // On vivarium's servers, a grant's context ends before the next holder gets the lock, under any network partition. The
 // guarantee needs clocks that run at about the same rate, and does not hold if another client deletes the znode or

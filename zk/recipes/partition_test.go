@@ -7,13 +7,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/recipes"
 	"github.com/vivarium-go/vivarium/zk/zktest"
 )
 
-// A holder's context ends before the next holder begins, although servers take longer than a session to notice a silent
-// peer (R26). The holder knows only one server, the leader or a follower.
+// A holder's context and grant end before the next holder begins, although servers take longer than a session to notice
+// a silent peer (R26). The holder knows only one server, the leader or a follower.
 func TestOneHolderUnderPartitions(t *testing.T) {
 	const timeout = 3 * time.Second
 	for name, cut := range map[string]func(n *zk.MemoryNetwork, holder, server string, others []string){
@@ -49,6 +50,7 @@ func TestOneHolderUnderPartitions(t *testing.T) {
 					require.NoError(t, err)
 					work, stop := g.Context(ctx)
 					defer stop()
+					done := g.Done()
 					reading := background(func() (struct{}, error) {
 						for work.Err() == nil {
 							time.Sleep(timeout / 20)
@@ -58,7 +60,7 @@ func TestOneHolderUnderPartitions(t *testing.T) {
 					})
 					overlaps := background(func() (bool, error) {
 						_, err := waiter.Lock(ctx)
-						return work.Err() == nil, err
+						return work.Err() == nil || !closed(done), err
 					})
 					cut(e.Memory, e.ClientHost(holder), zktest.Host(own), []string{zktest.Host(a), zktest.Host(b)})
 					overlapped := overlaps.get(t)
@@ -68,4 +70,53 @@ func TestOneHolderUnderPartitions(t *testing.T) {
 			})
 		}
 	}
+}
+
+// The session survives every outage, since a server that starts gives it a whole timeout.
+func TestDoneEndsAGrantOnlyInALongOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e, ctx := zktest.Start(t, zk.EnsembleConfig{Servers: 1}), t.Context()
+		outage := func(d time.Duration) {
+			e.Kill(1)
+			testwait.Sleep(d)
+			e.Restart(1)
+		}
+		c := e.ConnectConfig(zk.ClientConfig{SessionTimeout: 10 * time.Second})
+		watched, err := recipes.NewMutex(c, "/watched").Lock(ctx)
+		require.NoError(t, err)
+		done := watched.Done()
+		unwatched, err := recipes.NewMutex(c, "/unwatched").Lock(ctx)
+		require.NoError(t, err)
+		ephemeral := recipes.NewPersistentEphemeral(c, "/ephemeral", nil)
+		require.NoError(t, ephemeral.Start(ctx))
+
+		for i := range 8 { // at all ages of the last confirmation
+			testwait.Sleep(10*time.Second + time.Duration(i)*450*time.Millisecond)
+			outage(3 * time.Second)
+		}
+		require.NoError(t, watched.Confirm(ctx))
+
+		outage(time.Minute)
+		require.True(t, closed(done))
+		require.ErrorIs(t, watched.Err(), recipes.ErrLost)
+		require.NoError(t, unwatched.Confirm(ctx))
+		require.NoError(t, ephemeral.Err())
+		_, err = recipes.NewMutex(c, "/watched").Lock(ctx)
+		require.NoError(t, err, "the lost grant's znode is deleted")
+		require.False(t, closed(unwatched.Done()))
+	})
+}
+
+func TestFirstCallOfDoneAfterTheLossFindsItClosed(t *testing.T) {
+	bubble(t, func(w *world) {
+		c := w.short()
+		g, err := recipes.NewElection(c, "/leader").Campaign(w.ctx)
+		require.NoError(t, err)
+		w.CutOff(c)
+		_, err = recipes.NewElection(w.Connect(), "/leader").Campaign(w.ctx)
+		require.NoError(t, err)
+		require.True(t, closed(g.Done()))
+		require.ErrorIs(t, g.Err(), recipes.ErrLost)
+		w.Heal()
+	})
 }

@@ -65,7 +65,7 @@ func (r *Registrar) register(ctx context.Context, registry *Registry) error {
 			if err := retryTransient(ctx, func() error { return registration.SetLoad(ctx, r.instance().Load) }); err != nil {
 				return err
 			}
-		case <-registration.Done():
+		case <-registration.ended():
 			return registration.Err()
 		case <-ctx.Done():
 			return ctx.Err()
