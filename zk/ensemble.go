@@ -44,7 +44,8 @@ type EnsembleConfig struct {
 	Logger *slog.Logger // nil: only warnings and errors are logged, to slog.Default
 	// ExpireSessions ends the sessions that DataDir holds, with their ephemerals, when the ensemble starts. Set it if
 	// all clients live in this process, so that no client waits for the locks of an earlier run that was killed.
-	// Restart keeps sessions. False: clients can reconnect within their session timeout.
+	// It also deletes the expired TTL znodes at once. Restart keeps sessions. False: clients can reconnect within their
+	// session timeout, and have 10 s to refresh their TTL znodes.
 	ExpireSessions bool
 }
 

@@ -87,6 +87,30 @@ func TestOpenPermitsATimeToLive(t *testing.T) {
 	})
 }
 
+func TestOpenDeletesTheExpiredZnodesOfAFile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, dir := t.Context(), t.TempDir()
+		e, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1, DataDir: dir, Server: zk.Config{ExtendedTypes: true}})
+		require.NoError(t, err)
+		c, err := e.Connect(ctx)
+		require.NoError(t, err)
+		hour := zk.PersistentTTL(time.Hour)
+		_, err = c.Multi(ctx,
+			zk.CreateOp("/gone", nil, hour), zk.CreateOp("/gone/child", nil, hour), zk.CreateOp("/gone/lock", nil, zk.Ephemeral),
+			zk.CreateOp("/parent", nil, hour), zk.CreateOp("/parent/child", nil, zk.Persistent),
+			zk.CreateOp("/young", nil, zk.PersistentTTL(3*time.Hour)))
+		require.NoError(t, err)
+		c.Abandon()
+		require.NoError(t, e.Close())
+
+		testwait.Sleep(2 * time.Hour)
+		names, _, err := sessionFrom(t, openAll(t, zk.ClientConfig{}, "file:"+dir)[0]).Children(ctx, "/")
+		require.NoError(t, err)
+		require.NotContains(t, names, "gone")
+		require.Subset(t, names, []string{"parent", "young"})
+	})
+}
+
 func TestRefusedTimeToLiveNamesTheSetting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, err := zk.StartEnsemble(t.Context(), zk.EnsembleConfig{Servers: 1})

@@ -74,8 +74,9 @@ func (s *loop) expireSessions() {
 	}
 }
 
-// ExpireAllSessions has a server that leads propose to close every session. Whatever a client writes afterwards, a new
-// session too, follows those proposals in the log. If the leadership is lost first, the sessions end by their timeouts.
+// ExpireAllSessions has a server that leads propose to close every session, and to delete the expired TTL znodes, which
+// no client will come back to refresh. Whatever a client writes afterwards, a new session too, follows those proposals
+// in the log. If the leadership is lost first, the sessions end by their timeouts, and the znodes at the next scan.
 func (s *Server) ExpireAllSessions(ctx context.Context) {
 	var lagging bool // an entry that is not applied yet may create a session
 	expire := func(s *loop) {
@@ -86,6 +87,7 @@ func (s *Server) ExpireAllSessions(ctx context.Context) {
 		for _, stored := range s.tree.Load().Sessions(nil) {
 			s.proposeInternal(&tree.Txn{Kind: tree.KindCloseSession, Session: stored.ID})
 		}
+		s.reaper.ReapExpired()
 	}
 	for s.onLoop(ctx, expire) && lagging {
 		_ = retry.Sleep(ctx, time.Millisecond)
