@@ -2,12 +2,14 @@ package cmdline
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"strings"
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -29,6 +31,57 @@ func ConnectKafka(ctx context.Context, cfg mq.ClientConfig, warn func(line strin
 	stopNotice := AfterNoticeDelay(func() { network.reportWait(cfg.Seeds) })
 	defer stopNotice()
 	return mq.Connect(ctx, cfg)
+}
+
+// ServerWait is how long a command that ends by itself goes on without a server, as Kafka's tools do.
+const ServerWait = time.Minute
+
+// probePeriod is how often WhileServed asks for a sign of life.
+const probePeriod = 5 * time.Second
+
+// errNoServer is the error of a command that has lost its servers.
+var errNoServer = errors.New("no server has responded for a minute")
+
+// WhileServed runs work, which may take any time, but cancels it and fails after [ServerWait] without a server. probe
+// returns nil if a server responds.
+func WhileServed(ctx context.Context, probe, work func(context.Context) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	var probing sync.WaitGroup
+	defer probing.Wait()
+	defer cancel(nil)
+	probing.Go(func() {
+		for retry.Sleep(ctx, probePeriod) == nil {
+			if err := awaitServer(ctx, probe); err != nil { // no effect if ctx has ended
+				cancel(fmt.Errorf("%w: %w", errNoServer, err))
+			}
+		}
+	})
+
+	err := work(ctx)
+	if cause := context.Cause(ctx); err != nil && errors.Is(cause, errNoServer) {
+		return cause
+	}
+	return err
+}
+
+// awaitServer repeats a probe for the rest of ServerWait, and returns its last error.
+func awaitServer(ctx context.Context, probe func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, ServerWait-probePeriod)
+	defer cancel()
+	for {
+		err := probe(ctx)
+		if err == nil || retry.Sleep(ctx, time.Second) != nil {
+			return err
+		}
+	}
+}
+
+// ProbeBrokers returns a probe for [WhileServed].
+func ProbeBrokers(c *mq.Client) func(context.Context) error {
+	return func(ctx context.Context) error {
+		_, err := c.Cluster(ctx)
+		return err
+	}
 }
 
 // AfterNoticeDelay calls f once [NoticeDelay] has passed. When stop has returned, f neither runs nor will run.

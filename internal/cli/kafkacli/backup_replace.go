@@ -21,7 +21,8 @@ func (c *call) checkReplaceable(name string) error {
 	if err != nil || !st.Mode().IsRegular() || st.Size() == 0 {
 		return err
 	}
-	cluster, err := c.client.Cluster(c.ctx)
+	cluster, err := c.client.Cluster(c.stepContext())
+	c.endStep()
 	if err != nil {
 		return err
 	}

@@ -131,7 +131,10 @@ func (c *call) copyConfig() (transfer.Config, error) {
 		return transfer.Config{}, usagef("--state is missing")
 	}
 
-	c.timeout = milliseconds(c.flagNumber("timeout-ms", 120_000))
+	noProgressMax := milliseconds(c.flagNumber("timeout-ms", 120_000))
+	if c.hasFlag("timeout-ms") {
+		c.timeout = noProgressMax // for connecting too
+	}
 	topics, errTopics := c.chooser("topics")
 	groups, errGroups := c.chooser("groups")
 	if c.hasFlag("groups") && c.flagText("groups") == "" {
@@ -140,7 +143,7 @@ func (c *call) copyConfig() (transfer.Config, error) {
 	accept, errAccept := c.accepted()
 	cfg := transfer.Config{
 		Dir: c.flagText("state"), Topics: topics, Groups: groups, Replicas: int(c.flagNumber("replication-factor", 0)), Follow: c.hasFlag("follow"),
-		Accept: accept, Timeout: c.timeout, Progress: c.showProgress("offsets"), Logger: slog.New(slog.NewTextHandler(warnings{c.screen}, nil)),
+		Accept: accept, Timeout: noProgressMax, Progress: c.showProgress("offsets"), Logger: slog.New(slog.NewTextHandler(warnings{c.screen}, nil)),
 	}
 	return cfg, cmp.Or(errTopics, errGroups, errAccept, c.excludes("verify", "follow"), c.atLeast(1, "replication-factor", "timeout-ms"))
 }

@@ -49,7 +49,7 @@ func Elect(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	ctx, cancel := context.WithTimeout(ctx, cmdline.ServerWait)
 	defer cancel()
 	c, err := cmdline.ConnectKafka(ctx, cfg, func(line string) { fmt.Fprintln(stderr, "vivarium elect:", line) })
 	if err != nil {

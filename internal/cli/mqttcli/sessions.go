@@ -96,7 +96,17 @@ func Sessions(ctx context.Context, args []string, stdout, stderr io.Writer) erro
 	if f.delete {
 		action = deleteSessions
 	}
-	switch err := action(ctx, sessionadmin.Store{Client: client, Name: f.name}, f.selection, stdout); {
+	probe := func(ctx context.Context) error {
+		_, err := client.Exists(ctx, "/")
+		if errors.Is(err, zk.ErrNoAuth) || errors.Is(err, zk.ErrNoNode) { // a server has said so
+			return nil
+		}
+		return err
+	}
+	err = cmdline.WhileServed(ctx, probe, func(ctx context.Context) error {
+		return action(ctx, sessionadmin.Store{Client: client, Name: f.name}, f.selection, stdout)
+	})
+	switch {
 	case errors.Is(err, zk.ErrNoNode):
 		return fmt.Errorf("no MQTT gateway with the name %q has run on this ensemble", f.name)
 	case errors.Is(err, zk.ErrNoAuth):

@@ -15,11 +15,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-const (
-	connectTimeout = time.Minute
-	// progressPeriod is how often a command says what it is waiting for.
-	progressPeriod = 5 * time.Second
-)
+// progressPeriod is how often a command says what it is waiting for.
+const progressPeriod = 5 * time.Second
 
 // connector has the flags for connecting to a cluster.
 type connector struct {
@@ -40,7 +37,7 @@ func (f connector) connect(ctx context.Context, stderr io.Writer) (*mq.Client, e
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	ctx, cancel := context.WithTimeout(ctx, cmdline.ServerWait)
 	defer cancel()
 	return cmdline.ConnectKafka(ctx, cfg, func(line string) { fmt.Fprintf(stderr, "vivarium %s: %s\n", f.set.Name(), line) })
 }
@@ -62,18 +59,23 @@ func Remove(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	}
 	defer c.Close()
 
+	remove := func(ctx context.Context) error { return removeNode(ctx, c, int32(*id), stderr) }
+	if err := cmdline.WhileServed(ctx, cmdline.ProbeBrokers(c), remove); err != nil {
+		return err
+	}
+	fmt.Fprintf(stdout, "node %d is removed\n", *id)
+	return nil
+}
+
+func removeNode(ctx context.Context, c *mq.Client, id int32, stderr io.Writer) error {
 	// RemoveNode may be repeated, and its error after a timeout says what it is waiting for. So short attempts give the
 	// user a line of progress each.
 	for {
 		attemptCtx, cancel := context.WithTimeout(ctx, progressPeriod)
-		err := c.RemoveNode(attemptCtx, int32(*id))
+		err := c.RemoveNode(attemptCtx, id)
 		timedOut := attemptCtx.Err() != nil && ctx.Err() == nil
 		cancel()
-		switch {
-		case err == nil:
-			fmt.Fprintf(stdout, "node %d is removed\n", *id)
-			return nil
-		case !timedOut:
+		if err == nil || !timedOut {
 			return err
 		}
 
@@ -81,7 +83,7 @@ func Remove(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 		if op, ok := errors.AsType[*mq.OpError](err); ok {
 			progress = cmp.Or(op.Detail, "no broker has responded yet")
 		}
-		fmt.Fprintf(stderr, "vivarium remove-node: node %d: %s\n", *id, progress)
+		fmt.Fprintf(stderr, "vivarium remove-node: node %d: %s\n", id, progress)
 	}
 }
 
@@ -113,7 +115,11 @@ func Spread(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 		}
 	})
 
-	moved, err := c.SpreadPartitions(ctx)
+	var moved int
+	err = cmdline.WhileServed(ctx, cmdline.ProbeBrokers(c), func(ctx context.Context) (err error) {
+		moved, err = c.SpreadPartitions(ctx)
+		return err
+	})
 	stop()
 	watcher.Wait()
 	if err != nil {

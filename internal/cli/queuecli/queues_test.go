@@ -7,12 +7,14 @@ import (
 	"encoding/json"
 	"errors"
 	"flag"
+	"io"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
 	"github.com/vivarium-go/vivarium/mq"
@@ -34,6 +36,30 @@ func TestWrongUse(t *testing.T) {
 	var help strings.Builder
 	require.ErrorIs(t, Run(t.Context(), []string{"-h"}, nil, &help), flag.ErrHelp)
 	require.Contains(t, help.String(), "\n  redrive NAME")
+}
+
+func TestCommandGivesUpWithoutABroker(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		failsAfter := func(line string) (time.Duration, error) {
+			began := time.Now()
+			err := RunOn(t.Context(), cluster.Network, strings.Fields(line), t.Output(), io.Discard)
+			require.Error(t, err)
+			return time.Since(began).Round(time.Minute), err
+		}
+		took, err := failsAfter("list -server nowhere:9092")
+		require.Equal(t, time.Minute, took)
+		require.ErrorContains(t, err, "nowhere:9092")
+		took, _ = failsAfter("list -server nowhere:9092 -timeout 3m")
+		require.Equal(t, 3*time.Minute, took)
+
+		// The verb gets no response, but the broker answers other requests until it is killed.
+		cluster.Inject(kmsg.FindCoordinator, mqtest.Fault{Drop: true, Times: mqtest.Always})
+		time.AfterFunc(2*time.Minute, func() { cluster.Kill(1) })
+		took, err = failsAfter("declare mail -topic orders -server " + cluster.Addrs()[0])
+		require.Equal(t, 3*time.Minute, took)
+		require.ErrorContains(t, err, "no server has responded for a minute")
+	})
 }
 
 func TestDeadInputsOfATable(t *testing.T) {
