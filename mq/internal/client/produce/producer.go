@@ -198,7 +198,7 @@ func (t *Topic) NoteKeyedOver(n int32) {
 	}
 	if before := t.keyedOver.Swap(n); before != 0 && before < n {
 		t.p.c.WarnOnce(kafka.Mistake("growth of topic "+t.name), "moves keys to other partitions, where their new records can overtake older ones",
-			"from", before, "to", n, "cure", "if the order of a key matters, add partitions only while no producer is open and the consumers have caught up")
+			"from", before, "to", n, "cure", "if the order of a key matters, add partitions only while the producers pause and the consumers have caught up")
 	}
 }
 

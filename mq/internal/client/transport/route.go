@@ -166,12 +166,21 @@ func (c *Cluster) RefreshAvoiding(addr string, topics ...string) {
 	c.RefreshSoon(topics...)
 }
 
-// crossCheck checks the view against the broker whose turn it is, in case the view came from a cut-off broker.
+// crossCheckPeriod is how often a client that uses topics checks its view. The check rides on the ticks of Pool.watch,
+// so it wakes no idle process.
+const crossCheckPeriod = 3 * time.Second
+
+// crossCheck checks the view against the broker whose turn it is, for changes that no error reveals. Another client may
+// have added partitions, which moves keys. A leader that is cut off from its cluster may go on with empty fetches and
+// old metadata.
 //
 // If the view has a digest (a hash of the cluster's metadata), crossCheck first compares only that, which costs the
 // same however many topics there are.
 func (c *Cluster) crossCheck() {
-	if len(c.View().Brokers) <= 1 {
+	c.mu.Lock()
+	usesTopics := len(c.mu.topics) > 0
+	c.mu.Unlock()
+	if !usesTopics {
 		return
 	}
 	refresh := func() {

@@ -113,23 +113,3 @@ func (p *Pool) failSilent(addr, why string) {
 		c.Fail(fmt.Errorf("mq: %s %s: %w", addr, why, os.ErrDeadlineExceeded))
 	}
 }
-
-// A leader that is cut off from its cluster need not be silent: it may respond with empty fetches and old metadata, and
-// no request fails. The rest of this file lets Pool.crossCheckAfterEmptyFetches notice such fetches.
-
-// crossCheckPeriod is how often a client whose fetches bring no records asks another broker for the metadata.
-const crossCheckPeriod = 3 * time.Second
-
-// NoteRecordsFetched records that a fetch on this connection has brought records, so its broker still leads.
-func (c *Conn) NoteRecordsFetched() { c.gotRecords.Store(true) }
-
-// endFetchPeriod reports whether the connection has carried fetches since the last call, and none has brought records.
-func (c *Conn) endFetchPeriod() (fetchedNothing bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	fetched := c.mu.sentFetch
-	stillInFlight := c.hasOrderedCallLocked() || len(c.mu.unordered) > 0
-	c.mu.sentFetch = fetched && stillInFlight // a long poll counts for the next period too
-	gotRecords := c.gotRecords.Swap(false)
-	return fetched && !gotRecords
-}
