@@ -8,11 +8,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -220,4 +224,30 @@ func BenchmarkScrape(b *testing.B) {
 	for b.Loop() {
 		h.ServeHTTP(&httptest.ResponseRecorder{}, httptest.NewRequest(http.MethodGet, "/", nil))
 	}
+}
+
+func TestOnlyOneNodeExportsTheClustersSeries(t *testing.T) {
+	dir := t.TempDir()
+	secret := "vivarium_secret_v1_" + strings.Repeat("5c", 32)
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "secret"), []byte(secret), 0o600))
+	harness.InBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
+		cfg := mq.ClientConfig{Network: zk.NewMemoryNetwork(), Logger: slog.New(slog.DiscardHandler)}
+		nodes := make([]*mq.Client, 3)
+		var opening sync.WaitGroup
+		for i := range nodes {
+			address := fmt.Sprintf("node:%s/%d?id=%[2]d&hosts=a,b,c&secret-file=%[1]s/secret&network=custom", dir, i+1)
+			opening.Go(func() { nodes[i] = harness.Must(mq.OpenWith(ctx, address, cfg)) })
+		}
+		opening.Wait()
+
+		sum := 0.0
+		for i, node := range nodes {
+			defer node.Close()
+			own := scrape(t, node.Embedded().MetricsHandler(), "")
+			sum += own["kafka_brokers"]
+			require.Contains(t, own, fmt.Sprintf(`vivarium_broker_healthy{broker="%d"}`, i+1))
+			require.Contains(t, scrape(t, node.Embedded().MetricsHandler(), "?scope=cluster"), "kafka_brokers")
+		}
+		require.EqualValues(t, 3, sum)
+	})
 }

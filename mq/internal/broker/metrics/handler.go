@@ -19,16 +19,27 @@ const (
 	scrapesMax = 4
 )
 
+// Subject says whose metrics a handler serves.
+type Subject int8
+
+const (
+	// OfBroker serves one broker. Only the controller adds the cluster's series.
+	OfBroker Subject = iota
+	// OfNode is OfBroker with a broker label.
+	OfNode
+	// OfCluster serves all brokers, with a broker label, and adds the cluster's series even without a controller.
+	OfCluster
+)
+
 type handler struct {
-	brokers           func() []Source
-	hasSeveralBrokers bool
-	scrapeSlots       chan struct{}
+	brokers     func() []Source
+	subject     Subject
+	scrapeSlots chan struct{}
 }
 
-// Handler serves the metrics of the running brokers. If several is true, the series have a broker label, and the
-// cluster's series are served even if none of the brokers is the controller.
-func Handler(brokers func() []Source, several bool) http.Handler {
-	return &handler{brokers, several, make(chan struct{}, scrapesMax)}
+// Handler serves the metrics of the running brokers.
+func Handler(brokers func() []Source, subject Subject) http.Handler {
+	return &handler{brokers, subject, make(chan struct{}, scrapesMax)}
 }
 
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -67,13 +78,13 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	defer p.w.Flush()
 	if scope != "cluster" {
-		p.brokers(running, h.hasSeveralBrokers)
+		p.brokers(running, h.subject != OfBroker)
 	}
 
 	// Only one broker exports the cluster's series, because dashboards either sum them over all targets or expect all
 	// of them on one target.
 	controller := slices.IndexFunc(running, func(b Source) bool { return b.Admin().Controls() })
-	exportsCluster := controller >= 0 || h.hasSeveralBrokers
+	exportsCluster := controller >= 0 || h.subject == OfCluster
 	if scope == "cluster" || (scope == "" && exportsCluster) {
 		ctx, cancel := context.WithTimeout(r.Context(), scrapeTimeout)
 		defer cancel()
