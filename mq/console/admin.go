@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
@@ -231,6 +232,8 @@ type resetRequest struct {
 // resetMoves is the response to a resetRequest.
 type resetMoves struct {
 	Moves []move `json:"moves"`
+	// Members counts those of a consumer group. A reset removes them only if its preview has shown some.
+	Members int `json:"members,omitempty"`
 }
 
 // move is what a reset does in one partition.
@@ -265,13 +268,44 @@ func (be *backend) serveReset(w http.ResponseWriter, r *http.Request) error {
 			return err
 		}
 	}
-	if !in.Preview {
-		if err := applyMoves(ctx, client, g, in.Topic, moves); err != nil {
-			return err
-		}
+
+	out := resetMoves{Moves: moves}
+	if !g.isShareGroup() {
+		out.Members = g.Members
 	}
-	replyJSON(w, resetMoves{moves})
+	switch {
+	case in.Preview:
+		replyJSON(w, out)
+		return nil
+	case in.Confirmed != nil && in.Confirmed.Members > 0 && !g.isShareGroup():
+		err = be.resetRunning(client, g, in.Topic, moves)
+	default:
+		err = applyMoves(ctx, client, g, in.Topic, moves)
+	}
+	if err != nil {
+		return err
+	}
+	replyJSON(w, out)
 	return nil
+}
+
+// runningResetTimeout covers the pause of a group with the usual session timeouts. A longer pause goes on by itself.
+const runningResetTimeout = writeTimeout + time.Minute
+
+// resetRunning applies moves to a consumer group that may have members, and returns after the group's pause.
+func (be *backend) resetRunning(client *mq.Client, g *group, topic string, moves []move) error {
+	ctx, cancel := context.WithTimeout(be.ctx, runningResetTimeout)
+	defer cancel()
+	offsets := map[int32]int64{}
+	for _, m := range moves {
+		offsets[m.Partition] = int64(m.To)
+	}
+
+	err := client.ResetGroup(ctx, g.id, topic, mq.AtOffsets(offsets))
+	if errors.Is(err, mq.ErrNonEmptyGroup) || errors.Is(err, mq.ErrOffsetOutOfRange) {
+		return statusError(http.StatusConflict, "%v", err)
+	}
+	return err
 }
 
 // within returns the confirmed moves, unless one leads out of its partition, as after a topic was created again.
@@ -303,8 +337,11 @@ func applyMoves(ctx context.Context, client *mq.Client, g *group, topic string, 
 		err = client.CommitOffsets(ctx, g.id, commits)
 	}
 
-	if errors.Is(err, mq.ErrNonEmptyGroup) || errors.Is(err, mq.ErrUnknownMemberID) {
+	if errors.Is(err, mq.ErrNonEmptyGroup) {
 		return statusError(http.StatusConflict, "the group has members: stop them first")
+	}
+	if errors.Is(err, mq.ErrUnknownMemberID) {
+		return statusError(http.StatusConflict, "the group has members now: reset the group again")
 	}
 	return err
 }

@@ -200,6 +200,13 @@ func TestCreatingSettingAndResetting(t *testing.T) {
 		b.consume(mq.ConsumerConfig{}, func(*mq.Record) {})
 		b.watch("group&name=g").until("group", `'Stable'`)
 		b.call("reset", `{"group":"g","topic":"t","to":"earliest"}`, http.StatusConflict)
+		const running = `{"group":"g","topic":"t","to":"offset","at":"1","partition":"0",%s}`
+		preview := b.call("reset", fmt.Sprintf(running, `"preview":true`), http.StatusOK)
+		require.Contains(b, preview, `"members":1`)
+		began := time.Now()
+		b.call("reset", fmt.Sprintf(running, `"confirmed":`+preview), http.StatusOK)
+		require.GreaterOrEqual(b, time.Since(began), 10*time.Second, "the response follows the pause")
+		require.EqualValues(b, 4, must(b.client.GroupLag(b.Context(), "g", "t"))[0])
 		b.call("reset", `{"group":"nobody","topic":"t","to":"earliest"}`, http.StatusNotFound)
 	})
 }

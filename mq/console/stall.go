@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/offsetlag"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -80,9 +81,9 @@ func (s *sample) trackProgress(g, before *group) (stuck []*position) {
 			continue
 		}
 		p.End = part.End
-		p.stuckSince = s.takenAt                                                             // inherit moves this back if the position was already stuck
-		if next := max(p.Offset, part.Start); !g.isShareGroup() && next >= 0 && p.End >= 0 { // without a commit, all records count
-			p.Lag = max(p.End-next, 0)
+		p.stuckSince = s.takenAt // inherit moves this back if the position was already stuck
+		if !g.isShareGroup() && max(p.Offset, part.Start) >= 0 && p.End >= 0 {
+			p.Lag = jsonInt64(offsetlag.Of(int64(p.Offset), int64(part.Start), int64(p.End)))
 		}
 		if old := before.positions[tp]; old != nil {
 			p.inherit(old, s.takenAt)

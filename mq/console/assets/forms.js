@@ -95,10 +95,11 @@ function resetRequest(group, f) {
 
 const movesShownMax = 12;
 
-function resetQuestion({ group, topic }, { moves }) {
+function resetQuestion({ group, topic }, { moves, members }) {
   const describe = ({ partition, from, to, end }) => `Partition ${partition}: from offset ${offset(from)} to ${to}, with ${plural(end - to, 'record')} left to read`;
   const more = moves.length > movesShownMax ? [`and ${plural(moves.length - movesShownMax, 'more partition')}`] : [];
-  return [`Move ${group} in ${topic}?`, ...moves.slice(0, movesShownMax).map(describe), ...more].join('\n');
+  const pause = members ? [`The group has ${plural(members, 'member')}. It will stop reading all its topics for one session timeout.`] : [];
+  return [`Move ${group} in ${topic}?`, ...moves.slice(0, movesShownMax).map(describe), ...more, ...pause].join('\n');
 }
 
 /** The result takes the group's topics. */
