@@ -280,15 +280,16 @@ func (c *Client) awaitDeletionAt(ctx context.Context, broker int32, deleted []st
 }
 
 // CreatePartitions raises a topic's number of partitions to count. It returns when the cluster shows the new partitions
-// with leaders, and this client's producers can use them.
+// with leaders, and this client's producers can use them. Other clients follow within about 3 s.
 //
 // Most keys then go to another partition, and no order holds between a key's records from before and after. Every
 // later replay can get a key's old value last. So where order matters, create the topic with enough partitions, or put
 // a version into each value. A producer that has used both counts warns.
 //
-// To keep the order for the present readers only, close all producers first. Then wait until each group's
-// CommittedOffsets have reached the ends that ListOffsets returns, and each queue's Info has nothing unfinished.
-// Pausing is not enough: the producers of other clients keep the old count for up to ClientConfig.MetadataMaxAge.
+// To keep the order for the present readers only, pause the producers, and wait for each group with [Client.AwaitGroup].
+// Resume them ten seconds after the call. Other libraries' producers may keep the old count for five minutes.
+//
+// It fails with ErrPolicyViolation while a queue with OrderByKey has unfinished jobs on the topic, except delayed ones.
 func (c *Client) CreatePartitions(ctx context.Context, topic string, count int) error {
 	grown := TopicSpec{Name: topic, Partitions: count}
 	if err := grown.checkCounts("create partitions of"); err != nil {

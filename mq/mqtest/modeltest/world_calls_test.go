@@ -18,7 +18,7 @@ import (
 // refusals are the errors that the model must predict.
 var refusals = []error{
 	mq.ErrNonEmptyGroup, mq.ErrUnknownTopicOrPartition, mq.ErrTopicAlreadyExists, mq.ErrGroupIDNotFound, mq.ErrInvalidRecordState,
-	mq.ErrInvalidRequest, mq.ErrInvalidRecord,
+	mq.ErrInvalidRequest, mq.ErrInvalidRecord, mq.ErrPolicyViolation,
 }
 
 func (w *world) call(s step) {
