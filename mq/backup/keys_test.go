@@ -49,3 +49,29 @@ func TestRestoreRevivesNoJobOfACancelledKey(t *testing.T) {
 		require.Zero(t, must(q.Info(t.Context()))(t).Dead)
 	})
 }
+
+// The marks are too scattered for ranges. The letters stay in the log, so only the marks keep them from a redrive.
+func TestRestoreRevivesNoScatteredDeadLetter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const letters = 9000
+		original := mqtest.Start(t, oneBroker)
+		client := original.Connect()
+		q := must(client.NewQueue(mq.JobQueue("jobs")))(t)
+		require.NoError(t, q.Declare(t.Context()))
+		p := must(client.NewProducer(mq.ProducerConfig{}))(t)
+		headers := []mq.Header{{Key: "__dlq.errors.topic", Value: []byte("jobs")}, {Key: "__dlq.errors.group", Value: []byte("jobs")}}
+		for i := range 2 * letters {
+			letter := &mq.Record{Topic: "dlq.jobs", Key: []byte{"AB"[i%2]}, Headers: headers}
+			require.NoError(t, p.Send(t.Context(), letter, nil))
+		}
+		require.NoError(t, p.Flush(t.Context()))
+		require.Equal(t, letters, must(q.CancelKey(t.Context(), "B"))(t))
+		stream := must(writeWhile(t, client, backup.Config{}, func() {}))(t)
+		require.NoError(t, original.Close())
+
+		q = must(restored(t, stream).Connect().NewQueue(mq.JobQueue("jobs")))(t)
+		require.EqualValues(t, letters, must(q.Info(t.Context()))(t).Dead)
+		require.Equal(t, letters, must(q.Redrive(t.Context()))(t))
+		require.Zero(t, must(q.CancelKey(t.Context(), "B"))(t))
+	})
+}

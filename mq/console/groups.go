@@ -241,9 +241,7 @@ func (g *group) readCommits(ctx context.Context, client *mq.Client) error {
 			if p.ErrorCode == 0 && p.Offset >= 0 {
 				at := g.ensurePosition(t.Topic, p.Partition)
 				at.Offset = jsonInt64(p.Offset)
-				if p.Metadata != nil {
-					at.metadata = *p.Metadata
-				}
+				at.metadata = wire.WholeMetadata(p.Metadata, &p.UnknownTags)
 			}
 		}
 	}

@@ -19,6 +19,10 @@ var errFormat = errors.New("damaged, or of a later release")
 // its distance from the one before. An offset without ranges has no metadata.
 const format = "v1"
 
+// RangesBytesMax bounds the metadata of that format, since Kafka's strings are no longer. A Set that does not fit has
+// longer metadata in another format (bitmaps.go).
+const RangesBytesMax = math.MaxInt16
+
 // Set is the set of offsets in a partition of dead letters that a queue has dealt with. It is stored as a
 // committed offset, which is the first one outside the set, with the ranges above that as its metadata.
 type Set struct {
@@ -32,6 +36,13 @@ func Parse(offset int64, metadata string) (Set, error) {
 	if metadata == "" {
 		return r, nil
 	}
+	if text, hasBitmaps := strings.CutPrefix(metadata, bitmapFormat); hasBitmaps {
+		if !r.parseBitmaps(text) {
+			return Set{}, formatError(metadata)
+		}
+		return r, nil
+	}
+
 	fields := strings.Split(metadata, ".")
 	at := r.start
 	ok := fields[0] == format && len(fields)%2 == 1
@@ -42,9 +53,13 @@ func Parse(offset int64, metadata string) (Set, error) {
 		r.bounds = append(r.bounds, at)
 	}
 	if !ok {
-		return Set{}, fmt.Errorf("the offset's metadata %.40q: %w", metadata, errFormat)
+		return Set{}, formatError(metadata)
 	}
 	return r, nil
+}
+
+func formatError(metadata string) error {
+	return fmt.Errorf("the offset's metadata %.40q: %w", metadata, errFormat)
 }
 
 // Encode returns what Parse reads.
@@ -57,6 +72,9 @@ func (r *Set) Encode() (offset int64, metadata string) {
 	for _, bound := range r.bounds {
 		b = strconv.AppendInt(append(b, '.'), bound-at, 36)
 		at = bound
+		if len(b) > RangesBytesMax {
+			return r.start, r.encodeBitmaps()
+		}
 	}
 	return r.start, string(b)
 }
@@ -150,10 +168,29 @@ func (r *Set) Gaps(from, to int64) iter.Seq2[int64, int64] {
 	}
 }
 
-// Join adds the offsets of another set.
+// Join adds the offsets of another set. It does not change other copies of the value.
 func (r *Set) Join(other *Set) {
-	r.Add(0, other.start)
-	for i := 0; i < len(other.bounds); i += 2 {
-		r.Add(other.bounds[i], other.bounds[i+1])
+	union := Set{start: max(r.start, other.start), bounds: make([]int64, 0, max(len(r.bounds), len(other.bounds)))}
+	a, b := r.bounds, other.bounds
+	for len(a)+len(b) > 0 {
+		if len(a) == 0 || (len(b) > 0 && b[0] < a[0]) { // let a have the range that begins first
+			a, b = b, a
+		}
+		union.extend(a[0], a[1])
+		a = a[2:]
+	}
+	*r = union
+}
+
+// extend is Add for a range that begins no earlier than the last one. It takes constant time.
+func (r *Set) extend(from, to int64) {
+	last := len(r.bounds) - 1
+	switch {
+	case from > r.End():
+		r.bounds = append(r.bounds, from, to)
+	case last < 0:
+		r.start = max(r.start, to)
+	default:
+		r.bounds[last] = max(r.bounds[last], to)
 	}
 }

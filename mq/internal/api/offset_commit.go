@@ -29,7 +29,8 @@ func (s *Server) offsetCommit(cl *call, req *kmsg.OffsetCommitRequest) {
 			if cl.version < 6 { // these versions have no leader epoch
 				p.LeaderEpoch = -1
 			}
-			c.add(t.Topic, t.TopicID, p.Partition, classicgroup.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: apimsg.Text(p.Metadata)})
+			whole := wire.WholeMetadata(p.Metadata, &p.UnknownTags)
+			c.add(t.Topic, t.TopicID, p.Partition, classicgroup.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: whole})
 		}
 	}
 

@@ -145,7 +145,7 @@ func fetchedOffset(o *classicgroup.OffsetFetched) kmsg.OffsetFetchResponseGroupT
 	case o.Known:
 		p.Offset = o.Offset.Offset
 		p.LeaderEpoch = o.LeaderEpoch
-		p.Metadata = &o.Metadata
+		p.Metadata = wire.MetadataField(o.Metadata, &p.UnknownTags)
 	}
 	return p
 }

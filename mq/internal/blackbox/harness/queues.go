@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"iter"
@@ -18,6 +19,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
 // These helpers are for tests of job queues. A bubble is that of testing/synctest, in which time is virtual. A lock is
@@ -257,6 +259,18 @@ func (t *QueueTest) Spread() func(partition, n int) {
 		}
 		require.NoError(t, p.Flush(t.Ctx))
 	}
+}
+
+// FullMarks returns marks of dead letters that leave no room for more. Below 1,000,000 they have only the offset 3.
+func FullMarks() mq.CommittedOffset {
+	const rangeBytes, spareBytes = 2, 300
+	var marks share.Redriven
+	marks.Add(3, 4)
+	for i := range int64(base64.RawURLEncoding.DecodedLen(share.RedrivenBytesMax-spareBytes) / rangeBytes) {
+		marks.Add(1_000_000+100*i, 1_000_001+100*i)
+	}
+	offset, metadata := marks.Encode()
+	return mq.CommittedOffset{Offset: offset, Metadata: metadata}
 }
 
 // RejectAll is a handler that rejects every message.

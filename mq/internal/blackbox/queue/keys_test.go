@@ -385,17 +385,57 @@ func TestCancelKeyCoversJobsBeyondTheFilterOfAQueueThatHasHadNoReceiver(t *testi
 	})
 }
 
+// writeLetters writes n dead letters of the queue "orders" for each key, alternating.
+func writeLetters(t *harness.QueueTest, q *mq.Queue, n int, keys ...string) {
+	require.NoError(t, q.Declare(t.Ctx))
+	p := harness.Must(t.Client.NewProducer(mq.ProducerConfig{}))
+	headers := []mq.Header{{Key: share.LetterTopic, Value: []byte("orders")}, {Key: share.LetterGroup, Value: []byte("orders")}}
+	for _, m := range manyOfKeys(n, keys...) {
+		require.NoError(t, p.Send(t.Ctx, &mq.Record{Topic: "dlq.orders", Key: m.Key, Value: m.Value, Headers: headers}, nil))
+	}
+	require.NoError(t, p.Flush(t.Ctx))
+}
+
+func TestKeysAreErasedAmongManyScatteredDeadLetters(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		const letters, group = 9000, "orders" + share.RedriveSuffix
+		q := t.Queue(mq.JobQueue("orders"))
+		writeLetters(t, q, letters, "A", "B", "C")
+		t.Changed(letters)(q.CancelKey(t.Ctx, "B"))
+		t.RestartBroker()
+		require.Equal(t, "dead=18000", t.Counts(q))
+		require.Empty(t, statesOfKey(t, q, "B"))
+
+		// Other clients, and those of release 17, read only the field.
+		resp := harness.Must(t.Client.RoundTrip(t.Ctx, 1, &kmsg.OffsetFetchRequest{Version: 5, Group: group})).(*kmsg.OffsetFetchResponse)
+		seen := resp.Topics[0].Partitions[0]
+		_, err := share.ParseRedriven(seen.Offset, *seen.Metadata)
+		require.Error(t, err)
+
+		// vivarium copy does this.
+		marks := harness.Must(t.Client.CommittedOffsets(t.Ctx, group))
+		require.NoError(t, t.Client.DeleteGroups(t.Ctx, group))
+		require.NoError(t, t.Client.CommitOffsets(t.Ctx, group, marks))
+
+		t.Changed(letters)(q.CancelKey(t.Ctx, "A"))
+		t.Redrive(q, letters)
+		require.Equal(t, slices.Repeat([]string{"ready"}, letters), statesOfKey(t, q, "C"))
+		require.Equal(t, "ready=9000", t.Counts(q))
+	})
+}
+
 func TestCancelKeySaysHowManyScatteredDeadLettersStay(t *testing.T) {
 	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
-		const jobs = 10_000
+		const letters = 20
 		q := t.Queue(mq.JobQueue("orders"))
-		require.NoError(t, q.Send(t.Ctx, manyOfKeys(jobs, "A", "B")...))
-		t.Receive(q, 20*time.Second, harness.RejectAll)
+		writeLetters(t, q, letters, "A", "B")
+		full := map[mq.TopicPartition]mq.CommittedOffset{{Topic: "dlq.orders"}: harness.FullMarks()}
+		require.NoError(t, t.Client.CommitOffsets(t.Ctx, "orders"+share.RedriveSuffix, full))
 		require.NoError(t, q.Send(t.Ctx, keyedJob("ready", "A")))
 
 		n, err := q.CancelKey(t.Ctx, "A")
 		require.ErrorIs(t, err, mq.ErrOffsetMetadataTooLarge)
-		left := jobs + 1 - n
+		left := letters + 1 - n
 		require.ErrorContains(t, err, fmt.Sprintf(" %d dead letters with the key stay", left))
 		require.Equal(t, slices.Repeat([]string{"dead"}, left), statesOfKey(t, q, "A"))
 	})

@@ -60,7 +60,7 @@ type Cluster struct {
 // a whole. A result that lacks a partition has a retriable Error.
 func (c *Cluster) Do(ctx context.Context, op Op, queues ...Queue) (map[Name]*Result, error) {
 	merged := map[Name]*Result{}
-	for some := range slices.Chunk(queues, queuesMax/4) { // well below a broker's limit for one request
+	for _, some := range chunks(queues) {
 		results, err := c.broadcast(ctx, &Request{op, some})
 		if err != nil {
 			return nil, err
@@ -84,6 +84,25 @@ func (c *Cluster) Do(ctx context.Context, op Op, queues ...Queue) (map[Name]*Res
 		c.finish(r)
 	}
 	return merged, nil
+}
+
+// chunks splits queues into requests that are well below a broker's limits. A queue with large marks goes alone.
+func chunks(queues []Queue) (all [][]Queue) {
+	const chunkBytesMax = requestBytesMax / 4
+	bytes := 0 // of the marks in the last chunk
+	for _, q := range queues {
+		size := 0
+		for _, marks := range q.Redriven {
+			size += len(marks.Metadata)
+		}
+		if len(all) == 0 || len(all[len(all)-1]) == queuesMax/4 || bytes+size > chunkBytesMax {
+			all = append(all, nil)
+			bytes = 0
+		}
+		all[len(all)-1] = append(all[len(all)-1], q)
+		bytes += size
+	}
+	return all
 }
 
 // broadcast sends a request to all brokers. It waits for half of ctx's remaining time, so that a hanging broker leaves

@@ -131,10 +131,11 @@ func (info *Info) assumedFilter(asked []Queue) *share.Filter {
 // (Redriven). Queue.Redriven stays nil, and CountDead skips the queue, if it has no dead-letter topic or that
 // information is missing.
 func (c *Cluster) countAtLeaders(ctx context.Context, queues []Queue, infos []*Info) error {
+	withMarks := slices.Clone(queues)
 	for _, op := range []Op{CountDelayed, CountMessages, CountDead} {
 		countable := queues
 		if op == CountDead {
-			countable = slices.DeleteFunc(slices.Clone(queues), func(q Queue) bool { return q.Redriven == nil })
+			countable = slices.DeleteFunc(withMarks, func(q Queue) bool { return q.Redriven == nil })
 		}
 		results, err := c.Do(ctx, op, countable...)
 		if err != nil {
@@ -148,7 +149,7 @@ func (c *Cluster) countAtLeaders(ctx context.Context, queues []Queue, infos []*I
 			info.addParts(r)
 			info.Error = cmp.Or(info.Error, r.Error)
 			if op == CountDelayed && info.DeadLetters != "" {
-				queues[i].Redriven = r.Redriven
+				withMarks[i].Redriven = r.Redriven
 				if r.Redriven == nil {
 					info.Error = cmp.Or(info.Error, c.incompleteError(kerr.CoordinatorNotAvailable, "no broker knows which dead letters were redriven or dropped"))
 				}

@@ -27,7 +27,7 @@ import (
 // ranges of dead letters, and a client that copies the cluster must be able to commit them.
 func (g *Host) MetadataBytesMax(name string) int {
 	if strings.HasSuffix(name, share.RedriveSuffix) {
-		return share.RedrivenBytesMax
+		return g.marksBytesMax()
 	}
 	return g.cfg.Broker.OffsetMetadataBytesMax
 }

@@ -64,8 +64,8 @@ func AppendOffsetKey(dst []byte, group string, tp TopicPartition) []byte {
 
 // AppendOffsetValue appends the value of a committed offset, in the first of these forms that applies:
 //
-//  1. With a TopicID or a GraceStart: version 3 and a trailer of our own, which other readers ignore. Version 4 has a
-//     field for the id, but Burrow and Kafka 2's tools cannot read it.
+//  1. With a TopicID, a GraceStart or long metadata: version 3 and a trailer of our own, which other readers ignore.
+//     Version 4 has a field for the id, but Burrow and Kafka 2's tools cannot read it.
 //  2. With an ExpireTime: version 1.
 //  3. Version 3 alone.
 func AppendOffsetValue(dst []byte, o Offset) []byte {
@@ -75,6 +75,12 @@ func AppendOffsetValue(dst []byte, o Offset) []byte {
 	v.LeaderEpoch = o.LeaderEpoch
 	v.Metadata = o.Metadata
 	v.CommitTimestamp = o.CommitTime
+	if wire.IsLongMetadata(o.Metadata) {
+		v.Metadata = wire.LongMetadata
+		dst = appendOffsetTrailer(v.AppendTo(dst), o)
+		dst = binary.BigEndian.AppendUint32(dst, uint32(len(o.Metadata)))
+		return append(dst, o.Metadata...)
+	}
 	if o.TopicID != [16]byte{} || o.GraceStart > 0 {
 		return appendOffsetTrailer(v.AppendTo(dst), o)
 	}
@@ -94,6 +100,8 @@ const (
 	//	ExpireTime   8
 	//	GraceStart   8  the start of the coordinator that has postponed the expiry (grace.go)
 	//	ByName       1  the client gave only the topic's name, and the coordinator looked up the id
+	//
+	// If the value has wire.LongMetadata, the whole metadata follows, after 4 bytes with its length.
 	offsetTrailerBytes = 16 + 8 + 8 + 1
 )
 
@@ -116,6 +124,14 @@ func (o *Offset) readTrailer(b []byte) {
 	o.ExpireTime = max(int64(binary.BigEndian.Uint64(b[16:])), 0)
 	o.GraceStart = max(int64(binary.BigEndian.Uint64(b[24:])), 0)
 	o.ByName = b[32] != 0
+
+	rest := b[offsetTrailerBytes:]
+	if o.Metadata != wire.LongMetadata || len(rest) < 4 {
+		return
+	}
+	if length := binary.BigEndian.Uint32(rest); int64(length) <= int64(len(rest)-4) {
+		o.Metadata = string(rest[4 : 4+length])
+	}
 }
 
 // dateTag returns the date in a tagged field, or 0.
