@@ -4,6 +4,7 @@ package queue_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"sync"
@@ -18,11 +19,13 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // Each job ends before its receiver can learn of a cancellation, and has then sent the next one.
@@ -106,7 +109,9 @@ func TestCancelKeyReturnsWhileASenderGoesOn(t *testing.T) {
 
 		ctx, cancel := context.WithTimeout(s.Context(), 30*time.Second)
 		defer cancel()
-		harness.Must(s.q.CancelKey(ctx, "A"))
+		if _, err := s.q.CancelKey(ctx, "A"); err != nil { // a whole pass may fit between two sends
+			require.ErrorIs(s, err, mq.ErrStillActive)
+		}
 		s.runs.Take()
 		testwait.Sleep(time.Second)
 		runs := s.runs.Take()
@@ -213,13 +218,225 @@ func TestCancelAwaitsASuccessorThatIsOnItsWay(t *testing.T) {
 					})
 				})
 				testwait.Sleep(time.Second)
-				time.AfterFunc(500*time.Millisecond, refusal.Remove)
+				time.AfterFunc(20*time.Second, refusal.Remove)
 
 				harness.Must(call(harness.Must(cluster.Connect().NewQueue(mq.JobQueue("orders"))), t.Context(), "A"))
 				startsBefore := starts.Load()
 				testwait.Sleep(time.Minute)
 				require.Equal(t, startsBefore, starts.Load())
 			})
+		})
+	}
+}
+
+// remoteTest has a worker and a service, each with its own link to one broker.
+type remoteTest struct {
+	*harness.QueueTest
+	network         *zk.MemoryNetwork
+	workerClient    *mq.Client
+	worker, service *mq.Queue
+	starts          atomic.Int64
+}
+
+func withRemoteClients(t *testing.T, cfg mq.QueueConfig, test func(*remoteTest)) {
+	harness.InBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+		r := &remoteTest{network: zk.NewMemoryNetwork()}
+		cluster := harness.StartCluster(ctx, t, mq.ClusterConfig{Brokers: 1, Servers: 1, Network: r.network})
+		r.workerClient = harness.Must(cluster.ConnectWith(ctx, mq.ClientConfig{Network: r.network.Host("worker")}))
+		defer r.workerClient.Close()
+		client := harness.Must(cluster.ConnectWith(ctx, mq.ClientConfig{Network: r.network.Host("service")}))
+		defer client.Close()
+		r.QueueTest = &harness.QueueTest{T: t, Ctx: ctx, Cluster: cluster, Client: client}
+		r.worker = harness.Must(r.workerClient.NewQueue(cfg))
+		r.service = harness.Must(client.NewQueue(cfg))
+		test(r)
+	})
+}
+
+func (r *remoteTest) work(handle func(context.Context, *mq.Message) error) {
+	r.workerClient.Go(func(ctx context.Context) error {
+		return r.worker.Receive(ctx, func(ctx context.Context, m *mq.Message) error {
+			r.starts.Add(1)
+			return handle(ctx, m)
+		})
+	})
+}
+
+func untilDone(_ context.Context, m *mq.Message) error { return untilInterrupted(m) }
+
+func TestConcurrentCancellationsOverlap(t *testing.T) {
+	const jobs = 40
+	cfg := mq.JobQueue("orders")
+	cfg.Concurrency = jobs
+	withRemoteClients(t, cfg, func(r *remoteTest) {
+		r.work(untilDone)
+		for i := range jobs {
+			require.NoError(r, r.service.Send(r.Ctx, &mq.Message{ID: fmt.Sprint(i), Key: fmt.Append(nil, i)}))
+		}
+		r.Elapse(5 * time.Second)
+
+		began := time.Now()
+		var calls sync.WaitGroup
+		for i := range jobs {
+			calls.Go(func() {
+				r.Pass(time.Duration(i) * 25 * time.Millisecond)
+				n, err := cancellingCalls[[]string{"Cancel", "CancelKey"}[i%2]](r.service, r.Ctx, fmt.Sprint(i))
+				assert.NoError(r, err)
+				assert.Equal(r, 1, n)
+			})
+		}
+		r.Pass(700 * time.Millisecond)
+		require.NoError(r, harness.LastErrorOf(r.Queue(mq.JobQueue("mail")).Find(r.Ctx, "other")))
+		require.Less(r, time.Since(began), 800*time.Millisecond)
+		calls.Wait()
+		require.Less(r, time.Since(began), 3*time.Second)
+	})
+}
+
+func TestCancellationAwaitsAWorkerThatIsCutOff(t *testing.T) {
+	for name, call := range cancellingCalls {
+		for _, c := range []struct {
+			name         string
+			lock, outage time.Duration
+			durable      bool
+			want         error
+		}{
+			{name: "stall", outage: 4 * time.Second},
+			{name: "default lock", outage: time.Minute},
+			{name: "durable lock", outage: time.Minute, durable: true},
+			{name: "long lock", lock: 10 * time.Minute, outage: time.Minute, want: mq.ErrStillActive},
+		} {
+			t.Run(name+"/"+c.name, func(t *testing.T) {
+				cfg := mq.JobQueue("orders")
+				cfg.LockDuration = c.lock
+				cfg.DurableLocks = c.durable
+				withRemoteClients(t, cfg, func(r *remoteTest) {
+					next := &mq.Message{ID: "A", Key: []byte("A"), Delay: time.Second}
+					r.work(func(ctx context.Context, m *mq.Message) error {
+						if c.outage > 10*time.Second {
+							return untilInterrupted(m)
+						}
+						r.Pass(2 * time.Second)
+						return r.worker.Send(ctx, next)
+					})
+					require.NoError(r, r.service.Send(r.Ctx, next))
+					r.Elapse(2 * time.Second)
+					r.network.Partition("worker", "mq-1")
+					time.AfterFunc(c.outage, r.network.Heal)
+
+					began := time.Now()
+					n, err := call(r.service, r.Ctx, "A")
+					require.ErrorIs(r, err, c.want)
+					require.Positive(r, n)
+					require.Less(r, time.Since(began), 46*time.Second)
+					if c.want != nil {
+						require.ErrorContains(r, err, "orders:0-0")
+					}
+					r.Elapse(2 * time.Minute)
+					require.EqualValues(r, 1, r.starts.Load())
+				})
+			})
+		}
+	}
+}
+
+// No member keeps the queue's partition running, so each of the call's requests starts it anew.
+func TestCancellationOutlastsTheLockOfAWorkerThatHasGone(t *testing.T) {
+	for _, durable := range []bool{false, true} {
+		cfg := mq.JobQueue("orders")
+		cfg.DurableLocks = durable
+		withRemoteClients(t, cfg, func(r *remoteTest) {
+			r.work(untilDone)
+			require.NoError(r, r.service.Send(r.Ctx, &mq.Message{ID: "A"}))
+			r.Elapse(15 * time.Second)
+			r.network.Partition("worker", "mq-1")
+			r.RestartBroker()
+			r.Changed(1)(r.service.Cancel(r.Ctx, "A"))
+			require.Empty(r, messagesOf(r, r.service.Find(r.Ctx, "A")))
+		})
+	}
+}
+
+// Over a slow link, a chain outruns each search, and its finished jobs leave the log between two passes.
+func TestCancellationOverASlowLinkIsCompleteOrFails(t *testing.T) {
+	for name, call := range cancellingCalls {
+		for _, delay := range []time.Duration{0, time.Second, 7 * time.Second} {
+			t.Run(fmt.Sprint(name, "/", delay), func(t *testing.T) {
+				withRemoteClients(t, mq.JobQueue("orders"), func(r *remoteTest) {
+					next := &mq.Message{ID: "A", Key: []byte("A"), Delay: delay}
+					r.work(func(ctx context.Context, _ *mq.Message) error {
+						r.Pass(300 * time.Millisecond)
+						return r.worker.Send(ctx, next)
+					})
+					require.NoError(r, r.service.Send(r.Ctx, next))
+					r.Elapse(5 * time.Second)
+					r.network.Delay("service", "mq-1", 1500*time.Millisecond)
+					r.network.Delay("mq-1", "service", 1500*time.Millisecond)
+
+					_, err := call(r.service, r.Ctx, "A")
+					r.network.Heal()
+					if errors.Is(err, mq.ErrStillActive) {
+						_, err = call(r.service, r.Ctx, "A")
+					}
+					if !errors.Is(err, mq.ErrNoMessage) {
+						require.NoError(r, err)
+					}
+					before := r.starts.Load()
+					r.Elapse(time.Minute)
+					require.Equal(r, before, r.starts.Load())
+				})
+			})
+		}
+	}
+}
+
+func TestCancellationFailsWhileMessagesKeepArriving(t *testing.T) {
+	for name, call := range cancellingCalls {
+		t.Run(name, func(t *testing.T) {
+			withRemoteClients(t, mq.JobQueue("orders"), func(r *remoteTest) {
+				require.NoError(r, r.service.Send(r.Ctx, &mq.Message{ID: "A", Key: []byte("A"), Value: []byte("early")}))
+				r.workerClient.Go(func(ctx context.Context) error {
+					for r.worker.Send(ctx, &mq.Message{ID: "A", Key: []byte("A")}) == nil {
+						_ = retry.Sleep(ctx, 50*time.Millisecond)
+					}
+					return nil
+				})
+				r.network.Delay("service", "mq-1", 100*time.Millisecond)
+				_, err := call(r.service, r.Ctx, "A")
+				require.ErrorIs(r, err, mq.ErrStillActive)
+				require.ErrorContains(r, err, "keep arriving")
+				require.NotContains(r, r.Refs(r.service.Waiting(r.Ctx)), "early")
+			})
+		})
+	}
+}
+
+// An ordinary job is redelivered 5 s after its worker's connection has ended. That worker may still be running it.
+func TestCancellationAwaitsAWorkerWhoseConnectionHasEnded(t *testing.T) {
+	for _, cancelsFirst := range []bool{false, true} {
+		withRemoteClients(t, mq.JobQueue("orders"), func(r *remoteTest) {
+			next := &mq.Message{ID: "A", Delay: time.Second}
+			r.work(func(ctx context.Context, _ *mq.Message) error {
+				r.Pass(15 * time.Second)
+				return r.worker.Send(ctx, next)
+			})
+			require.NoError(r, r.service.Send(r.Ctx, next))
+			r.Elapse(12 * time.Second)
+			r.network.Partition("worker", "mq-1")
+			time.AfterFunc(15*time.Second, r.network.Heal)
+
+			var restart sync.WaitGroup
+			restart.Go(func() {
+				r.Pass(time.Second)
+				r.RestartBroker()
+			})
+			if !cancelsFirst {
+				restart.Wait()
+			}
+			harness.Must(r.service.Cancel(r.Ctx, "A"))
+			restart.Wait()
+			r.Elapse(2 * time.Minute)
+			require.EqualValues(r, 1, r.starts.Load())
 		})
 	}
 }

@@ -33,12 +33,15 @@ func (p *Partition) Cancel(now int64, targets []Target) (cancelled, change int64
 		}
 
 		cancelled++
+		wasOrdinary := !p.waitsOutLock(e)
 		e.cancelled = true
 		p.alsoToSave = append(p.alsoToSave, e.offset)
 		if e.phase == locked {
 			p.noteCancelledLock(e)
 		} else if !p.mayBeRunning(now, e) {
 			p.setFateWhenFree(e, share.Done)
+		} else if wasOrdinary {
+			p.prolongReservation(now, e)
 		}
 	}
 	p.unlistFinished(targets)
@@ -106,17 +109,15 @@ func (p *Partition) noteCancelledLock(e *entry) {
 	p.cancelledLocks[e.offset] = p.ForceChange()
 }
 
-// MayStillStart reports whether a member may hold one of some cancelled records, and has yet to learn of that. Members
+// MayStillStart reports whether a member may hold a cancelled record, and has yet to learn of the cancellation. Members
 // of other client libraries (the mode Plain) are never told, so they do not count.
-func (p *Partition) MayStillStart(targets []Target) bool {
-	return slices.ContainsFunc(targets, func(t Target) bool {
-		e := p.findEntry(t.Offset)
-		if e == nil || !e.cancelled {
-			return false
-		}
-		_, unconfirmed := p.cancelledLocks[e.offset]
-		return e.reserved() || (unconfirmed && e.mode != share.Plain) // reserved: for its holder under an earlier leader
-	})
+func (p *Partition) MayStillStart(offset int64) bool {
+	e := p.findEntry(offset)
+	if e == nil || !e.cancelled {
+		return false
+	}
+	_, unconfirmed := p.cancelledLocks[e.offset]
+	return e.reserved() || (unconfirmed && e.mode != share.Plain) // reserved: for its holder under an earlier leader
 }
 
 // outranMax bounds Partition.outran.
@@ -130,13 +131,8 @@ func (p *Partition) noteOutran(offset int64) {
 	p.outran = append(p.outran, offset)
 }
 
-// Outran returns how many of some cancelled records have succeeded before their holders knew.
-func (p *Partition) Outran(targets []Target) (n int64) {
-	for _, t := range targets {
-		n += oneIf(slices.Contains(p.outran, t.Offset))
-	}
-	return n
-}
+// Outran reports whether a cancelled record has succeeded before its holder knew.
+func (p *Partition) Outran(offset int64) bool { return slices.Contains(p.outran, offset) }
 
 // HasCancelledLocks reports whether CancelledLocks may return anything, now or after the next save.
 func (p *Partition) HasCancelledLocks() bool { return len(p.cancelledLocks) > 0 }

@@ -49,8 +49,8 @@ func (k *KeyRecords) Truncate(end int64) {
 type KeyCancellation struct {
 	Cancelled int64
 	Change    int64 // saves the cancellation
-	// Held has the cancelled records that a member may hold, also those that were cancelled before.
-	Held []Target
+	// Held has the offsets of the cancelled records that a member may hold, also of those that were cancelled before.
+	Held []int64
 	// Dying has the offsets of the records whose dead letters are not written yet.
 	Dying []int64
 	// Refusal is about the first record that cannot be cancelled. Unread says that some are beyond FirstUnread.
@@ -73,15 +73,14 @@ func (p *Partition) CancelKey(now int64, k *KeyRecords, spared []int64) (c KeyCa
 		if e.phase == gone || !k.Own.Contains(e.offset) || slices.Contains(spared, e.offset) {
 			continue
 		}
-		target := Target{Offset: e.offset, key: k.hash, taken: true}
 		switch {
 		case e.fate.GivesUp():
 			c.Dying = append(c.Dying, e.offset)
 		case e.fate == share.Open && !e.cancelled:
-			targets = append(targets, target)
+			targets = append(targets, Target{Offset: e.offset, key: k.hash, taken: true})
 		}
 		if e.phase == locked || e.claimant != 0 {
-			c.Held = append(c.Held, target)
+			c.Held = append(c.Held, e.offset)
 		}
 	}
 	c.Cancelled, c.Change, _ = p.Cancel(now, targets) // it refuses no open entry

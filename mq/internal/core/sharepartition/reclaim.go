@@ -41,12 +41,24 @@ func (e *entry) reserved() bool { return e.phase == waiting && e.claimant != 0 }
 func (e *entry) awaitsItsHolder() bool { return e.reserved() && e.claimant != share.AnyClaimant }
 
 // waitsOutLock reports whether an entry stays reserved until its claimant's lock must have ended. That holds for a
-// version, and for a record that is ordered or counts towards its key's KeyConcurrency.
+// version, and for a record that is ordered or counts towards its key's KeyConcurrency. It also holds for a cancelled
+// record, whose canceller waits until the handler can send no successor.
 func (p *Partition) waitsOutLock(e *entry) bool {
 	hasKey := e.key != 0 && e.key != share.Keyless
 	keyIsLimited := e.link == share.UntilFinished || p.settings.KeyConcurrency > 0
 	runsApart := e.name != noName || (hasKey && keyIsLimited)
-	return runsApart && !p.settings.OwnNetwork
+	isAwaited := e.cancelled && e.claimant != share.AnyClaimant
+	return (runsApart || isAwaited) && !p.settings.OwnNetwork
+}
+
+// prolongReservation is for an entry that has just been cancelled, and was reserved as an ordinary one until then.
+func (p *Partition) prolongReservation(now int64, e *entry) {
+	if !e.reserved() || !p.waitsOutLock(e) || p.settings.DurableLocks {
+		return
+	}
+	e.due = now + p.longestReservation()
+	e.since = p.clockLevel
+	e.asOf = p.Date.AsOf()
 }
 
 // ordinaryReservation returns for how long a record is reserved, unless it waits out its lock.

@@ -17,17 +17,30 @@ import (
 // request that cancels by key names no offsets. The leader replaces step 1 of manage_cancel.go by a search of its own
 // (manage_find.go), and marks all that it has found at once (sharepartition/cancel_key.go).
 //
-// The result says whether messages with the key still arrive. The client then asks for a hold (manage_hold.go).
+// The result says whether messages with the key still arrive (manage_arrivals.go). The client then asks for a hold
+// (manage_hold.go).
 
 // keyRangesMax bounds the ranges of offsets that such a search collects, which take 16 bytes each.
 const keyRangesMax = 1 << 24
 
-// keySearchID names a search that is kept for the client's next request, because its task has not finished.
+// keySearchID names a search that is kept for the next request of a call.
 type keySearchID struct {
 	partitionKey
 	epoch int32
 	key   queueadmin.Name
+	call  string
 }
+
+// keySearch is a search for the records of a key.
+type keySearch struct {
+	sharepartition.KeyRecords
+	// isLong keeps a search even if it is complete. The client repeats a request until all partitions finish in the same
+	// one, which would never happen if each began again. Its next pass then also reads only the new records.
+	isLong bool
+}
+
+// longSearchTime is the duration from which a search is long. So the kept searches are few.
+const longSearchTime = 20 * time.Millisecond
 
 // cancelKey is cancel for the messages with t.q.Key. It saves the queue's state even if it finds none, since an earlier
 // request may have cancelled them only in memory.
@@ -37,18 +50,21 @@ func (t *task) cancelKey(ctx context.Context, rights backend.Rights) {
 		t.part.End = new(int64(0))
 		return
 	}
-	id := keySearchID{partitionKey{t.q.name, t.Part}, t.epoch, t.q.Key}
-	found := t.s.keySearches.take(id)
+	found := t.s.keySearches.take(keySearchID{partitionKey{t.q.name, t.Part}, t.epoch, t.q.Key, t.q.Call})
 	if found.ReadTo == 0 {
-		*found = sharepartition.NewKeyRecords([]byte(t.q.Key))
+		found.KeyRecords = sharepartition.NewKeyRecords([]byte(t.q.Key))
 	}
 
 	t.asGuest(ctx, rights, func(p *partition) { t.cancelKeyIn(ctx, p, found) })
-	keep := t.part.Unfinished && t.refusal == nil
-	t.s.keySearches.release(found, keep)
+	// Only a call that names itself gets a complete search. For another call, a reset may have outdated it.
+	isNeeded := t.part.Unfinished || (found.isLong && t.q.Call != "")
+	t.s.keySearches.release(found, isNeeded && t.refusal == nil)
+	if t.part.Continues {
+		t.part.Unfinished = false
+	}
 }
 
-func (t *task) cancelKeyIn(ctx context.Context, p *partition, found *sharepartition.KeyRecords) {
+func (t *task) cancelKeyIn(ctx context.Context, p *partition, found *keySearch) {
 	p.finishRemoved(t.start)
 	if t.q.Hold {
 		p.beginHold(t.q.Selector)
@@ -65,30 +81,16 @@ func (t *task) cancelKeyIn(ctx context.Context, p *partition, found *sharepartit
 	}
 
 	t.part.End = new(found.ReadTo)
-	if from, isRepeated := t.q.From[t.topic][t.Index]; isRepeated {
-		t.deadline = time.Now().Add(changeTime)
-		t.part.KeyIsActive = t.mayHaveKeyFrom(from)
-	}
-}
-
-// mayHaveKeyFrom reports whether the log has a record with the key between an offset and t.end, even a finished one. It
-// also returns true if it cannot read them all by the deadline.
-func (t *task) mayHaveKeyFrom(from int64) (found bool) {
-	readTo := max(from, t.start)
-	t.ledPartition.scan(readTo, t.deadline, func(pg *share.Page) bool {
-		records := pg.Since(readTo)
-		for i := 0; i < len(records) && !found; i++ {
-			found = t.q.Selects(&records[i])
-		}
-		readTo = pg.To
-		return !found
-	})
-	return found || readTo < t.end
+	t.noteArrivals(t.ledPartition, t.q.From)
 }
 
 // searchAndCancelKey cancels the key's records below t.end.
-func (t *task) searchAndCancelKey(ctx context.Context, p *partition, found *sharepartition.KeyRecords) {
+func (t *task) searchAndCancelKey(ctx context.Context, p *partition, search *keySearch) {
+	found := &search.KeyRecords
+	began, readBefore := time.Now(), found.ReadTo
 	unstable, complete := t.searchKey(ctx, found)
+	search.isLong = search.isLong || !complete || time.Since(began) >= longSearchTime
+	t.part.Continues = !complete && found.ReadTo > readBefore && t.q.Call != "" && t.refusal == nil
 	if complete && unstable >= 0 {
 		t.deadline = time.Now().Add(changeTime)
 		t.awaitTransactions(ctx, []int64{unstable})
@@ -105,7 +107,7 @@ func (t *task) searchAndCancelKey(ctx context.Context, p *partition, found *shar
 	if !complete {
 		return
 	}
-	t.awaitHolders(ctx, p, c.Held)
+	t.reportHolders(ctx, p, c.Held)
 	t.part.Offsets = spared
 	t.part.Counts.Dying = p.awaitLetters(ctx, c.Dying)
 

@@ -61,6 +61,65 @@ func TestSlowSearchForAKeyGoesOnInTheNextRequest(t *testing.T) {
 	})
 }
 
+// Another partition's search may end only in a later request, so this one must not begin again.
+func TestLongSearchIsKeptForItsCall(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		const jobs = 20
+		t.declare("q", func(*share.Settings) {})
+		for range jobs {
+			t.send(message{key: []byte("B"), value: []byte(strings.Repeat("x", pageBytes))})
+		}
+		t.logs["jobs"].beforeRead.Store(new(func() { _ = retry.Sleep(t.Context(), changeTime/4) }))
+		defer t.logs["jobs"].beforeRead.Store(nil)
+		call := queueadmin.Queue{Key: "A", Call: "first"}
+		part := t.manage(queueadmin.Cancel, call)
+		require.True(t, part.Continues)
+		for requests := 1; part.Continues; requests++ {
+			require.False(t, part.Unfinished)
+			require.Less(t, requests, jobs)
+			part = t.manage(queueadmin.Cancel, call)
+		}
+		require.EqualValues(t, jobs, *part.End)
+
+		require.False(t, t.manage(queueadmin.Cancel, call).Continues)
+		require.True(t, t.manage(queueadmin.Cancel, queueadmin.Queue{Key: "A", Call: "second"}).Continues)
+	})
+}
+
+func TestSlowStateLeavesTimeForReading(t *testing.T) {
+	withCluster(t, other, func(t *fakeCluster) {
+		t.send(jobOfKey("B", strings.Repeat("x", pageBytes)), jobOfKey("B", strings.Repeat("x", pageBytes)), jobOfKey("A", "a"))
+		t.otherIsDown.Store(true)
+		time.AfterFunc(changeTime*3/2, func() { t.otherIsDown.Store(false) })
+		require.EqualValues(t, 1, t.manage(queueadmin.Cancel, keyA).Changed)
+	})
+}
+
+func TestArrivalsAreReportedEvenIfTheyHaveLeftTheLog(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		t.declare("q", func(*share.Settings) {})
+		pass := func(since int64) [2]bool {
+			ends := queueadmin.ByPartition[int64]{"jobs": {0: since}}
+			byKey := t.manage(queueadmin.Cancel, queueadmin.Queue{Key: "A", Call: "c", From: ends})
+			byID := t.manage(queueadmin.Find, queueadmin.Queue{ID: "a", Call: "c", Since: ends})
+			require.Equal(t, [2]bool{byKey.HasArrived, byKey.MayHaveArrived}, [2]bool{byID.HasArrived, byID.MayHaveArrived})
+			return [2]bool{byKey.HasArrived, byKey.MayHaveArrived}
+		}
+		t.send(jobOfKey("A", "a"), jobOfKey("B", "b"), jobOfKey("B", "c"))
+		require.Equal(t, [2]bool{true, false}, pass(0))
+		require.Equal(t, [2]bool{false, false}, pass(1))
+
+		t.logs["jobs"].DeleteRecords(1)
+		require.Equal(t, [2]bool{false, true}, pass(0))
+		require.True(t, t.s.removals.isPaused(t.part()))
+		require.Equal(t, [2]bool{false, false}, pass(1))
+
+		t.s.HoldNewReaders(t.part().Topic, 0)()
+		require.Equal(t, [2]bool{false, true}, pass(1))
+		require.Equal(t, [2]bool{false, false}, pass(3))
+	})
+}
+
 func TestBacklogThatGrowsDuringTheSearchIsReadToItsEnd(t *testing.T) {
 	withCluster(t, self, func(t *fakeCluster) {
 		const jobs = 8

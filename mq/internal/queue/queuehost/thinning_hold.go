@@ -20,6 +20,7 @@ import (
 func (s *Service) HoldNewReaders(topic zklayout.ID, index int32) (release func()) {
 	part := share.Part{Topic: topic, Index: index}
 	s.readerHolds.begin(part)
+	s.noteThinning(part)
 	return func() {
 		s.outdateSharedPages(part)
 		s.recordIndexes.drop(func(key partitionKey) bool { return key.Part == part }) // they may count removed records
