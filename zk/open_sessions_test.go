@@ -11,6 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/internal/testtools/testsecret"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -108,6 +109,31 @@ func TestOpenDeletesTheExpiredZnodesOfAFile(t *testing.T) {
 		require.NoError(t, err)
 		require.NotContains(t, names, "gone")
 		require.Subset(t, names, []string{"parent", "young"})
+	})
+}
+
+func TestExpiredZnodesFailNoStartOnAFullDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, disk := t.Context(), vfs.NewMem()
+		cfg := zk.EnsembleConfig{
+			Servers: 1, DataDir: "data", FS: disk, ExpireSessions: true, Server: zk.Config{ExtendedTypes: true}, Logger: new(testlog.Buffer).Logger(),
+		}
+		for run := range 2 {
+			e, err := zk.StartEnsemble(ctx, cfg)
+			require.NoError(t, err)
+			c, err := e.Connect(ctx)
+			require.NoError(t, err)
+			_, err = c.Exists(ctx, "/mark")
+			require.ErrorIs(t, err, zk.ErrNoNode)
+			if run == 0 {
+				_, err = c.Create(ctx, "/mark", nil, zk.PersistentTTL(time.Minute))
+				require.NoError(t, err)
+			}
+			c.Abandon()
+			require.NoError(t, e.Close())
+			disk.Fill()
+			testwait.Sleep(time.Hour)
+		}
 	})
 }
 
