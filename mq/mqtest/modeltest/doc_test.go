@@ -21,4 +21,5 @@
 //
 // The model leaves out transactions that stay open, DurableLocks, size limits, compaction, the order of priorities and
 // of turns, two receivers at once on one queue and topic, and receivers that differ in OrderByKey or DuplicateWindow.
+// Its brokers own their network, so no job waits out a lock after a kill.
 package modeltest_test
