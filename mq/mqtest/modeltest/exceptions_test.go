@@ -13,7 +13,7 @@ type exception string
 // With these, a message does not arrive where it might be expected. Each follows a call that asks to end or to move it.
 const (
 	cancelDeclaresIfFound exception = "Cancel declares the queue only if it finds a message that is due"
-	lonePurgeDropsDelayed exception = "on a topic that nobody else uses, Purge and Cancel take a delayed message from later readers too"
+	lonePurgeDropsDelayed exception = "a delayed message that all of its topic's readers have purged or cancelled is taken from later readers too"
 	purgeOutlivesDelete   exception = "a delayed message that a name has purged or cancelled stays hidden from it after Delete"
 	resultsOutliveDelete  exception = "after Delete, a queue of the same name skips a message whose result is still stored"
 	jobRedrivesToOwnTopic exception = "a JobQueue redrives to its present Topic, and to priority 0 if it lacks the letter's"
@@ -26,7 +26,6 @@ const (
 	offsetsGetADay        exception = "a group that has been away for too long gets a day after a broker's start"
 	skippedRecordsWait    exception = "a record that a queue will skip stays until its receiver runs"
 	redrivenRecordsWait   exception = "a redriven record stays for five minutes, in case a second copy follows"
-	idsAwaitReading       exception = "while a queue with a duplicate window leaves messages unread, the jobs from its oldest ID on stay"
 	redriveIsASend        exception = "Redrive creates the topic, even without dead letters"
 )
 
@@ -58,7 +57,6 @@ var witnesses = []struct {
 	{offsetsGetADay, withLimits, "send job:a/a; consume ga/a; month; consume ga/a"},
 	{skippedRecordsWait, inMemory, "declare event:x/a; declare job:a/a; send job:a/a soon; purge event:x/a; wait; receive job:a/a; wait; look"},
 	{redrivenRecordsWait, inMemory, "send job:a/a; receive job:a/a reject; redrive job:a/a; receive job:a/a; month; look"},
-	{idsAwaitReading, withDefaults, "send job:a/a repeat; send job:a/a unique; produce a; receive job:a/a; month; look"},
 	{redriveIsASend, inMemory, "redrive event:x/a; look"},
 
 	{orphanExpiresLate, inMemory, "send job:a/a ttl; listen job:a/a hold elsewhere; wait; wait; crash; wait; look; receive job:a/a; look"},

@@ -11,12 +11,17 @@ import (
 func priorityTopic(topic string) string { return topic + ".priority1" }
 
 // isUsed says whether the topic of a priority is not one queue's alone: another reader uses it, or no queue owns it.
-func (m *model) isUsed(topic string, level int, queue string) (used certainty) {
+func (m *model) isUsed(topic string, level int, queue string) certainty {
 	for _, q := range m.queues {
 		if q.name != queue && q.subscriptions[topic] != nil {
 			return surely
 		}
 	}
+	return m.isUsedWithoutQueues(topic, level)
+}
+
+// isUsedWithoutQueues says whether a consumer group, or whoever has created a topic, may read one of its priorities.
+func (m *model) isUsedWithoutQueues(topic string, level int) (used certainty) {
 	if level > 0 {
 		return no
 	}
@@ -112,7 +117,7 @@ func (m *model) leaveTopic(q *queue, name string, c *call) {
 			continue
 		}
 		if !m.hasArrived(r) {
-			r.hiddenFrom = append(r.hiddenFrom, q.name)
+			m.hide(q, r)
 			r.hiddenByDelete = true
 		} else if !r.hiddenByDelete && !m.excepts(purgeOutlivesDelete) {
 			r.hiddenFrom = only(r.hiddenFrom, func(queue string) bool { return queue != q.name })

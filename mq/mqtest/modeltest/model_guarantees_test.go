@@ -301,17 +301,39 @@ func (m *model) knowsID(q *queue, r *record) certainty {
 // redriveWindow is for how long a queue skips a second copy of a dead letter.
 const redriveWindow = 5 * time.Minute
 
-// needsID says whether a queue holds a record because a message could repeat its ID, or a redrive its dead letter.
-func (m *model) needsID(q *queue, r *record) certainty {
+// idWindowEnd returns until when a queue skips a message that repeats a record's ID or dead letter. isKept is false if
+// the queue remembers neither.
+func (m *model) idWindowEnd(q *queue, r *record) (end time.Time, isKept bool) {
 	if !q.once && r.onceFor != q.name && r.onlyFor != q.name {
-		return no
+		return time.Time{}, false
 	}
 	window := m.duplicateWindow()
 	hasRedriven := slices.ContainsFunc(m.topics[r.topic].records, func(other *record) bool { return other.onlyFor == q.name })
 	if hasRedriven && m.excepts(redrivenRecordsWait) {
 		window = redriveWindow
 	}
-	windowEnd := r.sent.Add(window)
+	return r.sent.Add(window), true
+}
+
+// mayBeRepeated says whether a queue may hold a record beyond the daily pass: a message can still repeat that very ID.
+func (m *model) mayBeRepeated(q *queue, r *record) certainty {
+	windowEnd, isKept := m.idWindowEnd(q, r)
+	if !isKept {
+		return no
+	}
+	hasWaitingCopy := slices.ContainsFunc(m.records(r.topic), func(other *record) bool {
+		return other.id == r.id && (!m.hasArrived(other) || q.progressOf(other).open != no)
+	})
+	return atMostPerhaps(certain(hasWaitingCopy || m.now.Before(windowEnd.Add(2*time.Minute))))
+}
+
+// needsID says whether a queue may hold a record until the daily pass, because some message might repeat its ID, or a
+// redrive its dead letter.
+func (m *model) needsID(q *queue, r *record) certainty {
+	windowEnd, isKept := m.idWindowEnd(q, r)
+	if !isKept {
+		return no
+	}
 	const margin = 10 * time.Second
 
 	// The queue forgets an ID only after it has read all records that could repeat it.

@@ -48,29 +48,12 @@ func (m *model) applyRetention(name string, t *topic) {
 
 // noteEnd notes since when a record is a finished job, which no other record keeps for long.
 func (m *model) noteEnd(t *topic, r *record) {
-	hasEnded := t.logs[r.level].deletes && m.hasHolder(r.topic) && m.isHeld(r) == no && !m.awaitsReading(t, r)
+	hasEnded := t.logs[r.level].deletes && m.hasHolder(r.topic) && m.isHeldWith(r, m.mayBeRepeated) == no
 	if !hasEnded {
 		r.endedSince = time.Time{}
 	} else if r.endedSince.IsZero() {
 		r.endedSince = m.now
 	}
-}
-
-// awaitsReading reports whether a record follows one whose ID a queue remembers, while that queue has messages that
-// nothing reads. Any of those might repeat the ID.
-func (m *model) awaitsReading(t *topic, r *record) bool {
-	for _, q := range m.queues {
-		s := q.subscriptions[r.topic]
-		if !s.holds() || (s.receiver != nil && !q.paused) {
-			continue
-		}
-		isRemembered := func(earlier *record) certainty { return min(certain(earlier.level == r.level), m.needsID(q, earlier)) }
-		isOpen := func(other *record) bool { return m.hasArrived(other) && q.progressOf(other).open != no }
-		if m.forEarlier(r, isRemembered) != no && slices.ContainsFunc(t.records, isOpen) {
-			return m.excepts(idsAwaitReading)
-		}
-	}
-	return false
 }
 
 // mustBeErased reports whether the brokers have run for ten minutes since a start, which has followed a job's end.
@@ -123,10 +106,13 @@ func (m *model) hasOwnRetention(t *topic, r *record) bool {
 }
 
 // isHeld says whether a queue or a consumer group holds a record (rule 3).
-func (m *model) isHeld(r *record) (held certainty) {
+func (m *model) isHeld(r *record) certainty { return m.isHeldWith(r, m.needsID) }
+
+// isHeldWith is isHeld with a rule on when a queue holds a record for its ID.
+func (m *model) isHeldWith(r *record, needsID func(*queue, *record) certainty) (held certainty) {
 	for _, q := range m.queues {
 		if q.subscriptions[r.topic].holds() {
-			held = max(held, m.queueHolds(q, r))
+			held = max(held, m.queueHolds(q, r), needsID(q, r))
 		}
 	}
 	for _, g := range m.groups {
@@ -154,7 +140,7 @@ func (m *model) queueHolds(q *queue, r *record) certainty {
 	if m.excepts(skippedRecordsWait) {
 		held = max(held, atMostPerhaps(q.progressOf(r).open))
 	}
-	return max(held, m.needsID(q, r))
+	return held
 }
 
 // groupHolds says whether a group has been away for so short a time that it holds records.

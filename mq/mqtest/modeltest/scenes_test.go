@@ -65,6 +65,22 @@ var scenes = []struct {
 		"listen job:a/a,results; send job:a/a,results shared; send job:a/a,results shared; look; send job:a/a,results late named; look; send job:a/a,results late shared; look",
 	},
 	{
+		"a delayed job that two of its three queues have cancelled reaches the third", inMemory,
+		"declare job:a/a; declare event:x/a; declare event:y/a; send job:a/a soon key1; cancel job:a/a key1; cancel event:x/a key1; wait; receive event:y/a",
+	},
+	{
+		"a delayed job that all its queues have cancelled reaches a consumer group", inMemory,
+		"declare job:a/a; declare event:x/a; send job:a/a; consume ga/a; send job:a/a soon key1; cancel job:a/a key1; cancel event:x/a key1; wait; consume ga/a",
+	},
+	{
+		"unread messages with other IDs keep no finished job", withDefaults,
+		"send job:a/a repeat; send job:a/a unique; produce a; receive job:a/a; month; look",
+	},
+	{
+		"an unread duplicate is skipped after the daily search", withDefaults,
+		"send job:a/a,once shared; receive job:a/a,once; send job:a/a,once shared; month; look; kill; receive job:a/a,once",
+	},
+	{
 		"a retry counts no deleted record", inFiles,
 		"produce a; receive event:x/a fail; trim a; retry event:x/a",
 	},

@@ -56,7 +56,9 @@ func (a *Access) NeedQueue(img *metadata.Image, op queueadmin.Op, q *queueadmin.
 		// Read is enough, since any member could discard these messages by acknowledging them.
 		checks = append(checks, needGroup(acl.Read), needTopics(acl.Read))
 		// Unused lists the topics that no other group uses. Only those that the client may delete count as such.
-		q.Unused = slices.DeleteFunc(q.Unused, func(topic string) bool { return !a.Can(acl.Delete, acl.Topic, topic) })
+		isKept := func(topic string) bool { return !a.Can(acl.Delete, acl.Topic, topic) }
+		q.Unused = slices.DeleteFunc(q.Unused, isKept)
+		q.Deletable = slices.DeleteFunc(slices.Clone(q.Topics), isKept)
 	case queueadmin.ListRunning, queueadmin.ListRetrying, queueadmin.ListWaiting, queueadmin.RetryNow, queueadmin.FindDelayed, queueadmin.Find:
 		// Describe is not enough, since the results have the error texts of the queue's members.
 		checks = append(checks, needGroup(acl.Read), needTopics(acl.Read))

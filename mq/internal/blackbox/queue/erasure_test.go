@@ -375,3 +375,101 @@ func TestDroppedLetterWaitsForEveryReader(t *testing.T) {
 		t.requireErased(letter)
 	})
 }
+
+// Bob's reminder waits for a year, and a duplicate of Cleo's job for a month. Both were sent within the window of Ann's.
+func TestOnlyAMessageWithItsIDKeepsAFinishedJob(t *testing.T) {
+	for _, brokers := range []int{1, 3} {
+		withErasure(t, brokers, nil, func(t *erasureTest) {
+			cfg := mq.JobQueue("mail")
+			cfg.DuplicateWindow = time.Hour
+			q := t.Queue(cfg)
+			job := func(id string, delay time.Duration) *mq.Message {
+				return &mq.Message{ID: id, Value: []byte(id + "@example.com"), Delay: delay}
+			}
+			t.send(q, job("bob", year), job("cleo", 0), job("ann", 0), job("dan", 0))
+			require.Len(t, t.Receive(q, time.Second, nil), 3)
+			t.send(q, &mq.Message{ID: "cleo", Delay: 4 * week}, &mq.Message{ID: "dan"}, &mq.Message{ID: "new", Value: []byte("new")})
+
+			t.restartAfter(week)
+			t.requireErased("ann@example.com")
+			t.requireStored("cleo@example.com")
+			t.requireStored("dan@example.com")
+
+			t.restartAfter(4 * week)
+			require.Equal(t, []string{"new/1"}, t.Receive(t.Queue(cfg), time.Minute, nil))
+			t.restartAfter(week)
+			t.requireErased("cleo@example.com")
+			t.requireErased("dan@example.com")
+		})
+	}
+}
+
+func TestReminderKeepsNoRedrivenJob(t *testing.T) {
+	withErasure(t, 1, nil, func(t *erasureTest) {
+		q := t.Queue(mq.JobQueue("mail"))
+		t.send(q, withValues("ann@example.com")...)
+		t.Receive(q, time.Second, harness.RejectAll)
+		t.Redrive(q, 1)
+		t.send(q, &mq.Message{ID: "bob", Delay: year})
+
+		t.Receive(q, 5*time.Minute+50*time.Second, nil) // it ends before the daily search would find the copy old
+		require.EqualValues(t, 2, t.LogStart("mail"))
+	})
+}
+
+func TestDelayedJobThatEveryReaderHasCancelledIsErased(t *testing.T) {
+	withErasure(t, 1, nil, func(t *erasureTest) {
+		configs := []mq.QueueConfig{mq.JobQueue("mail"), mq.EventQueue("audit", "mail"), mq.EventQueue("push", "mail")}
+		for _, cfg := range configs {
+			require.NoError(t, t.Queue(cfg).Declare(t.Ctx))
+		}
+		for _, key := range []string{"ann", "bob", "cleo", "ended"} {
+			t.send(t.Queue(configs[0]), &mq.Message{Key: []byte(key), Value: []byte(key + "@example.com"), Delay: 10 * week})
+		}
+		cancel := func(key string, configs ...mq.QueueConfig) {
+			var calls sync.WaitGroup
+			for _, cfg := range configs {
+				calls.Go(func() {
+					n, err := t.Queue(cfg).CancelKey(t.Ctx, key)
+					assert.NoError(t, err)
+					assert.Equal(t, 1, n)
+				})
+			}
+			calls.Wait()
+		}
+		cancel("ended", configs...)
+		cancel("ann", configs[0])
+		cancel("bob", configs[0])
+
+		t.restartAfter(week) // the waiting messages move, and keep their cancellations in headers
+		t.requireErased("ended@example.com")
+		cancel("ann", configs[1:]...)
+		cancel("bob", configs[1])
+		t.restartAfter(week)
+		t.requireErased("ann@example.com")
+
+		late := mq.EventQueue("late", "mail")
+		require.NoError(t, t.Queue(late).Declare(t.Ctx))
+		t.restartAfter(8 * week)
+		for _, cfg := range []mq.QueueConfig{late, configs[2]} {
+			require.ElementsMatch(t, []string{"bob@example.com/1", "cleo@example.com/1"}, t.Receive(t.Queue(cfg), time.Second, nil))
+		}
+	})
+}
+
+// The job queue has no group yet, so no broker lists it as a reader.
+func TestSubscribersCancelNoDelayedJobOfAQueueThatHasOnlySent(t *testing.T) {
+	for _, subscribers := range [][]string{{"audit"}, {"audit", "push"}} {
+		withErasure(t, 1, nil, func(t *erasureTest) {
+			jobs := t.Queue(mq.JobQueue("mail"))
+			t.send(jobs, &mq.Message{Key: []byte("ann"), Value: []byte("job"), Delay: time.Minute})
+			for _, name := range subscribers {
+				require.NoError(t, t.Queue(mq.EventQueue(name, "mail")).Declare(t.Ctx))
+			}
+			for _, name := range subscribers {
+				t.Changed(1)(t.Queue(mq.EventQueue(name, "mail")).CancelKey(t.Ctx, "ann"))
+			}
+			require.Equal(t, []string{"job/1"}, t.Receive(jobs, 2*time.Minute, nil))
+		})
+	}
+}

@@ -53,7 +53,7 @@ const (
 	// unmarked is any topic whose other settings show its role.
 	unmarked Mark = ""
 	// awaitsWorker says that the queue of the topic's name has turned the retention off, and not an operator.
-	awaitsWorker Mark = "awaits-worker"
+	awaitsWorker Mark = share.RoleAwaitsWorker
 )
 
 const releasedPrefix = "released-by:"

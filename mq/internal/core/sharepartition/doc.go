@@ -50,6 +50,7 @@
 //	steps.go        steps of the clock
 //	upkeep.go       expiry and losses without a fetch
 //	needs_report.go which records and ids the groups still need of a log
+//	id_search.go    which old ids a delayed or unread message has
 //	counts.go       counts; purge.go purges
 //	attempts.go     lists of running and retrying records, and retries ahead of time
 //	last_errors.go  the errors of unfinished records; store_erasure.go erases those of finished ones

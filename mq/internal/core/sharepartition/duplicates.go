@@ -1,8 +1,6 @@
 package sharepartition
 
 import (
-	"crypto/sha256"
-
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
@@ -48,6 +46,7 @@ type dedupEntry struct {
 	clockSetBack int64
 	key          uint32 // the low bits of keyOf
 	isDuplicate  bool
+	isRedriven   bool // the id is that of a dead letter, which no delayed message has
 }
 
 // sharesWindow reports whether the entry is a duplicate, or the first copy of one.
@@ -60,9 +59,8 @@ func (s *dedupWindow) addAndCheck(date share.Date, r *share.Record, headers shar
 		s.drop(1)
 	}
 	s.noteWindow(askedWindow{r.Offset, g.DuplicateWindow})
-	sum := sha256.Sum256(headers.ID)
 	number := s.firstNumber + int64(len(s.list))
-	e := dedupEntry{id: [16]byte(sum[:]), offset: r.Offset, sent: headers.SentAt(&r.Record), appended: headers.AppendedAt(&r.Record), previous: -1}
+	e := dedupEntry{id: share.IDSum(headers.ID), offset: r.Offset, sent: headers.SentAt(&r.Record), appended: headers.AppendedAt(&r.Record), previous: -1}
 	e.correct(date)                                     // changes nothing unless a clock was slow
 	e.clockSetBack = setBackSince(e.appended, date.Now) // an append in the future shows that the clock was set back
 
@@ -73,6 +71,7 @@ func (s *dedupWindow) addAndCheck(date share.Date, r *share.Record, headers shar
 	duplicate = original != nil
 	e.key = uint32(keyOf(r))
 	e.isDuplicate = duplicate
+	e.isRedriven = headers.OnlyForGroup != nil
 	if duplicate {
 		original.lastDuplicate = number
 	}

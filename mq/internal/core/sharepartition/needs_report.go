@@ -56,6 +56,10 @@ func groupNeedsOf(s *share.State, group string) share.GroupNeeds {
 type Horizon struct {
 	End  int64
 	Sent intervals.Set
+	// UndelayedFrom is the earliest send time of those records that have had no delay. 0 promises nothing.
+	UndelayedFrom int64
+	// Unrepeatable is the result of an IDSearch. It counts only if it holds from End or earlier.
+	Unrepeatable Unrepeatable
 }
 
 // IDNeeds returns the records whose ids still count beyond a horizon. It returns false if some ids are not in memory:
@@ -65,10 +69,16 @@ func (p *Partition) IDNeeds(h Horizon) (share.IDNeeds, bool) {
 		return share.IDNeeds{}, false
 	}
 	window := p.longestWindow()
-	// A record may be repeated if it was sent within a window of one of the horizon's times. If the clock has been set
-	// back since, its send time counts both as stored and as corrected.
-	near := func(sent int64) bool { return h.Sent.Count(sent-window, sent+min(window, share.Never/2)) > 0 } // min avoids an overflow
-	mayBeRepeated := func(e *dedupEntry) bool { return near(e.sent) || near(e.sentByPresentClock()) }
+	undelayed := h.Sent.Without(intervals.Of(0, h.UndelayedFrom))
+	mayBeRepeated := func(e *dedupEntry) bool {
+		if h.Unrepeatable.From <= h.End && h.Unrepeatable.Offsets.Contains(e.offset) {
+			return false
+		}
+		if e.isRedriven {
+			return e.isNear(undelayed, window)
+		}
+		return e.isNear(h.Sent, window)
+	}
 
 	// Some older records are needed too. A window counts from the first copy, and duplicates do not extend it.
 	// Say that it is 10 minutes, and an id is sent at 12:00, 12:08 and 12:12: only the second is a duplicate. If the
@@ -93,6 +103,13 @@ func (p *Partition) IDNeeds(h Horizon) (share.IDNeeds, bool) {
 		}
 	}
 	return needs, true
+}
+
+// isNear reports whether an entry's record was sent within a window of one of some times. If the clock has been set
+// back since, its send time counts both as stored and as corrected.
+func (e *dedupEntry) isNear(times intervals.Set, window int64) bool {
+	near := func(sent int64) bool { return times.Count(sent-window, sent+min(window, share.Never/2)) > 0 } // min avoids an overflow
+	return near(e.sent) || near(e.sentByPresentClock())
 }
 
 // ForgetIDsBefore takes a result of IDNeeds, and drops from memory the ids before its first needed record, so that the

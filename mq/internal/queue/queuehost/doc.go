@@ -11,6 +11,7 @@
 //     __delayed_messages that the broker leads (delays.go).
 //   - The sweeper expires messages and deletes finished records, even if nobody fetches (sweep.go, watch.go). Before it
 //     deletes, it asks the other brokers which records their groups still need (needs.go).
+//   - A queue that keeps old ids has one, once a day, that searches for the messages which repeat them (id_search.go).
 //   - One goroutine wakes waiting fetches when settings, ACLs or leaders change (review.go).
 //   - Where many groups with filters wait at the end of one log, a dispatcher reads it once for all (dispatch.go).
 //   - Each administrative request (package queueadmin) has its own (manage.go, manage_attempts.go, manage_delays.go,

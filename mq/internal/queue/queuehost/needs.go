@@ -26,6 +26,7 @@ import (
 //	__consumer_offsets   the offsets of consumer groups         NeedsQuery.Positions
 //	__share_group_state  the progress of share groups           NeedsQuery.Positions
 //	__delayed_messages   when the waiting messages were sent    NeedsQuery.Delays
+//	                     which of some ids those messages have  NeedsQuery.IDs
 //
 // Each response lists the internal partitions that its broker has looked at (Needs.Covered). A partition that nobody
 // lists may hold a group that needs everything. So callers delete only if allResponded.
@@ -34,8 +35,9 @@ import (
 // incomplete.
 func (s *Service) queryCluster(ctx context.Context, img *metadata.Image, q *share.NeedsQuery) *share.Needs {
 	leaders := map[int32]bool{}
-	for name, asked := range map[string][]string{topicname.Offsets: q.Positions, topicname.ShareState: q.Positions, delay.Topic: q.Delays} {
-		if t := img.Topics.Get(name); t != nil && len(asked) > 0 {
+	forPositions, forDelays := len(q.Positions) > 0, len(q.Delays) > 0 || q.IDs != nil
+	for name, isAsked := range map[string]bool{topicname.Offsets: forPositions, topicname.ShareState: forPositions, delay.Topic: forDelays} {
+		if t := img.Topics.Get(name); t != nil && isAsked {
 			for i := range t.Partitions {
 				leaders[img.Leader(&t.Partitions[i])] = true
 			}
@@ -130,12 +132,14 @@ func (s *Service) QueryNeeds(q *share.NeedsQuery) *share.Needs {
 		s.addConfigNeeds(img, q, n)
 	}
 
-	// 4. Delays: when were the delayed messages sent that wait to enter these topics?
+	// 4. Delays: when were the delayed messages sent that wait to enter these topics? Or which ids do they have?
 	_, count, _ := img.Topic(delay.Topic)
 	if len(q.Delays) > 0 {
 		for index := range int32(count) {
 			s.addDelayNeeds(index, q.Delays, n)
 		}
+	} else if q.IDs != nil {
+		s.addWaitingIDs(img, q.IDs, n)
 	}
 	return n
 }
@@ -145,7 +149,7 @@ func (s *Service) addStoreNeeds(names map[zklayout.ID]string, q *share.NeedsQuer
 	img := s.cfg.Cluster.Image()
 	selected := func(group string, part share.Part) bool {
 		topic := names[part.Topic]
-		return topic != "" && group != string(q.Except) && !share.HoldsNothing(img.GroupConfig(group), topic)
+		return topic != "" && !q.Excepts(group) && !share.HoldsNothing(img.GroupConfig(group), topic)
 	}
 	for _, shard := range s.Stores.Shards() {
 		code := shard.Do(func(store *sharepartition.Store, _ int64) {

@@ -33,7 +33,7 @@ func TestSim(t *testing.T) {
 			"duplicate", "filtered", "behind its key", "round resumed", "moved", "clock set back", "batch id fenced", "batch id repeated", "lock inherited",
 			"confirmed", "coalesced", "copy reclaimed", "copy exhausted",
 			"requeued", "adopted", "staged aborted", "answered", "unheard", "dropped", "late answer",
-			"thinned by key", "letter thinned", "slice moved",
+			"thinned by key", "ids searched", "letter thinned", "slice moved",
 			"thinned", "purged", "purge spared", "cancelled", "hidden", "replaced", "named and due",
 			"suspect waited", "alone", "alone after a leader", "retired", "backlog",
 			"worker crashed", "connection broke", "leader moved", "reclaimed", "last try", "suspect retried",

@@ -21,6 +21,10 @@ type thinning struct {
 	horizon sharepartition.Horizon
 	ids     map[string]share.IDNeeds
 	passes  int
+
+	waitingIDs   []string // of the reminders
+	searches     bool     // the leader searches for the messages that repeat its old ids
+	unrepeatable sharepartition.Unrepeatable
 }
 
 func newThinning(q *queue, d *delays) *thinning {
@@ -29,7 +33,12 @@ func newThinning(q *queue, d *delays) *thinning {
 	q.every(100*time.Millisecond, d.checkBytes)
 	if q.settings.DuplicateWindow > 0 && sim.Chance(q.rng, 0.7) {
 		q.reminders = []int64{q.now() - q.rng.Int64N(2)*60_000} // it is never due
+		t.waitingIDs = []string{fmt.Sprint(q.rng.IntN(200))}
 		q.engine.After(sim.Exp(q.rng, 2*time.Second), t.sendReminders)
+		t.searches = sim.Chance(q.rng, 0.6)
+	}
+	if t.searches {
+		q.every(400*time.Millisecond, t.search)
 	}
 	return t
 }
@@ -43,14 +52,45 @@ func (t *thinning) sendReminders() {
 	}
 
 	t.reminders = append(t.reminders, sent)
+	for range 40 {
+		t.waitingIDs = append(t.waitingIDs, fmt.Sprint(t.rng.IntN(200)))
+	}
 	t.engine.After(wait, func() {
+		due := t.waitingIDs[1:]
 		t.reminders = t.reminders[:1]
-		for range 40 {
-			id := fmt.Sprint(t.rng.IntN(200))
+		t.waitingIDs = t.waitingIDs[:1]
+		for _, id := range due {
 			f := &fact{wanted: !t.noteID(id, sent), subject: "orders.new.eu", expires: share.Never}
 			t.facts = append(t.facts, f)
 			t.log.add(t.now(), nil, nil, share.HeaderSubject, f.subject, share.HeaderID, id, share.HeaderDelayed, fmt.Sprint(t.now()-sent))
 		}
+	})
+}
+
+// search takes the steps of a search for ids, with pauses in which reminders become due and leaders change.
+func (t *thinning) search() {
+	p := t.leaders[0].partition
+	if p == nil {
+		return
+	}
+	search := p.BeginIDSearch(t.now() - delayMax)
+	if search == nil {
+		return
+	}
+	readLog := func() {
+		for i := range t.log[search.From():] {
+			search.NoteRecord(&t.log[search.From()+int64(i)])
+		}
+		t.unrepeatable = search.Result()
+		if len(t.unrepeatable.Offsets) > 0 {
+			t.engine.Mark("ids searched")
+		}
+	}
+	t.engine.After(sim.Exp(t.rng, 200*time.Millisecond), func() {
+		for _, id := range t.waitingIDs {
+			search.NoteWaiting(share.IDHash([]byte(id)))
+		}
+		t.engine.After(sim.Exp(t.rng, 100*time.Millisecond), readLog)
 	})
 }
 
@@ -65,10 +105,16 @@ func (q *queue) sendTimes() intervals.Set {
 
 func (t *thinning) thin() {
 	if p := t.leaders[0].partition; p != nil && (len(t.reminders) > 0 || p.HasBacklog()) {
-		if ids, ok := p.IDNeeds(t.horizon); ok {
+		t.horizon.Unrepeatable = t.unrepeatable
+		ids, ok := p.IDNeeds(t.horizon)
+		if ok {
+			t.horizon = sharepartition.Horizon{End: int64(len(t.log)), Sent: t.sendTimes()}
+		} else if t.unrepeatable.From > 0 {
+			ids, ok = p.IDNeeds(sharepartition.Horizon{End: t.unrepeatable.From, Sent: intervals.From(0), Unrepeatable: t.unrepeatable})
+		}
+		if ok {
 			p.ForgetIDsBefore(ids)
 			t.ids[group] = ids
-			t.horizon = sharepartition.Horizon{End: int64(len(t.log)), Sent: t.sendTimes()}
 		}
 	}
 
@@ -99,7 +145,8 @@ func (t *thinning) thin() {
 	}
 }
 
-// final checks that the reminder which is never due keeps only ids from around its sending.
+// final checks that the reminder which is never due keeps only ids from around its sending, and after a search only its
+// own.
 func (t *thinning) final() {
 	for i := range t.log {
 		r := &t.log[i]
@@ -112,6 +159,7 @@ func (t *thinning) final() {
 		}
 		hasNearCopy := slices.ContainsFunc(t.sent[idOf(r)], func(first int64) bool { return near(first - t.settings.DuplicateWindow) })
 		t.assert(near(sent) || hasNearCopy, "%d stays in the log, and nobody needs it", i)
+		t.assert(!t.searches || idOf(r) == t.waitingIDs[0], "%d stays in the log, and no reminder has its id", i)
 	}
 }
 
