@@ -286,8 +286,8 @@ func (c *Client) awaitDeletionAt(ctx context.Context, broker int32, deleted []st
 // later replay can get a key's old value last. So where order matters, create the topic with enough partitions, or put
 // a version into each value. A producer that has used both counts warns.
 //
-// To keep the order for the present readers only, pause the producers, and wait for each group with [Client.AwaitGroup].
-// Resume them ten seconds after the call. Other libraries' producers may keep the old count for five minutes.
+// To keep the order for the present readers only, pause the producers, and call [Client.AwaitGroup] for each group.
+// Resume them ten seconds after the growth. Other libraries' producers may keep the old count for five minutes.
 //
 // It fails with ErrPolicyViolation while a queue with OrderByKey has unfinished jobs on the topic, except delayed ones.
 func (c *Client) CreatePartitions(ctx context.Context, topic string, count int) error {

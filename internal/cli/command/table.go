@@ -52,7 +52,7 @@ func sections() []section {
 		}},
 		{title: "Groups, queues and transactions", commands: []subcommand{
 			script("groups", "list the groups of all types", local+"--list"),
-			script("consumer-groups", "show lag and members; reset and delete offsets", local+"--describe --group billing"),
+			script("consumer-groups", "show lag and members; wait for a group; reset and delete offsets", local+"--describe --group billing"),
 			{"queues", queuecli.Run, "count, declare, pause, purge and delete queues; find, cancel and retry their messages; redrive dead letters", local + "list"},
 			script("share-groups", "show and reset the offsets of share groups", local+"--describe --group mail"),
 			script("console-share-consumer", "print records as a member of a share group, and acknowledge them", local+"--topic jobs --group mail"),

@@ -26,8 +26,8 @@ func TestConsumersOnApache(t *testing.T) {
 		"CommitRecords":        (*consumerStory).commitRecords,
 		"latest is now":        (*consumerStory).latestIsNow,
 		"a static member":      (*consumerStory).staticMember,
-		"Read": (*consumerStory).read,
-		"operating a group": (*consumerStory).operateGroup,
+		"Read":                 (*consumerStory).read,
+		"operating a group":    (*consumerStory).operateGroup,
 	} {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)

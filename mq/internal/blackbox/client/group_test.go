@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
@@ -63,7 +64,7 @@ func TestAwaitGroupNeedsNoCommitOfMarkersOrDeletedRecords(t *testing.T) {
 					assert.NoError(t, tx.Send(&mq.Record{Topic: "events"}))
 				}
 				assert.NoError(t, producer.Flush(ctx))
-				time.Sleep(lasts)
+				testwait.Sleep(lasts)
 				return result
 			}), result)
 		}
@@ -81,14 +82,14 @@ func TestAwaitGroupNeedsNoCommitOfMarkersOrDeletedRecords(t *testing.T) {
 
 		var open sync.WaitGroup
 		open.Go(func() { transact(1, 5*time.Second, abort) })
-		time.Sleep(time.Second)
+		testwait.Sleep(time.Second)
 		require.ErrorIs(t, await(time.Second), context.DeadlineExceeded, "the transaction may yet commit")
 		require.NoError(t, await(5*time.Second))
 		open.Wait()
 
 		transact(1, 0, nil)
 		open.Go(func() {
-			time.Sleep(time.Second)
+			testwait.Sleep(time.Second)
 			harness.Must(c.DeleteRecords(ctx, "events", map[int32]int64{0: mq.OffsetLatest}))
 			transact(1, 0, nil) // later than the call
 		})
@@ -167,7 +168,7 @@ func TestResetOfARunningGroupOutlivesItsCoordinator(t *testing.T) {
 					})
 				})
 			}
-			time.Sleep(20 * time.Second)
+			testwait.Sleep(20 * time.Second)
 			producer := byPartition(c)
 			sendToEach(ctx, t, producer, "events", partitions, 3)
 			require.NoError(t, c.AwaitGroup(ctx, "g", "events"))
@@ -177,13 +178,13 @@ func TestResetOfARunningGroupOutlivesItsCoordinator(t *testing.T) {
 			background.Go(func() {
 				for range 30 {
 					sendToEach(ctx, t, producer, "events", partitions, 1)
-					time.Sleep(500 * time.Millisecond)
+					testwait.Sleep(500 * time.Millisecond)
 				}
 			})
-			time.Sleep(3 * time.Second)
+			testwait.Sleep(3 * time.Second)
 			offsets := harness.Must(c.DescribeTopic(ctx, "__consumer_offsets")).Partitions
 			background.Go(func() {
-				time.Sleep(300 * time.Millisecond)
+				testwait.Sleep(300 * time.Millisecond)
 				assert.NoError(t, cluster.Kill(offsets[classicgroup.PartitionFor("g", int32(len(offsets)))].Leader))
 			})
 			resetAt := time.Now()

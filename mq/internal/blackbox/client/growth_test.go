@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 )
@@ -39,10 +40,10 @@ func TestIdleProducerLearnsOfAddedPartitions(t *testing.T) {
 			producer := harness.Must(other.NewProducer(mq.ProducerConfig{}))
 			r := &mq.Record{Topic: "visits", Key: []byte("t17")}
 			require.NoError(t, producer.SendSync(ctx, r))
-			time.Sleep(10 * time.Second)
+			testwait.Sleep(10 * time.Second)
 
 			require.NoError(t, operator.CreatePartitions(ctx, "visits", 16))
-			time.Sleep(5 * time.Second)
+			testwait.Sleep(5 * time.Second)
 			require.NoError(t, producer.SendSync(ctx, r))
 			require.NotZero(t, r.Partition)
 			require.Equal(t, mq.DefaultPartitioner(r, 16, 0), r.Partition)
@@ -74,7 +75,7 @@ func TestOrderedJobsKeepTheirTopicFromGrowing(t *testing.T) {
 			c.Go(func(ctx context.Context) error {
 				return q.Receive(ctx, func(context.Context, *mq.Message) error { return nil })
 			})
-			time.Sleep(5 * time.Second)
+			testwait.Sleep(5 * time.Second)
 			require.NoError(t, c.CreatePartitions(ctx, "access", 9), "only the delayed job is left")
 		})
 	}

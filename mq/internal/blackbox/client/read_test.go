@@ -14,6 +14,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/queueseam"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 )
@@ -99,7 +101,7 @@ func TestReadWaitsForOpenTransactions(t *testing.T) {
 				require.NoError(t, tx.Send(&mq.Record{Topic: "events", Value: fmt.Append(nil, i)}))
 				require.NoError(t, producer.Flush(ctx))
 				go func() { read <- harness.Must(readValues(ctx, c, "events", mq.AtStart(), mq.AtEnd(), nil)) }()
-				time.Sleep(7 * time.Second) // the read checks its ends meanwhile
+				testwait.Sleep(7 * time.Second) // the read checks its ends meanwhile
 				require.Empty(t, read)
 				return result
 			})
@@ -150,5 +152,20 @@ func TestReadOfATopicThatTheClientKnewBefore(t *testing.T) {
 		require.NoError(t, byPartition(other).SendSync(ctx, &mq.Record{Topic: "events", Value: []byte("new")}))
 
 		require.Equal(t, "new", harness.Must(readValues(ctx, c, "events", mq.AtStart(), mq.AtEnd(), nil)))
+	})
+}
+
+func TestReadSkipsRedrivenCopies(t *testing.T) {
+	harness.WithClient(t, mq.ClusterConfig{Brokers: 1}, func(ctx context.Context, t *testing.T, _ *mq.Cluster, c *mq.Client) {
+		audit := harness.Must(c.NewQueue(mq.EventQueue("audit", "events")))
+		require.NoError(t, audit.Declare(ctx))
+		require.NoError(t, byPartition(c).SendSync(ctx, &mq.Record{Topic: "events", Value: []byte("tea")}))
+		receiving, stop := context.WithTimeout(ctx, 3*time.Second)
+		defer stop()
+		require.NoError(t, audit.Receive(receiving, func(context.Context, *mq.Message) error { return mq.Reject(nil) }))
+		require.Equal(t, 1, harness.Must(audit.Redrive(ctx)))
+
+		require.Equal(t, "tea", harness.Must(readValues(ctx, c, "events", mq.AtStart(), mq.AtEnd(), nil)))
+		require.Equal(t, "tea tea", harness.Must(readValues(ctx, c, "events", queueseam.FromWithCopies(mq.AtStart()), mq.AtEnd(), nil)))
 	})
 }
