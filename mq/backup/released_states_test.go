@@ -150,9 +150,9 @@ func (c gatewayCluster) consumeOne(t *testing.T, topic string) (value string) {
 	for r, err := range consumer.Records(t.Context()) {
 		require.NoError(t, err)
 		value = string(r.Value)
+		require.NoError(t, consumer.CommitRecords(t.Context(), r))
 		break
 	}
-	require.NoError(t, consumer.Commit(t.Context()))
 	require.NoError(t, consumer.Shutdown(t.Context()))
 	return value
 }

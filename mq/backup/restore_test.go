@@ -66,10 +66,10 @@ func openShop(t *testing.T, c *mqtest.Cluster) []byte {
 		member := must(client.NewConsumer(mq.ConsumerConfig{
 			Group: fmt.Sprint("group-", i), GroupProtocol: protocol, Topics: []string{"orders"}, AutoOffsetReset: mq.ResetEarliest,
 		}))(t)
-		for range member.Records(ctx) {
+		for r := range member.Records(ctx) {
+			require.NoError(t, member.CommitRecords(ctx, r))
 			break
 		}
-		require.NoError(t, member.Commit(ctx))
 	}
 
 	mail := must(client.NewQueue(mailCfg))(t)

@@ -35,6 +35,7 @@ const (
 	writesTwice             mistake = "charges and records that in two writes"
 	ignoresDatabaseError    mistake = "ignores the error of an insert"
 	checksThenInserts       mistake = "checks for a row and then inserts it"
+	countsWithoutPosition   mistake = "counts batches and stores no position"
 )
 
 func TestCorrectServicesPass(t *testing.T) {
@@ -44,6 +45,7 @@ func TestCorrectServicesPass(t *testing.T) {
 	t.Run("transactions", func(t *testing.T) { crashtest.Run(t, cfg, none.transactionRound) })
 	t.Run("queue", func(t *testing.T) { crashtest.Run(t, cfg, none.queueRound) })
 	t.Run("database", func(t *testing.T) { crashtest.Run(t, cfg, none.databaseRound) })
+	t.Run("batches", func(t *testing.T) { crashtest.Run(t, cfg, none.batchRound) })
 }
 
 func TestMistakesAreFound(t *testing.T) {
@@ -66,6 +68,7 @@ func TestMistakesAreFound(t *testing.T) {
 		{ignoresDatabaseError, mistake.databaseRound, "has 0 rows"},
 		{checksThenInserts, mistake.databaseRound, "has 2 rows"},
 		{writesTwice, mistake.queueRound, "charges of order-"},
+		{countsWithoutPosition, mistake.batchRound, "charges of order-"},
 	} {
 		if sim.Sampled() && i%4 != 0 {
 			continue
@@ -166,9 +169,10 @@ func (m mistake) transact(ctx context.Context, p *crashtest.Process) error {
 
 // ledger is a fake database.
 type ledger struct {
-	mu      sync.Mutex
-	charges map[string]int
-	done    map[string]bool
+	mu        sync.Mutex
+	charges   map[string]int
+	done      map[string]bool
+	positions map[string]string
 }
 
 // transact runs one transaction, which takes a moment.
@@ -240,6 +244,59 @@ func (m mistake) receive(ctx context.Context, p *crashtest.Process, db *ledger) 
 		}
 	}
 	return nil
+}
+
+// batchRound counts batches in a database that also has their positions.
+func (m mistake) batchRound(t *testing.T, r *crashtest.Round) {
+	db := &ledger{charges: map[string]int{}, positions: map[string]string{}}
+	disturb(r, func(ctx context.Context, p *crashtest.Process) error {
+		client, err := p.Connect(ctx)
+		if err != nil {
+			return err
+		}
+		defer client.Close()
+		cfg := mq.ConsumerConfig{Group: "billing", Topics: []string{"orders"}}
+		if m != countsWithoutPosition {
+			cfg.LoadPosition = func(_ context.Context, key string) (position string, err error) {
+				err = db.transact(p, func() { position = db.positions[key] })
+				return position, err
+			}
+		}
+		return must(client.NewConsumer(cfg)).HandleBatch(ctx, mq.HandleConfig{}, func(ctx context.Context, batch []*mq.Record) error {
+			return m.chargeAll(ctx, p, db, batch)
+		})
+	})
+
+	r.WaitCaughtUp("billing")
+	orders := r.Records("orders")
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	for _, order := range orders {
+		require.Equal(t, 1, db.charges[string(order.Value)], "charges of %s", order.Value)
+	}
+}
+
+func (m mistake) chargeAll(ctx context.Context, p *crashtest.Process, db *ledger, batch []*mq.Record) (err error) {
+	var update mq.PositionUpdate
+	if m != countsWithoutPosition {
+		update, err = mq.Checkpoint(ctx)
+	}
+	if err := errors.Join(err, p.Call("commit")); err != nil {
+		return err
+	}
+
+	var fenced error
+	err = db.transact(p, func() {
+		if db.positions[update.Key] != update.Old {
+			fenced = errors.New("the database holds another position")
+			return
+		}
+		db.positions[update.Key] = update.New
+		for _, order := range batch {
+			db.charges[string(order.Value)]++
+		}
+	})
+	return errors.Join(err, fenced, p.Call("response"))
 }
 
 // must is for calls that fail only on a wrong configuration, or in a process that has crashed.

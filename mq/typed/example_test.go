@@ -124,7 +124,7 @@ func ExampleAdapter_RecordHandler() {
 	producer := must(client.NewProducer(mq.ProducerConfig{}))
 	check(producer.SendSync(ctx, must(degrees.Record("degrees", []byte("oslo"), -3)), &mq.Record{Topic: "degrees", Value: []byte("cold")}))
 	consumer := must(client.NewConsumer(mq.ConsumerConfig{Topics: []string{"degrees"}}))
-	fmt.Println(consumer.Handle(ctx, mq.HandleConfig{}, degrees.RecordHandler(func(_ context.Context, n int, r *mq.Record) error {
+	fmt.Println(consumer.Handle(ctx, mq.HandleConfig{DeliveriesMax: 1}, degrees.RecordHandler(func(_ context.Context, n int, r *mq.Record) error {
 		fmt.Printf("%s has %d\n", r.Key, n)
 		return nil
 	})))

@@ -54,3 +54,18 @@ func TestTombstoneCanBeHandled(t *testing.T) {
 	require.ErrorContains(t, numbers.RecordHandler(put)(ctx, tombstone), "tombstone, which Adapter.ChangeHandler")
 	require.Equal(t, []string{"a=1", "-a"}, got)
 }
+
+func TestBatchWithABadRecordIsRejected(t *testing.T) {
+	var got []int
+	handle := typed.Adapter[int]{}.BatchHandler(func(_ context.Context, values []int, _ []*mq.Record) error {
+		got = append(got, values...)
+		return nil
+	})
+	one, two := &mq.Record{Value: []byte("1")}, &mq.Record{Value: []byte("2")}
+	require.NoError(t, handle(t.Context(), []*mq.Record{one, two}))
+	for _, bad := range []*mq.Record{{Value: []byte("x")}, {}} {
+		verdict, _ := mq.VerdictOf(handle(t.Context(), []*mq.Record{one, bad}))
+		require.True(t, verdict.Reject)
+	}
+	require.Equal(t, []int{1, 2}, got)
+}

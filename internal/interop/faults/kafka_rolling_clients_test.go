@@ -65,10 +65,10 @@ func ourRounds(t *testing.T, seeds []string, topic string) func(string) string {
 				return nil, err
 			}
 			if values = append(values, string(r.Value)); len(values) == 3 {
-				break
+				return values, out.CommitRecords(ctx, r)
 			}
 		}
-		return values, out.Commit(ctx)
+		return values, ctx.Err()
 	})
 }
 

@@ -28,8 +28,9 @@ func ReadN(t testing.TB, c *mq.Consumer, n int) []*mq.Record {
 	var got []*mq.Record
 	for r, err := range c.Records(ctx) {
 		require.NoError(t, err)
-		if got = append(got, r); len(got) == n {
-			break
+		got = append(got, r)
+		if len(got) == n {
+			cancel() // a break would not finish a group's record
 		}
 	}
 	require.Len(t, got, n)

@@ -208,15 +208,18 @@ func flowCommit(t *testing.T, tg *harness.KafkaTarget) {
 	cfg := mq.ConsumerConfig{Group: group, Topics: []string{topic}}
 	c, err := cl.NewConsumer(cfg)
 	require.NoError(t, err)
+	var left *mq.Record
 	for r, err := range c.Records(ctx) {
 		require.NoError(t, err)
 		if r.Offset == 4 {
 			require.NoError(t, c.Commit(ctx)) // does not cover the record at hand
+			left = r
 			break
 		}
 	}
+	require.ErrorIs(t, c.Commit(ctx), mq.ErrRecordLeft)
 	require.EqualValues(t, 4, committed())
-	require.NoError(t, c.Commit(ctx)) // covers it: the loop was left
+	require.NoError(t, c.CommitRecords(ctx, left))
 	require.EqualValues(t, 5, committed())
 	require.NoError(t, c.Close())
 

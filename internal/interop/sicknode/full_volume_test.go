@@ -153,10 +153,11 @@ func (v *fullVolume) receive(topic, group string) {
 	for r, err := range consumer.Records(v.ctx) {
 		require.NoError(v.t, err)
 		if r.Offset == 50 {
-			break
+			require.NoError(v.t, consumer.CommitRecords(v.ctx, r))
+			return
 		}
 	}
-	require.NoError(v.t, consumer.Commit(v.ctx))
+	require.Fail(v.t, "the consumer has not reached its record")
 }
 
 func (v *fullVolume) awaitSpace() {

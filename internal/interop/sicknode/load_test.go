@@ -183,7 +183,8 @@ func (l *load) startRecords(r *run) {
 			writes.note(err)
 		})
 	}
-	consumer := l.follow(r, client, l.records, mq.ConsumerConfig{Group: "readers"})
+	// With an AutoCommitInterval, Commit may run beside the loop.
+	consumer := l.follow(r, client, l.records, mq.ConsumerConfig{Group: "readers", AutoCommitInterval: time.Hour})
 	commits := r.meter.flow("records", "commit", 0)
 	l.repeat(r, func(int) { commits.note(consumer.Commit(r.ctx)) })
 }

@@ -106,11 +106,12 @@ func burrowStory(t *testing.T, program string, tg *harness.KafkaTarget) {
 	require.NoError(t, err)
 	consume := func(upTo int64) {
 		for r, err := range consumer.Records(ctx) {
-			if require.NoError(t, err); r.Offset+1 == upTo {
+			require.NoError(t, err)
+			if r.Offset+1 == upTo {
+				require.NoError(t, consumer.CommitRecords(ctx, r))
 				break
 			}
 		}
-		require.NoError(t, consumer.Commit(ctx))
 	}
 	consume(4)
 	group("billing", burrowPartition{6})

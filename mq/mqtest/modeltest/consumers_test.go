@@ -80,7 +80,7 @@ func generateConsumerPlans(seed uint64) (all []consumerPlan) {
 			after:    rng.IntN(6),
 			finishes: rng.IntN(4) == 0,
 		}
-		if d.stop == byDeadline { // the manual excepts a loop's first record
+		if d.stop == byDeadline { // in a loop's first record, a deadline is an error
 			d.after = max(d.after, 1)
 		}
 		all = append(all, d)
@@ -192,7 +192,7 @@ func (d *consumerProcess) consume(ctx context.Context) (err error) {
 	switch d.loop {
 	case commitsBatch:
 		return c.CommitRecords(onExit, d.finished...)
-	case loopsAgain: // a new loop counts the record at which the last one was left
+	case loopsAgain: // a new loop must not count the record at which the last one was left
 		for range c.Records(ctx) {
 			break
 		}

@@ -103,5 +103,5 @@ func TestSteps(t *testing.T) {
 //
 //	go test ./mq/mqtest/modeltest -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) {
-	sim.Mutants{Dir: "../..", Tests: "TestStoppedConsumers|TestScenes|TestSequences", Args: []string{"-seeds=1-100", "-test.parallel=7"}}.Test(t)
+	sim.Mutants{Dir: "../..", Tests: "TestStoppedConsumers|TestSinks|TestScenes|TestSequences", Args: []string{"-seeds=1-100", "-test.parallel=7"}}.Test(t)
 }

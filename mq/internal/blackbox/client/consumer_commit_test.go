@@ -73,6 +73,14 @@ func (t *groupTest) leaveAt(ctx context.Context, c *mq.Consumer, offset int64, f
 	return nil
 }
 
+// firstError returns the error with which a loop begins.
+func (t *groupTest) firstError(c *mq.Consumer) error {
+	for _, err := range c.Records(t.ctx) {
+		return err
+	}
+	return nil
+}
+
 // unannounced has a deadline, and does not end at it.
 type unannounced struct {
 	context.Context
@@ -104,30 +112,34 @@ func TestRecordThatAStopCutsShortIsRedelivered(t *testing.T) {
 		return ctx, func() { <-ctx.Done() }
 	}
 	for name, c := range map[string]struct {
-		way        way
-		last, want int64
+		way  way
+		last int64
+		want error
 	}{
-		"a plain break":                    {func(t *groupTest) (context.Context, func()) { return t.ctx, func() {} }, 3, 4},
-		"a cancellation":                   {cancelled, 3, 3},
-		"a cancellation in the first body": {cancelled, 0, 0},
-		"a deadline":                       {timedOut, 3, 3},
-		"a deadline in the first body":     {timedOut, 0, 1},
+		"a plain break":                    {func(t *groupTest) (context.Context, func()) { return t.ctx, func() {} }, 3, mq.ErrRecordLeft},
+		"a cancellation":                   {cancelled, 3, nil},
+		"a cancellation in the first body": {cancelled, 0, nil},
+		"a deadline":                       {timedOut, 3, nil},
+		"a deadline in the first body":     {timedOut, 0, mq.ErrRecordLeft},
 		"a deadline that has just passed": {func(t *groupTest) (context.Context, func()) {
 			return unannounced{t.ctx, time.Now().Add(time.Minute)}, func() { testwait.Sleep(time.Minute) }
-		}, 3, 3},
+		}, 3, nil},
 		"a cancellation that has just begun": {func(t *groupTest) (context.Context, func()) {
 			ctx := &lateToPropagate{Context: t.ctx}
 			return ctx, func() { ctx.ended.Store(true) }
-		}, 3, 3},
+		}, 3, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withGroupTest(t, 1, func(t *groupTest) {
 				member := t.member()
 				ctx, stop := c.way(t)
 				t.leaveAt(ctx, member, c.last, func(*mq.Record) { stop() })
-				require.NoError(t, member.Commit(t.ctx))
-				require.Equal(t, c.want, t.committed())
-				require.Equal(t, []string{fmt.Sprint(c.want)}, harness.Take(t, member, 1))
+				require.ErrorIs(t, member.Commit(t.ctx), c.want)
+				require.Equal(t, c.last, t.committed())
+				if c.want != nil {
+					require.ErrorIs(t, t.firstError(member), c.want)
+				}
+				require.Equal(t, []string{fmt.Sprint(c.last)}, harness.Take(t, member, 1))
 			})
 		})
 	}
@@ -281,7 +293,17 @@ func TestCommitRecordsPassesNoRecordWhoseOutputHasFailed(t *testing.T) {
 		defer producer.Close() // it reports the failure
 		member := t.member()
 		send := func(*mq.Record) { require.NoError(t, producer.Send(t.ctx, &mq.Record{Topic: "out"}, nil)) }
-		batch := t.leaveAt(t.ctx, member, 9, send)
+		var batch []*mq.Record
+		reading, stop := context.WithCancel(t.ctx)
+		defer stop()
+		for r, err := range member.Records(reading) {
+			require.NoError(t, err)
+			batch = append(batch, r)
+			if r.Offset == 9 {
+				send(r)
+				stop()
+			}
+		}
 
 		t.leaveAt(t.ctx, member, 9, func(again *mq.Record) {
 			require.NoError(t, member.CommitRecords(t.ctx, batch...))
@@ -290,5 +312,96 @@ func TestCommitRecordsPassesNoRecordWhoseOutputHasFailed(t *testing.T) {
 			require.NoError(t, member.CommitRecords(t.ctx, again))
 			require.EqualValues(t, 10, t.committed())
 		})
+	})
+}
+
+func TestLeftRecordIsRedelivered(t *testing.T) {
+	for _, interval := range []time.Duration{0, time.Second} {
+		withGroupTest(t, 1, func(t *groupTest) {
+			member := t.open(mq.ConsumerConfig{Group: "g", Topics: []string{"t"}, AutoCommitInterval: interval})
+			t.leaveAt(t.ctx, member, 2, func(*mq.Record) {})
+			require.EqualValues(t, 2, harness.Must(member.Position(onlyPartition)))
+			var got []string
+			for r, err := range member.Records(t.ctx) { // a loop that only notes errors
+				if err != nil {
+					require.ErrorIs(t, err, mq.ErrRecordLeft)
+					got = append(got, "error")
+					continue
+				}
+				got = append(got, string(r.Value))
+				if r.Offset == 3 {
+					break
+				}
+			}
+			require.Equal(t, []string{"error", "2", "3"}, got)
+
+			require.ErrorIs(t, t.firstError(member), mq.ErrRecordLeft)
+			require.Panics(t, func() { t.leaveAt(t.ctx, member, 4, func(*mq.Record) { panic("a bug") }) })
+			testwait.Sleep(5 * time.Second)
+			require.ErrorIs(t, member.Commit(t.ctx), mq.ErrRecordLeft)
+			require.EqualValues(t, 4, t.committed())
+
+			handling, stop := context.WithCancel(t.ctx)
+			require.NoError(t, member.Handle(handling, mq.HandleConfig{}, func(_ context.Context, r *mq.Record) error {
+				require.EqualValues(t, 4, r.Offset)
+				stop()
+				return nil
+			}))
+			require.EqualValues(t, 5, t.committed())
+		})
+	}
+}
+
+func TestProgramSettlesALeftRecord(t *testing.T) {
+	withGroupTest(t, 1, func(t *groupTest) {
+		member := t.member()
+		got := t.leaveAt(t.ctx, member, 2, func(*mq.Record) {})
+		require.ErrorIs(t, t.firstError(member), mq.ErrRecordLeft)
+		require.NoError(t, member.CommitRecords(t.ctx, got...))
+		require.NoError(t, member.Commit(t.ctx))
+		require.EqualValues(t, 3, t.committed())
+
+		got = t.leaveAt(t.ctx, member, 3, func(*mq.Record) {})
+		require.Len(t, got, 1)
+		require.NoError(t, member.Rewind(got[0]))
+		require.NoError(t, member.Commit(t.ctx))
+		require.Equal(t, []string{"3"}, harness.Take(t, member, 1))
+	})
+}
+
+func TestCommitBesideTheLoop(t *testing.T) {
+	for interval, refused := range map[time.Duration]bool{0: true, time.Hour: false} {
+		withGroupTest(t, 1, func(t *groupTest) {
+			member := t.open(mq.ConsumerConfig{Group: "g", Topics: []string{"t"}, AutoCommitInterval: interval})
+			t.leaveAt(t.ctx, member, 5, func(*mq.Record) {
+				result := make(chan error)
+				go func() { result <- member.Commit(t.ctx) }()
+				if refused {
+					require.ErrorContains(t, <-result, "name the finished records in CommitRecords")
+					require.Zero(t, t.committed())
+				} else {
+					require.NoError(t, <-result)
+					require.EqualValues(t, 5, t.committed())
+				}
+			})
+		})
+	}
+}
+
+func TestCommitRecordsFollowsAReplay(t *testing.T) {
+	withGroupTest(t, 1, func(t *groupTest) {
+		member := t.member()
+		first := t.leaveAt(t.ctx, member, 5, func(*mq.Record) {})
+		require.NoError(t, member.CommitRecords(t.ctx, first...))
+		require.NoError(t, member.Seek(onlyPartition, 8))
+		require.NoError(t, member.CommitRecords(t.ctx, first[1]))
+		require.EqualValues(t, 6, t.committed(), "a Seek forward is no replay")
+
+		require.NoError(t, member.Seek(onlyPartition, mq.OffsetEarliest))
+		replay := t.leaveAt(t.ctx, member, 6, func(*mq.Record) {}) // so the finished records end at the old commit
+		require.NoError(t, member.CommitRecords(t.ctx, replay[2]))
+		require.EqualValues(t, 3, t.committed())
+		require.NoError(t, member.CommitRecords(t.ctx, replay[0]))
+		require.EqualValues(t, 3, t.committed(), "only the replay's first commit goes back")
 	})
 }

@@ -102,7 +102,9 @@ func TestHooksOfRecords(t *testing.T) {
 
 		c, err := client.NewConsumer(mq.ConsumerConfig{Group: "g", Topics: []string{"t"}})
 		require.NoError(t, err)
-		require.Equal(t, ">record<record(g,0)", pathOf(nextRecord(ctx, t, c).Context()))
+		first := nextRecord(ctx, t, c)
+		require.Equal(t, ">record<record(g,0)", pathOf(first.Context()))
+		require.NoError(t, c.CommitRecords(ctx, first))
 		handling, stop := context.WithTimeout(ctx, 10*time.Second)
 		defer stop()
 		require.NoError(t, c.Handle(handling, mq.HandleConfig{DeliveriesMax: 2, DeadLetters: "dead"}, func(context.Context, *mq.Record) error { panic("no") }))
@@ -291,6 +293,29 @@ func TestLagBeforeTheFirstRecord(t *testing.T) {
 				testwait.Until(t, "one of two members reports the partition", func() bool { return len(lagOf(c))+len(lagOf(spare)) == 1 })
 			}
 		}
+	})
+}
+
+func TestHooksOfBatches(t *testing.T) {
+	withTracer(t, func(ctx context.Context, t *testing.T, client *mq.Client, tr *tracer) {
+		p := harness.Must(client.NewProducer(mq.ProducerConfig{}))
+		require.NoError(t, p.SendSync(ctx, &mq.Record{Topic: "t"}, &mq.Record{Topic: "t"}))
+		tr.expect(t, ">record t@0", ">record t@1")
+
+		c := harness.Must(client.NewConsumer(mq.ConsumerConfig{Group: "g", Topics: []string{"t"}}))
+		handling, stop := context.WithTimeout(ctx, 10*time.Second)
+		defer stop()
+		var paths []string
+		require.NoError(t, c.HandleBatch(handling, mq.HandleConfig{}, func(ctx context.Context, batch []*mq.Record) error {
+			paths = append(paths, pathOf(ctx), pathOf(batch[len(batch)-1].Context()))
+			if len(batch) > 1 {
+				return errors.New("no")
+			}
+			return nil
+		}))
+		const path = ">record<record(g,1)"
+		require.Equal(t, []string{"", path, "", path, "", path}, paths)
+		tr.expect(t, path+" t@0 failed", path+" t@1 failed", path+" t@0", path+" t@1")
 	})
 }
 

@@ -61,7 +61,7 @@ func FirstRecord(ctx context.Context, client *mq.Client, cfg mq.ConsumerConfig) 
 	return ctx.Err()
 }
 
-// Take reads n records.
+// Take reads and finishes n records.
 func Take(t testing.TB, c *mq.Consumer, n int) []string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -69,8 +69,9 @@ func Take(t testing.TB, c *mq.Consumer, n int) []string {
 	var values []string
 	for r, err := range c.Records(ctx) {
 		require.NoError(t, err)
-		if values = append(values, string(r.Value)); len(values) == n {
-			break
+		values = append(values, string(r.Value))
+		if len(values) == n {
+			cancel() // a break would not finish a group's record
 		}
 	}
 	require.Len(t, values, n)

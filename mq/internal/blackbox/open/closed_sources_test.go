@@ -118,7 +118,7 @@ func TestLoopThatSendsToAClosedQueueHasFailed(t *testing.T) {
 		t.client.Go(func(ctx context.Context) error {
 			billing := t.consumer("billing", "orders")
 			defer billing.Close()
-			return billing.Handle(ctx, mq.HandleConfig{}, func(ctx context.Context, _ *mq.Record) error { return output.Send(ctx, &mq.Message{}) })
+			return billing.Handle(ctx, mq.HandleConfig{DeliveriesMax: 5}, func(ctx context.Context, _ *mq.Record) error { return output.Send(ctx, &mq.Message{}) })
 		})
 		err := t.client.Run(t.ctx, func(ctx context.Context) error {
 			require.NoError(t, output.Close())

@@ -257,7 +257,7 @@ func TestWaitIdleLeavesWhatIsNotReady(t *testing.T) {
 
 		require.ErrorContains(t, t.client.Shutdown(t.ctx), "has lost 14 unfinished")
 		require.Equal(t, 1, t.log.Count("Shutdown discards"))
-		require.Contains(t, t.log.String(), `count=15 left="group billing on topic orders has 7 waiting for a retry; `+
+		require.Contains(t, t.log.String(), `count=15 left="group billing on topic orders has 7 waiting for a retry, after the failure \"not now\"; `+
 			"queue ordered has 2 waiting for a retry and 1 waiting for the end of a delay; queue paused has 5 waiting because the queue is paused")
 		require.Contains(t, t.log.String(), "to keep delayed or paused work, open a file: address")
 	})

@@ -115,10 +115,7 @@ func TestLargeLimitsAreClamped(t *testing.T) {
 		} {
 			cfg.Topics = []string{"orders"}
 			consumer := harness.Must(t.client.NewConsumer(cfg))
-			for _, err := range consumer.Records(t.ctx) {
-				require.NoError(t, err, cfg.Group)
-				break
-			}
+			harness.Take(t, consumer, 1)
 			require.EqualValues(t, 1, harness.Must(consumer.Position(orders0)), cfg.Group)
 			require.NoError(t, consumer.Close())
 		}

@@ -103,10 +103,7 @@ func TestFillingDiskNamesWhoHoldsJobs(t *testing.T) {
 			consumer, err := client.NewConsumer(mq.ConsumerConfig{Group: "audit", Topics: []string{"mail"}})
 			require.NoError(t, err)
 			defer consumer.Close()
-			for _, err := range consumer.Records(t.Context()) {
-				require.NoError(t, err)
-				break
-			}
+			harness.Take(t, consumer, 1)
 			require.NoError(t, consumer.Commit(t.Context()))
 			require.NoError(t, q.Send(t.Context(), &mq.Message{}))
 			finishOne(t, q)

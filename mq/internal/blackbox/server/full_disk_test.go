@@ -90,15 +90,7 @@ func (d *fullDisk) read(t *testing.T, group string) {
 	c, err := d.client.NewConsumer(mq.ConsumerConfig{Group: group, Topics: []string{"t"}})
 	require.NoError(t, err)
 	defer c.Close()
-	n := 0
-	for _, err := range c.Records(ctx) {
-		require.NoError(t, err)
-		n++
-		if n == storedRecords {
-			break
-		}
-	}
-	require.Equal(t, storedRecords, n)
+	harness.Take(t, c, storedRecords)
 	require.NoError(t, c.Commit(ctx))
 }
 

@@ -71,13 +71,17 @@ func TestNodesHealSoonAfterAnOutage(t *testing.T) {
 // awaitValue consumes up to a record with that value.
 func awaitValue(ctx context.Context, t *testing.T, k *mq.Consumer, value string) {
 	t.Helper()
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	found := false
 	for r, err := range k.Records(ctx) {
 		require.NoError(t, err)
 		if string(r.Value) == value {
-			return
+			found = true
+			stop()
 		}
 	}
-	require.Fail(t, "no record", value)
+	require.True(t, found, "no record %q", value)
 }
 
 // A session does not expire while the quorum is away, so that time does not count for a node that waits for its former

@@ -121,6 +121,7 @@ func (c *Consumer) assign(ctx context.Context, partitions []kafka.TopicPartition
 		pp.lastStable = -1
 		pp.assignedByID = assignedIDs != nil
 		c.setStartOffsetLocked(pp, offsets, committed)
+		c.awaitPositionLocked(pp)
 		c.mu.partitions[tp] = pp
 		c.updateLeaderLocked(v, pp)
 	}
@@ -215,17 +216,17 @@ func (c *Consumer) unassign(ctx context.Context, partitions []kafka.TopicPartiti
 	}
 
 	c.client.Logger.LogAttrs(ctx, slog.LevelDebug, "mq consumer: partitions revoked", slog.Any("partitions", partitions), slog.Bool("lost", reason == partitionsLost))
-	callback := c.cfg.OnRevoked
 	if reason == partitionsLost {
-		callback = c.cfg.OnLost
+		c.callOnLost(ctx, partitions)
+	} else {
+		c.call(ctx, c.cfg.OnRevoked, partitions)
 	}
 
-	c.call(ctx, callback, partitions)
 	c.mu.Lock()
 	for _, tp := range partitions {
 		if pp := c.mu.partitions[tp]; pp != nil {
-			if c.mu.loopExitPartition == pp { // a later Commit must not cover the record at which the loop was left
-				c.mu.loopExitPartition = nil
+			if c.mu.exit.pp == pp { // the next owner gets the record at which the loop was left
+				c.mu.exit = loopExit{}
 			}
 			if c.txn.enlisted && pp.yieldedSinceCommit() {
 				c.txn.lostPartitions = true // the open transaction must abort
@@ -239,6 +240,21 @@ func (c *Consumer) unassign(ctx context.Context, partitions []kafka.TopicPartiti
 	c.mu.revoking = false
 	c.mu.Unlock()
 	wake.Up(c.readyToYield)
+}
+
+// callOnLost calls OnLost. Without one it calls OnRevoked, with an ended context, so that its writes fail before they
+// can overwrite those of the partitions' next owner.
+func (c *Consumer) callOnLost(ctx context.Context, partitions []kafka.TopicPartition) {
+	if c.cfg.OnLost != nil || c.cfg.OnRevoked == nil {
+		c.call(ctx, c.cfg.OnLost, partitions)
+		return
+	}
+
+	c.client.Logger.Warn("mq consumer: the group has removed this member, so OnRevoked gets a context that has ended", "group", c.cfg.Group,
+		"cure", "set ConsumerConfig.OnLost, and discard buffered records there")
+	ctx, cancel := context.WithCancelCause(ctx)
+	cancel(mqerr.ErrNotAssigned)
+	c.call(ctx, c.cfg.OnRevoked, partitions)
 }
 
 // stopYielding stops yielding records of the partitions; unassign must follow. Until then a transaction gets no records

@@ -33,7 +33,7 @@ type Range struct {
 // gives yield no errors. The consumer must have exactly the range's partitions, under ResetNone, and no other loop.
 func (c *Consumer) ReadRange(ctx context.Context, r Range, yield func(*Yielded, error) bool) error {
 	// Without ctx, since a stop need not wait for a cache to catch up, as it does for other loops under Client.Go.
-	c.enterLoop(context.Background())
+	c.enterLoop(context.Background(), LoopConfig{})
 	defer c.leaveLoop(context.Background())
 
 	ends := maps.Clone(r.Ends)
@@ -59,7 +59,7 @@ func (c *Consumer) ReadRange(ctx context.Context, r Range, yield func(*Yielded, 
 		if err != nil {
 			return err
 		}
-		c.yieldChunk(ctx, chunk, body)
+		c.yieldChunk(ctx, LoopConfig{}, chunk, body)
 		if left || unreadable != nil {
 			return unreadable
 		}

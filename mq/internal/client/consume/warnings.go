@@ -179,8 +179,9 @@ type commitReminder struct {
 	group string
 
 	mu    sync.Mutex
-	armed bool        // the consumer has neither committed nor had the warning
+	armed bool        // the program has neither committed nor sought
 	timer *time.Timer // nil until the first record
+	done  bool        // the warning was logged
 }
 
 // noteRecords is called when the consumer is about to yield records.
@@ -192,25 +193,41 @@ func (r *commitReminder) noteRecords() {
 	}
 }
 
-// dismiss prevents the warning, and reports whether one was pending.
-func (r *commitReminder) dismiss() (pending bool) {
+// dismiss prevents the warning.
+func (r *commitReminder) dismiss() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	pending = r.armed && r.timer != nil
-	if pending {
+	r.armed = false
+	if r.timer != nil {
 		r.timer.Stop()
 	}
-	r.armed = false
-	return pending
 }
 
-// remind logs the warning if it is pending.
+// isDue reports whether the consumer has yielded records, and the program has neither committed nor sought.
+func (r *commitReminder) isDue() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.armed && r.timer != nil
+}
+
+// remind logs the warning once, if it is due.
 func (r *commitReminder) remind() {
-	if r.dismiss() {
+	r.mu.Lock()
+	logs := r.armed && r.timer != nil && !r.done
+	if logs {
+		r.done = true
+		r.timer.Stop()
+	}
+	r.mu.Unlock()
+
+	if logs {
 		r.log.Warn("a consumer has handled records and never committed, so its group reads them again at the next start; "+
 			"use Consumer.Handle or CommitRecords, or call Commit", "group", r.group)
 	}
 }
+
+// NeverCommitted reports whether a loop has finished records, and the program has neither committed nor sought.
+func (c *Consumer) NeverCommitted() bool { return c.FinishedRecord.Load() && c.commitReminder.isDue() }
 
 // DismissCommitReminder prevents the warning that the caller never commits.
 func (c *Consumer) DismissCommitReminder() { c.commitReminder.dismiss() }

@@ -70,10 +70,21 @@ func (s *Slot) Add(p Producer) *Set {
 	return o
 }
 
+// slotSealed marks a slot whose delivery still runs, and must send no more outputs.
+var slotSealed = &Set{ended: true}
+
+// Seal is End for a delivery that goes on. Until End, Sealed reports true.
+func (s *Slot) Seal() *Set { return s.endWith(slotSealed) }
+
+// Sealed reports whether the delivery must send no more outputs.
+func (s *Slot) Sealed() bool { return s.Current.Load() == slotSealed }
+
 // End takes no more records, and returns the outputs, or nil if there are none.
-func (s *Slot) End() *Set {
-	o := s.Current.Swap(SlotEnded)
-	if o == nil || o == SlotEnded {
+func (s *Slot) End() *Set { return s.endWith(SlotEnded) }
+
+func (s *Slot) endWith(mark *Set) *Set {
+	o := s.Current.Swap(mark)
+	if o == nil || o == SlotEnded || o == slotSealed {
 		return nil
 	}
 
