@@ -143,6 +143,27 @@ func TestServiceOutlastsAnOutageOfItsDatabase(t *testing.T) {
 	})
 }
 
+// The caller repairs the database during an attempt that is going to fail.
+func TestSyncOutlastsAnAttemptFromBeforeItsCall(t *testing.T) {
+	inMemory(t, "mem:", func(t *idleTest) {
+		t.topic("orders", 1)
+		t.numbers(0, 1)
+		running := make(chan struct{})
+		calls := 0
+		consumer := t.sink(t.consumer("billing", "orders"), mq.HandleConfig{}, func(context.Context, []*mq.Record) error {
+			calls++
+			if calls > 1 {
+				return nil
+			}
+			close(running)
+			testwait.Sleep(time.Second)
+			return mq.Reject(nil)
+		})
+		<-running
+		require.NoError(t, consumer.Sync(t.ctx))
+	})
+}
+
 func TestRejectedRecordBlocksItsPartition(t *testing.T) {
 	errInvalid := errors.New("no address")
 	for name, c := range map[string]struct {

@@ -203,7 +203,7 @@ func (c *Consumer) ReloadPosition(ctx context.Context) (moved bool, _ error) {
 func (c *Consumer) loadPosition(ctx context.Context, pp *partition, ofLoop bool) (moved bool, _ error) {
 	isBusy := func() bool { return !ofLoop && (pp.revoked.Load() || c.yieldingPartition.Load() == pp) }
 	c.mu.Lock()
-	expected, busy := pp.stored.text, isBusy()
+	expected, busy, syncs := pp.stored.text, isBusy(), c.mu.syncs
 	c.mu.Unlock()
 	if busy {
 		return false, nil
@@ -226,7 +226,8 @@ func (c *Consumer) loadPosition(ctx context.Context, pp *partition, ofLoop bool)
 		err = pp.stored.refusal
 	}
 	if err != nil {
-		return false, c.refusePositionLocked(pp, err)
+		pp.blocked = blocking{syncs, c.unusablePosition(pp, err)} // no retry repairs it
+		return false, pp.blocked.cause
 	}
 
 	if !pp.stored.awaited {
@@ -306,7 +307,7 @@ func (c *Consumer) refuseStartLocked(pp *partition, start int64) (refused bool) 
 	pp.stored.refusal = refusal
 	c.awaitPositionLocked(pp)
 
-	err := c.refusePositionLocked(pp, refusal)
+	err := c.unusablePosition(pp, refusal)
 	c.client.Logger.Warn("mq consumer: a partition waits for another stored position", "err", err)
 	if floor.isCommit { // a mistake of the deploy, unlike a wrong row, which must not stop a running service
 		c.queueErrorLocked(err)
@@ -314,9 +315,6 @@ func (c *Consumer) refuseStartLocked(pp *partition, start int64) (refused bool) 
 	return true
 }
 
-// refusePositionLocked returns the error for a position that no retry repairs, and fails a waiting Sync with it.
-func (c *Consumer) refusePositionLocked(pp *partition, why error) error {
-	err := &mqerr.OpError{Op: "use the position", Subject: c.positionKey(pp.tp), Err: why}
-	c.noteBlockedLocked(pp, err)
-	return err
+func (c *Consumer) unusablePosition(pp *partition, why error) error {
+	return &mqerr.OpError{Op: "use the position", Subject: c.positionKey(pp.tp), Err: why}
 }
