@@ -10,6 +10,7 @@ import (
 	"net/http/httptest"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/cli/queuecli"
@@ -42,6 +43,8 @@ func keyKinds() []Kind {
 		}),
 		kind("cancel-key-command", cancelKeyByCommand),
 		kind("cancel-key-console", cancelKeyInConsole),
+		{Name: "cancel-key-dead-letters", N: 100_000, Each: "tenant", try: underMqtest(eraseAmongDeadLetters)},
+		{Name: "cancel-concurrently", N: 40, try: onDisk(cancelConcurrently)},
 	}
 }
 
@@ -112,6 +115,90 @@ func sendForTenants(ctx context.Context, q *mq.Queue, n int, job mq.Message) err
 		}
 	}
 	return nil
+}
+
+// eraseAmongDeadLetters erases tenants one at a time, among n dead letters of a thousand that alternate. A quarter of
+// the letters are dropped already, so that the marks are large.
+func eraseAmongDeadLetters(ctx context.Context, _ *mqtest.Cluster, client *mq.Client, n int, cost *Cost) error {
+	const erased = 4
+	tenants := min(n, 1000)
+	q, err := client.NewQueue(mq.JobQueue(erasedQueue))
+	if err != nil {
+		return err
+	}
+	if err := q.Declare(ctx); err != nil {
+		return err
+	}
+	producer, err := client.NewProducer(mq.ProducerConfig{})
+	if err != nil {
+		return err
+	}
+
+	headers := []mq.Header{{Key: "__dlq.errors.topic", Value: []byte(erasedQueue)}, {Key: "__dlq.errors.group", Value: []byte(erasedQueue)}}
+	var dropped []string
+	for i := range n {
+		letter := &mq.Record{Topic: "dlq." + erasedQueue, Key: fmt.Append(nil, i%tenants), Value: payload(jobBytes), Headers: headers}
+		if err := producer.Send(ctx, letter, nil); err != nil {
+			return err
+		}
+		if i%tenants%4 == 3 {
+			dropped = append(dropped, fmt.Sprint("0-", i))
+		}
+	}
+	if err := producer.Flush(ctx); err != nil {
+		return err
+	}
+	if _, err := q.DropLetters(ctx, dropped...); err != nil {
+		return err
+	}
+
+	return cost.measure(erased, func(i int) error {
+		count, err := q.CancelKey(ctx, fmt.Sprint(4*i+1))
+		if err == nil && count < n/tenants {
+			return fmt.Errorf("the call has dropped %d of %d dead letters", count, n/tenants)
+		}
+		return err
+	})
+}
+
+// cancelConcurrently cancels n running jobs, each with its own concurrent call.
+func cancelConcurrently(ctx context.Context, client *mq.Client, n int, cost *Cost) error {
+	cfg := mq.JobQueue(erasedQueue)
+	cfg.Concurrency = n
+	q, err := client.NewQueue(cfg)
+	if err != nil {
+		return err
+	}
+	client.Go(func(ctx context.Context) error {
+		return q.Receive(ctx, func(ctx context.Context, _ *mq.Message) error {
+			<-ctx.Done()
+			return ctx.Err()
+		})
+	})
+	for i := range n {
+		if err := q.Send(ctx, &mq.Message{ID: fmt.Sprint(i)}); err != nil {
+			return err
+		}
+	}
+	if err := awaitInfo(ctx, q, func(info mq.QueueInfo) bool { return info.Locked == int64(n) }); err != nil {
+		return err
+	}
+
+	return cost.measure(1, func(int) error {
+		errs := make([]error, n)
+		var calls sync.WaitGroup
+		for i := range n {
+			calls.Go(func() {
+				count, err := q.Cancel(ctx, fmt.Sprint(i))
+				if err == nil && count != 1 {
+					err = fmt.Errorf("a call has counted %d jobs", count)
+				}
+				errs[i] = err
+			})
+		}
+		calls.Wait()
+		return errors.Join(errs...)
+	})
 }
 
 func findKey(ctx context.Context, _ *mqtest.Cluster, q *mq.Queue) (n int, _ error) {
