@@ -9,8 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/client/kafka"
 	"github.com/vivarium-go/vivarium/mq/internal/client/mqerr"
@@ -141,27 +139,6 @@ func (q *Queue) storedMarks(ctx context.Context) (map[TopicPartition]queueadmin.
 		marks[tp] = queueadmin.Position{Offset: o.Offset, Metadata: o.Metadata, Epoch: wire.EpochOf(o.LeaderEpoch)}
 	}
 	return marks, nil
-}
-
-// checkLongMarks returns ErrOffsetMetadataTooLarge unless the brokers take marks in a tagged field. Others would store
-// the stand-in for the marks in their place.
-func (c *Client) checkLongMarks(ctx context.Context, group, letterTopic string) error {
-	name := strings.TrimSuffix(group, share.RedriveSuffix)
-	request := &queueadmin.Request{Op: queueadmin.MarkLetters, Queues: []queueadmin.Queue{{Name: queueadmin.Name(name), DeadLetters: letterTopic}}}
-	conn, err := c.cluster.AnyConn(ctx)
-	if err != nil {
-		return err
-	}
-
-	var r queueadmin.Result
-	if conn.IsVivarium() {
-		coordinator := &kafka.Coordinator{Client: c.kafka, Group: group, Class: transport.AdminClass}
-		err = coordinator.Do(ctx, request.Message(), func(resp kmsg.Response) error { return readSingleResult("storing marks", resp, &r) })
-	}
-	if err == nil && r.RedrivenBytesMax <= share.RedrivenRangesBytesMax {
-		return ErrOffsetMetadataTooLarge
-	}
-	return err
 }
 
 // loadMarks sets the marks from their stored form.

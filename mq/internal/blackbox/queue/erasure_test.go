@@ -376,7 +376,8 @@ func TestDroppedLetterWaitsForEveryReader(t *testing.T) {
 	})
 }
 
-// Bob's reminder waits for a year, and a duplicate of Cleo's job for a month. Both were sent within the window of Ann's.
+// Bob's reminder waits for a year, and a duplicate of Cleo's job for a month. Both were sent within the window of
+// Ann's.
 func TestOnlyAMessageWithItsIDKeepsAFinishedJob(t *testing.T) {
 	for _, brokers := range []int{1, 3} {
 		withErasure(t, brokers, nil, func(t *erasureTest) {

@@ -10,8 +10,8 @@ import (
 // The marks of a queue's dead letters are the metadata of an offset, and may be longer than a string of Kafka's
 // protocol. The field then has LongMetadata, and the whole text follows elsewhere.
 
-// LongMetadata stands in for such a text. It is not valid as marks, so a reader that misses the text fails, and does not
-// take a part of the marks for all.
+// LongMetadata stands in for such a text. It is not valid as marks, so a reader that misses the text fails, and does
+// not take a part of the marks for all.
 const LongMetadata = "v2 (too long for this field)"
 
 // IsLongMetadata reports whether metadata is too long for its field.

@@ -34,8 +34,8 @@ type keySearchID struct {
 // keySearch is a search for the records of a key.
 type keySearch struct {
 	sharepartition.KeyRecords
-	// isLong keeps a search even if it is complete. The client repeats a request until all partitions finish in the same
-	// one, which would never happen if each began again. Its next pass then also reads only the new records.
+	// isLong keeps a search even if it is complete. The client repeats a request until all partitions finish in the
+	// same one, which would never happen if each began again. Its next pass then also reads only the new records.
 	isLong bool
 }
 
