@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/client/kafka"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
@@ -63,7 +66,39 @@ func (w *deadLetterWriter) createTopic(ctx context.Context, source string) error
 		return err
 	}
 	w.addSources(ctx)
+	if !w.ofTable && w.group != "" {
+		w.listForMetrics(ctx)
+	}
 	return nil
+}
+
+// listingTimeout bounds for how long a first dead letter waits for listForMetrics.
+const listingTimeout = 10 * time.Second
+
+// listForMetrics adds the dead-letter topic to the group's share.KeyConsumerLetters. A failure is only logged.
+func (w *deadLetterWriter) listForMetrics(ctx context.Context) {
+	client := w.producer.c
+	bounded, cancel := context.WithTimeout(ctx, listingTimeout)
+	defer cancel()
+
+	err := client.kafka.Retry(bounded, func() error {
+		entries, err := client.DescribeGroupConfigs(bounded, w.group)
+		listed, known := byName(entries)[share.KeyConsumerLetters] // release 17 lacks the key
+		if !known || share.HasSource(listed.Value, w.topic) {
+			return err
+		}
+		req := newAlterConfigsRequest(kmsg.ConfigResourceTypeGroupConfig, w.group, []ConfigChange{{Name: share.KeyConsumerLetters, Value: w.topic}})
+		req.Resources[0].Configs[0].Op = kmsg.IncrementalAlterConfigOpAppend // other consumers of the group may have other topics
+		return client.controllerChange(bounded, "alter configs", req, alterConfigsErrors)
+	})
+	if err != nil && ctx.Err() == nil {
+		w.warnOfUncounted(err)
+	}
+}
+
+func (w *deadLetterWriter) warnOfUncounted(err error) {
+	w.producer.c.kafka.WarnOnce(kafka.Mistake("group "+w.group), "has dead letters that no metric counts, because its configuration cannot be set",
+		"topic", w.topic, "err", err, "cure", "grant DescribeConfigs and AlterConfigs on the group")
 }
 
 // createPlainTopic is createTopic for Consumer.Handle.
@@ -97,8 +132,7 @@ func (w *deadLetterWriter) createTableTopic(ctx context.Context, source string, 
 		create = w.createUnowned
 	}
 	if err != nil && ctx.Err() == nil && !errors.Is(err, errors.ErrUnsupported) {
-		client.kafka.WarnOnce(kafka.Mistake("group "+w.group), "has dead letters that no metric counts, because its configuration cannot be set",
-			"topic", w.topic, "err", err, "cure", "grant DescribeConfigs and AlterConfigs on the group")
+		w.warnOfUncounted(err)
 	}
 	if err := create(ctx, configs); err != nil {
 		return err

@@ -86,7 +86,7 @@ func (p *page) cluster(s clusterScrape) {
 	writeTable(p, rows, partitionColumns)
 	p.groups(s, oldest, newest)
 	p.shareGroups(s)
-	p.queues(s.Queues)
+	p.queues(s.Queues, s.GroupLetters)
 }
 
 // groups writes the series of consumer groups. It deduplicates groups by name, because two brokers may report the same
@@ -161,7 +161,6 @@ var queueColumns = []column[*queueadmin.Info]{
 	{"vivarium_queue_messages_delayed", "Messages that are not due yet.", func(q *queueadmin.Info) int64 { return q.Delayed }},
 	{"vivarium_queue_schedules", "Stored schedules.", func(q *queueadmin.Info) int64 { return q.Schedules }},
 	{"vivarium_queue_messages_dying", "Messages whose dead letter is not written yet.", func(q *queueadmin.Info) int64 { return q.Dying }},
-	{"vivarium_queue_messages_dead", "Dead letters that were neither redriven nor dropped.", func(q *queueadmin.Info) int64 { return q.Dead }},
 	{"vivarium_queue_oldest_message_age_seconds", "The age of the oldest unfinished message that is due.", func(q *queueadmin.Info) int64 { return q.OldestMillis / 1000 }},
 	{"vivarium_queue_counts_estimated", "1 while the brokers have not read the whole backlog.", func(q *queueadmin.Info) int64 { return oneIf(q.Estimated) }},
 	{"vivarium_queue_receivers", "Running receivers.", func(q *queueadmin.Info) int64 { return int64(q.Receivers) }},
@@ -169,8 +168,12 @@ var queueColumns = []column[*queueadmin.Info]{
 	{"vivarium_queue_paused", "1 if the queue is paused.", func(q *queueadmin.Info) int64 { return oneIf(q.Paused) }},
 }
 
-// queues writes the series of the queues whose counts are complete.
-func (p *page) queues(all []*queueadmin.Info) {
+var deadColumns = []column[int64]{
+	{"vivarium_queue_messages_dead", "Dead letters of a queue or a consumer group that were neither redriven nor dropped.", func(n int64) int64 { return n }},
+}
+
+// queues writes the series of the queues, and the dead letters of the consumer groups, whose counts are complete.
+func (p *page) queues(all, groupLetters []*queueadmin.Info) {
 	complete := map[string]*queueadmin.Info{}
 	for _, q := range all {
 		if q.Error == nil {
@@ -178,4 +181,23 @@ func (p *page) queues(all []*queueadmin.Info) {
 		}
 	}
 	writeTable(p, rowsByKey(noLabels, "queue", complete), queueColumns)
+	writeTable(p, rowsByKey(noLabels, "queue", sumDead(slices.Concat(all, groupLetters))), deadColumns)
+}
+
+// sumDead adds up the dead letters by name. A queue may have the name of a former group, and its dead-letter topic too.
+func sumDead(infos []*queueadmin.Info) map[string]int64 {
+	sums := map[string]int64{}
+	counted := map[[2]string]bool{}
+	for _, info := range infos {
+		if key := [2]string{info.Name, info.DeadLetters}; !counted[key] {
+			counted[key] = true
+			sums[info.Name] += info.Dead
+		}
+	}
+	for _, info := range infos {
+		if info.Error != nil {
+			delete(sums, info.Name)
+		}
+	}
+	return sums
 }

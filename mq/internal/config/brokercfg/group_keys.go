@@ -110,6 +110,8 @@ var groupKeys = lazy.Value[[]groupKey]{New: func() []groupKey {
 			deadLetterTopicWanted, isDeadLetterTopic),
 		plainKey(share.KeyLettersFrom, kmsg.ConfigTypeString, "", "the topics that members may consume without Write on the topic for dead letters",
 			"names of topics or *, in 30 kB at most", func(v string) bool { return len(v) <= share.SourcesBytesMax }),
+		plainKey(share.KeyConsumerLetters, kmsg.ConfigTypeList, "", "the topics in which the metrics count a consumer group's dead letters",
+			"names of topics, in 30 kB at most", func(v string) bool { return len(v) <= share.SourcesBytesMax }),
 		plainKey(share.KeyIsolation, kmsg.ConfigTypeString, "read_uncommitted", "whether records of open and aborted transactions are delivered",
 			"read_committed or read_uncommitted", func(v string) bool { return v == "read_committed" || v == "read_uncommitted" }),
 		plainKey(share.KeyReset, kmsg.ConfigTypeString, "latest", "where a share group begins in a partition",

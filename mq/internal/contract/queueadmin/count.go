@@ -85,11 +85,23 @@ func (c *Cluster) Count(ctx context.Context, asked ...Queue) (infos []*Info, err
 		toCount = append(toCount, info)
 	}
 
-	if err := c.countAtLeaders(ctx, queues, toCount); err != nil {
+	if err := c.countAtLeaders(ctx, queues, toCount, CountDelayed, CountMessages, CountDead); err != nil {
 		return nil, err
 	}
 	if all := described[allQueues]; all != nil && all.Error != nil {
 		return infos, all.Error
+	}
+	return infos, nil
+}
+
+// CountLetters counts only dead letters, of groups that need not be queues. Each Queue has a Name of its own, and
+// DeadLetters. The result has the same order.
+func (c *Cluster) CountLetters(ctx context.Context, groups []Queue) (infos []*Info, _ error) {
+	for _, g := range groups {
+		infos = append(infos, &Info{Name: string(g.Name), DeadLetters: g.DeadLetters})
+	}
+	if err := c.countAtLeaders(ctx, groups, infos, CountDelayed, CountDead); err != nil {
+		return nil, err
 	}
 	return infos, nil
 }
@@ -130,9 +142,9 @@ func (info *Info) assumedFilter(asked []Queue) *share.Filter {
 // CountDead must leave out the dead letters that were resent or dropped. The response to CountDelayed names them
 // (Redriven). Queue.Redriven stays nil, and CountDead skips the queue, if it has no dead-letter topic or that
 // information is missing.
-func (c *Cluster) countAtLeaders(ctx context.Context, queues []Queue, infos []*Info) error {
+func (c *Cluster) countAtLeaders(ctx context.Context, queues []Queue, infos []*Info, ops ...Op) error {
 	withMarks := slices.Clone(queues)
-	for _, op := range []Op{CountDelayed, CountMessages, CountDead} {
+	for _, op := range ops {
 		countable := queues
 		if op == CountDead {
 			countable = slices.DeleteFunc(withMarks, func(q Queue) bool { return q.Redriven == nil })

@@ -9,6 +9,10 @@ import "strings"
 // ProcessSuffix, after a table's topic, names the consumer group of Table.Process.
 const ProcessSuffix = ".process"
 
+// KeyConsumerLetters is the configuration of any other consumer group that lists its dead-letter topics. Only the
+// metrics read it, so the group does not become a queue, and its topics are kept as before.
+const KeyConsumerLetters = "queue.consumer.dead.letters"
+
 // OnlyLettersText explains why an operation on a queue is refused for such a group.
 const OnlyLettersText = "the name is that of the consumer group of Table.Process, which is not a queue; " +
 	"only its dead letters can be redriven or dropped, and its timers cancelled with CancelDelayed"
