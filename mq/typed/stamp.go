@@ -37,17 +37,16 @@ var shapes sync.Map
 // qualifiers matches the packages in a generic type's name, and the numbers of local types.
 var qualifiers = lazy.Regexp{Expr: `[^\[\]*,]*\.|·\d+`}
 
-func shapeOf[T any]() *shape {
-	if s, ok := shapes.Load(reflect.TypeFor[T]()); ok {
+func shapeOf(t reflect.Type) *shape {
+	if s, ok := shapes.Load(t); ok {
 		return s.(*shape)
 	}
-	s := newShape[T]()
-	shapes.Store(reflect.TypeFor[T](), s)
+	s := newShape(jsonfields.Pointee(t))
+	shapes.Store(t, s)
 	return s
 }
 
-func newShape[T any]() *shape {
-	t := jsonfields.Pointee(reflect.TypeFor[T]())
+func newShape(t reflect.Type) *shape {
 	if t.Kind() != reflect.Struct {
 		return new(shape)
 	}
@@ -60,7 +59,7 @@ func newShape[T any]() *shape {
 			stamp = append(stamp, field.Name)
 		}
 		// A type that decodes itself may read any names. JSON leaves out a name that two embedded structs have.
-		if !field.OmitZero && !decodesItself(t) && hasField[T](field.Name) {
+		if !field.OmitZero && !decodesItself(t) && hasField(t, field.Name) {
 			s.needed = append(s.needed, field.Name)
 		}
 	}
@@ -73,12 +72,13 @@ func newShape[T any]() *shape {
 // stampPrefix returns how the stamp of a value begins.
 func stampPrefix(data []byte) []byte { return fmt.Appendf(nil, "%08x,", crc32.ChecksumIEEE(data)) }
 
-// stamp returns the headers of a message whose value is data.
-func (a Adapter[T]) stamp(data []byte) []mq.Header {
-	if a.Codec != nil || shapeOf[T]().stamp == "" {
+// stamp returns the headers of a message whose value is data, the encoding of v.
+func (a Adapter[T]) stamp(v T, data []byte) []mq.Header {
+	t := reflect.TypeOf(v) // the dynamic type, if T is an interface
+	if a.Codec != nil || t == nil || shapeOf(t).stamp == "" {
 		return nil
 	}
-	return []mq.Header{{Key: stampHeader, Value: append(stampPrefix(data), shapeOf[T]().stamp...)}}
+	return []mq.Header{{Key: stampHeader, Value: append(stampPrefix(data), shapeOf(t).stamp...)}}
 }
 
 // findStamp returns the type's name and the omissible fields from the stamp that belongs to data.
@@ -100,7 +100,7 @@ func (a Adapter[T]) checkStamp(headers []mq.Header, data []byte) error {
 	if a.Codec != nil {
 		return nil
 	}
-	own := shapeOf[T]()
+	own := shapeOf(reflect.TypeFor[T]())
 	name, omissible, found := findStamp(headers, data)
 	if !found || name == own.name || len(own.needed) == 0 {
 		return nil

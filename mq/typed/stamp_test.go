@@ -3,6 +3,7 @@ package typed
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
@@ -54,6 +55,36 @@ func TestEventOfAnotherTypeIsRejected(t *testing.T) {
 
 	job := context.WithValue(t.Context(), queueseam.IsJobKey{}, true)
 	require.NoError(t, Adapter[cancelled]{}.Handler(func(context.Context, cancelled, *mq.Message) error { return nil })(job, m))
+}
+
+func TestAdapterOfAnInterfaceNamesTheTypeOfItsValue(t *testing.T) {
+	for _, event := range []any{placed{ID: 1}, &placed{ID: 1}} {
+		m := messageOf(t, event)
+		require.ErrorContains(t, refusal[cancelled](t, m), `the event's type is "placed"`)
+		require.NoError(t, refusal[placed](t, m))
+		require.NoError(t, refusal[any](t, m))
+	}
+	require.Empty(t, messageOf[any](t, nil).Headers)
+	require.Empty(t, messageOf[any](t, 7).Headers)
+}
+
+func TestJobIsAJobWithAnyContext(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx := t.Context()
+		client, err := mq.Open(ctx, "mem:")
+		require.NoError(t, err)
+		defer client.Close()
+		jobs, err := client.NewQueue(mq.JobQueue("jobs"))
+		require.NoError(t, err)
+		require.NoError(t, Adapter[placed]{}.Send(ctx, jobs, placed{ID: 1}))
+
+		handle := Adapter[cancelled]{}.Handler(func(context.Context, cancelled, *mq.Message) error { return nil })
+		for m, err := range jobs.Messages(ctx) {
+			require.NoError(t, err)
+			require.NoError(t, handle(ctx, m))
+			break
+		}
+	})
 }
 
 func TestEventReachesItsViewsAndLaterReleases(t *testing.T) {
