@@ -290,7 +290,7 @@ func TestTrafficDoesNotGrowWithTopics(t *testing.T) {
 // receiver is of a kind that reclaims no lock.
 func TestQueueDurableLocks(t *testing.T) {
 	harness.WithQueues(t, 3, func(t *harness.QueueTest) {
-		q := t.Queue(mq.QueueConfig{DurableLocks: true, DeliveriesMax: 3, DeadLetters: "dead", Concurrency: 2, IgnoreSuspects: true})
+		q := t.Queue(queueseam.Bare(mq.QueueConfig{DurableLocks: true, DeliveriesMax: 3, DeadLetters: "dead", Concurrency: 2, IgnoreSuspects: true}))
 		require.NoError(t, q.Send(t.Ctx, harness.Numbered(1)...))
 		var working sync.Mutex
 		got := t.Receive(q, 20*time.Second, func(ctx context.Context, m *mq.Message) error {

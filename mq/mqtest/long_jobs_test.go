@@ -185,6 +185,7 @@ func TestCutOffHandlerEndsBeforeItsSuccessorStarts(t *testing.T) {
 		isPlain bool
 	}{
 		"ordered":         {cfg: mq.QueueConfig{OrderByKey: true}, message: mq.Message{Key: key}},
+		"no suspects":     {cfg: mq.QueueConfig{OrderByKey: true, IgnoreSuspects: true}, message: mq.Message{Key: key}},
 		"limited":         {cfg: mq.QueueConfig{KeyConcurrency: 1}, message: mq.Message{Key: key}},
 		"version":         {message: mq.Message{ID: "a", Replace: true}},
 		"plain":           {message: mq.Message{ID: "a", Key: key}, isPlain: true},
@@ -194,10 +195,15 @@ func TestCutOffHandlerEndsBeforeItsSuccessorStarts(t *testing.T) {
 		for _, withLeader := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, ", with the leader ", withLeader), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					overlaps, took := takeOver(t, job.cfg, job.message, withLeader)
-					require.Equal(t, job.isPlain, overlaps, "after %v", took)
-					if job.isPlain {
-						require.Less(t, took, 15*time.Second)
+					cut := cutOffHandler(t, job.cfg, job.message, withLeader)
+					began := time.Now()
+					<-cut.started
+					took := time.Since(began)
+					require.Equal(t, job.isPlain, cut.first.Err() == nil, "after %v", took)
+					if job.isPlain && withLeader {
+						require.Less(t, took, 15*time.Second, "an election comes first")
+					} else if job.isPlain {
+						require.Less(t, took, 6*time.Second)
 					}
 				})
 			})
@@ -205,8 +211,41 @@ func TestCutOffHandlerEndsBeforeItsSuccessorStarts(t *testing.T) {
 	}
 }
 
-// takeOver returns whether the second handler starts while the context of the first lasts, and how long after the cut.
-func takeOver(t *testing.T, cfg mq.QueueConfig, m mq.Message, withLeader bool) (overlaps bool, took time.Duration) {
+func TestPurgeLetsNoJobStartBesideACutOffHandlerOfItsKey(t *testing.T) {
+	for _, withLeader := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			key := []byte("ann")
+			cut := cutOffHandler(t, mq.QueueConfig{OrderByKey: true}, mq.Message{Key: key}, withLeader)
+			purged, err := cut.queue.Purge(t.Context())
+			require.NoError(t, err)
+			require.EqualValues(t, 1, purged)
+			require.NoError(t, cut.queue.Send(t.Context(), &mq.Message{Key: key}))
+			require.NoError(t, cut.first.Err())
+			<-cut.started
+			require.Error(t, cut.first.Err())
+		})
+	}
+}
+
+// The new leader cannot tell this job from one that nobody has received, so Cancel waits for both.
+func TestCancelOutlastsAHandlerThatTheNewLeaderDoesNotKnow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const withLeader = true
+		cut := cutOffHandler(t, mq.QueueConfig{OrderByKey: true}, mq.Message{ID: "a", Key: []byte("ann")}, withLeader)
+		_, err := cut.queue.Cancel(t.Context(), "a")
+		require.NoError(t, err)
+		require.Error(t, cut.first.Err())
+	})
+}
+
+// cutOff is a queue with two receivers, of which the first was cut off during a job.
+type cutOff struct {
+	first   context.Context      // of that job's handler
+	started chan context.Context // gets those of later handlers
+	queue   *mq.Queue            // of the second receiver
+}
+
+func cutOffHandler(t *testing.T, cfg mq.QueueConfig, m mq.Message, withLeader bool) cutOff {
 	c := mqtest.Start(t, mq.ClusterConfig{Brokers: 3, Servers: 1, Broker: mq.Config{ZookeeperSessionTimeout: 6 * time.Second}})
 	require.NoError(t, c.Connect().CreateTopic(t.Context(), mq.TopicSpec{Name: "t", Assignment: [][]int32{{3, 1, 2}}}))
 	cfg.Name = "q"
@@ -229,11 +268,10 @@ func takeOver(t *testing.T, cfg mq.QueueConfig, m mq.Message, withLeader bool) (
 	}
 	require.NoError(t, receive("first").Send(t.Context(), &m))
 	first := <-started
-	receive("second")
+	second := receive("second")
 	testwait.Sleep(5 * time.Second)
 
-	defer c.Heal()
-	cut := time.Now()
+	t.Cleanup(c.Heal)
 	c.Network.Isolate("first", mqtest.Host(1), mqtest.Host(2))
 	if withLeader {
 		c.Network.Isolate("second", mqtest.Host(3))
@@ -242,6 +280,49 @@ func takeOver(t *testing.T, cfg mq.QueueConfig, m mq.Message, withLeader bool) (
 		c.Network.Reset("first", mqtest.Host(3))
 		c.Network.Isolate("first", mqtest.Host(3))
 	}
-	<-started
-	return first.Err() == nil, time.Since(cut)
+	return cutOff{first, started, second}
+}
+
+func TestCleanStopOfAllBrokersDelaysNoOrderedJob(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 3, Servers: 1})
+		c.CreateTopic("t", 3)
+		var records []*mq.Record
+		for i := range 60 {
+			records = append(records, &mq.Record{Topic: "t", Key: []byte{byte(i % 20)}})
+		}
+		c.ProduceRecords(records...)
+		var runs atomic.Int32
+		receive := func() *mq.Queue {
+			q, err := c.Connect().NewQueue(mq.QueueConfig{Name: "q", Topic: "t", OrderByKey: true, Concurrency: 4})
+			require.NoError(t, err)
+			go func() {
+				_ = q.Receive(t.Context(), func(context.Context, *mq.Message) error {
+					testwait.Sleep(100 * time.Millisecond)
+					runs.Add(1)
+					return nil
+				})
+			}()
+			return q
+		}
+
+		first := receive()
+		testwait.Until(t, "jobs run", func() bool { return runs.Load() >= 8 })
+		require.NoError(t, first.Shutdown(t.Context()))
+		require.Less(t, runs.Load(), int32(30))
+		for _, step := range []func(int32){c.Stop, c.Restart} {
+			for _, id := range c.IDs() {
+				step(id)
+			}
+		}
+		for partition := range int32(3) {
+			c.WaitInSync("t", partition, 3)
+		}
+
+		began := time.Now()
+		receive()
+		c.WaitQueueEmpty("q")
+		require.Less(t, time.Since(began), 4*time.Second, "less than any reservation")
+		require.EqualValues(t, len(records), runs.Load())
+	})
 }

@@ -348,8 +348,8 @@ func (p *Partition) leaveKey(e *entry) {
 // enterOpenPhase is enterPhase for a record that is still to be delivered.
 func (p *Partition) enterOpenPhase(now int64, e *entry) {
 	// A delivery is saved and counted before it begins if the group has DurableLocks, or if the record is a suspect. So
-	// an earlier leader may have used up the last delivery.
-	countedInAdvance := p.settings.DurableLocks || e.suspect()
+	// an earlier leader may have used up the last delivery. So may a reservation for a member that ignores suspects.
+	countedInAdvance := p.settings.DurableLocks || e.suspect() || e.claimant != 0
 	switch {
 	case e.claimant != 0 && p.dueOf(e) > now: // reserved for a member that may still be running it
 		e.phase = waiting

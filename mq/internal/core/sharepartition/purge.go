@@ -16,11 +16,14 @@ import "github.com/vivarium-go/vivarium/mq/internal/core/share"
 //	deliverable, or awaits a retry  finishes it
 //	behind an older version         finishes it
 //	released, but not saved yet     finishes it after that save
+//	reserved, and must run apart    cancels it: it blocks its key until the reservation ends, or its member knows
 //	locked by a member              nothing: it runs on, and still blocks future records of its key
 //	given up                        nothing: it still gets its dead letter
 
 // Purge finishes the records as the table above says, without dead letters. purged counts those that the group had
 // read. unread is the former firstUnread, from which the caller can count the skipped ones.
+//
+// The caller first reads ahead to LastReservedUnread, since a skipped record would not block its key.
 //
 // To make the purge durable, the caller calls ForceChange and waits for that save, twice. The first save completes the
 // releases that were under way, and the second finishes those records.
@@ -46,7 +49,7 @@ func (p *Partition) Purge(end int64) (purged, unread int64) {
 			p.lastOfKey[e.key] = e.offset
 		}
 		if e.awaitsDelivery() {
-			p.setFateWhenFree(e, share.Done)
+			p.discard(e)
 			purged++
 		}
 	}

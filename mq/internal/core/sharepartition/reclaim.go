@@ -28,7 +28,7 @@ import (
 
 // claimantOf returns the claimant of the records that a fetch locks, or 0 if their locks cannot be reclaimed.
 func (p *Partition) claimantOf(f *Fetch) share.Claimant {
-	if p.settings.Renew && f.Mode.CountsCrashes() {
+	if p.settings.Renew && f.Mode != share.Plain {
 		return f.Claimant
 	}
 	return 0

@@ -202,6 +202,12 @@ func (p *Partition) reserveWindow(now, until int64) {
 	}
 }
 
+// LastReservedUnread returns the last unread offset at which a member may still run a record that must run apart.
+func (p *Partition) LastReservedUnread() (offset int64, exists bool) {
+	w := &p.window
+	return w.suspectsEnd - 1, w.reservedUntil != 0 && w.suspectsEnd > p.firstUnread && !p.settings.OwnNetwork
+}
+
 // stepWindow lets the window's reservation keep its remaining time when the clock steps.
 func (p *Partition) stepWindow(by int64) {
 	if p.window.reservedUntil != 0 {

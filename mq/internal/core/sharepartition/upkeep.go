@@ -129,9 +129,9 @@ func (p *Partition) FinishRemoved(logStart int64) (lost int64) {
 	// An unfinished record has an entry, or is in a backlog, or is unread.
 	for i := range p.entries[:p.entryIndex(logStart)] {
 		if e := &p.entries[i]; e.awaitsDelivery() {
+			p.discard(e)
 			e.cancelled = true // unlike a deferredFate this is saved, so the next Partition does not count it again
 			p.saveEntry(e)
-			p.setFateWhenFree(e, share.Done)
 			lost++
 		}
 	}
@@ -163,6 +163,17 @@ func (p *Partition) finishMissing(e *entry) {
 func (e *entry) awaitsDelivery() bool {
 	finishing := e.fate != share.Open || e.deferredFate == share.Done || e.cancelled
 	return e.phase != locked && !finishing
+}
+
+// discard finishes an entry that awaits delivery. If it must run apart and a member may still run it, its key must go
+// on waiting. It is then cancelled instead, which is saved, unlike a deferredFate. The caller calls pruneFree.
+func (p *Partition) discard(e *entry) {
+	if e.reserved() && p.waitsOutLock(e) {
+		e.cancelled = true
+		p.saveEntry(e)
+		return
+	}
+	p.setFateWhenFree(e, share.Done)
 }
 
 // setFateWhenFree changes an entry's fate from Open (still to be delivered) to Done or Expired. That must wait if, for

@@ -291,3 +291,49 @@ func TestRuleAnOrderedSuspectWaitsOutItsLockHoweverLateItIsRead(t *testing.T) {
 		require.Equal(t, []int64{0}, fetchAfter(1))
 	}
 }
+
+func TestRuleADiscardedRecordBlocksItsKeyWhileItIsReserved(t *testing.T) {
+	for name, discard := range map[string]func(*sharepartition.Partition) int64{
+		"purge":     func(p *sharepartition.Partition) int64 { purged, _ := p.Purge(1); return purged },
+		"retention": func(p *sharepartition.Partition) int64 { return p.FinishRemoved(1) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			set := share.Settings{DeliveriesMax: 5, LocksMax: 10, LockDuration: 30_000, Renew: true, Ordered: true}
+			b := &bench{p: sharepartition.NewPartition(0, group, &set, share.State{}), r: rand.New(rand.NewPCG(1, 1))}
+			b.add(1, "ann")
+			b.take(&sharepartition.Fetch{Mode: share.StopAtSuspect, Claimant: 7, Records: 1})
+			b.p.Leave(b.now, 1, false)
+			require.EqualValues(t, 1, discard(b.p))
+			require.Zero(t, discard(b.p))
+
+			b.p = sharepartition.NewPartition(b.now, group, &set, b.accept())
+			b.add(1, "ann")
+			fetchAt := func(now int64) []int64 {
+				b.now = now
+				b.p.Tick(now)
+				b.accept()
+				got, _ := b.fetch(share.StopAtSuspect, 2)
+				return got
+			}
+			require.Empty(t, fetchAt(29_999))
+			require.Equal(t, []int64{1}, fetchAt(30_000))
+		})
+	}
+}
+
+func TestRuleReservationsUseUpTheDeliveriesOfAMemberThatIgnoresSuspects(t *testing.T) {
+	b := newBench(share.Settings{Renew: true}, share.State{})
+	b.add(1, "")
+	deliveries := 0
+	for range 10 {
+		f := sharepartition.Fetch{Mode: share.Relaying, Claimant: 7, Records: 1}
+		got := b.take(&f)
+		require.Equal(t, len(got) > 0, f.Reclaimable)
+		deliveries += len(got)
+		b.p.Leave(b.now, 1, false)
+		b.now += share.ReclaimWait
+		b.p.Tick(b.now)
+		b.accept()
+	}
+	require.Equal(t, 5, deliveries)
+}
