@@ -24,7 +24,8 @@ type growingLog struct {
 	mu       sync.Mutex
 	end      int64
 	watchers []backend.Watcher
-	sly      bool // the log grows right after the next read
+	sly      bool   // the log grows right after the next read
+	leftover []byte // what a read at the end returns
 }
 
 func (p *growingLog) Read(dst []byte, r *backend.Read) ([]byte, backend.ReadResult) {
@@ -35,7 +36,10 @@ func (p *growingLog) Read(dst []byte, r *backend.Read) ([]byte, backend.ReadResu
 	if sly {
 		p.grow()
 	}
-	return append(dst, make([]byte, end-r.Offset)...), backend.ReadResult{HighWatermark: end, DivergingEpoch: -1}
+	if r.Offset == end {
+		dst = append(dst, p.leftover...)
+	}
+	return append(dst, make([]byte, max(end-r.Offset, 0))...), backend.ReadResult{HighWatermark: end, DivergingEpoch: -1}
 }
 
 func (p *growingLog) grow() {
@@ -105,6 +109,21 @@ func (f *tailing) watches() (n int) {
 
 func TestFetchesThatWait(t *testing.T) {
 	for name, story := range map[string]func(*tailing){
+		"a leftover comes at once, and then ever later": func(f *tailing) {
+			f.logs[0].leftover = ofFive(0, 0)
+			for _, millis := range []time.Duration{0, 1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1000, 1000} {
+				f.ask(1, 0, 1)
+				f.gets(batch.HeaderLen, millis*time.Millisecond)
+			}
+			f.ask(1, 0, 2)
+			f.logs[1].grow()
+			f.gets(batch.HeaderLen, 0)
+
+			f.ask(1, 1, 2)
+			f.gets(0, time.Second)
+			f.ask(1, 0, 1)
+			f.gets(batch.HeaderLen, 0)
+		},
 		"a record between the look and the wait": func(f *tailing) {
 			for range 2 { // with a new watch, and with one that was kept
 				f.logs[0].sly = true
@@ -260,5 +279,41 @@ func TestKafkaGoGetsNoLoneEmptyBatch(t *testing.T) {
 		n, _ := w.partition(&fetchPart{p: &letteredLog{letters: stored}, read: backend.Read{Follower: -1}}, 1<<20, true)
 		want, _ := (&letteredLog{letters: served}).Read(slices.Clone(w.b[:len(w.b)-n]), &backend.Read{})
 		require.Equal(t, want, w.b, stored)
+	}
+}
+
+// thinnedLog is a partition whose reads return one batch each.
+type thinnedLog struct {
+	fakePartition
+	batches [][]byte
+}
+
+func (p *thinnedLog) Read(dst []byte, r *backend.Read) ([]byte, backend.ReadResult) {
+	res := backend.ReadResult{DivergingEpoch: -1}
+	i := slices.IndexFunc(p.batches, func(b []byte) bool { return batch.End(b) > r.Offset })
+	if i < 0 {
+		return dst, res
+	}
+	res.Regions = []backend.FileRegion{{At: len(dst) + batch.HeaderLen, Len: 1}}
+	return append(dst, p.batches[i]...), res
+}
+
+// ofFive returns a batch of five offsets that has some records left.
+func ofFive(base int64, left int32) []byte {
+	return batch.AppendReduced(nil, batch.Header{BaseOffset: base, LastOffsetDelta: 4}, make([]byte, left), batch.None, left, 0)
+}
+
+func TestConsumerThatRepeatsGetsTheBatchBehindALeftover(t *testing.T) {
+	log := &thinnedLog{batches: [][]byte{ofFive(0, 2), ofFive(5, 5)}}
+	for _, test := range []struct {
+		offset            int64
+		repeats           bool
+		batches, leftover int
+	}{{1, false, 1, 0}, {1, true, 1, 0}, {2, false, 1, len(log.batches[0])}, {2, true, 2, 0}} {
+		w := fetchWriter{version: 10, repeats: test.repeats}
+		n, _ := w.partition(&fetchPart{p: log, read: backend.Read{Follower: -1, Offset: test.offset}}, 1<<20, true)
+		require.Equal(t, slices.Concat(log.batches[:test.batches]...), w.b[len(w.b)-n:], test)
+		require.Len(t, w.res.Regions, test.batches, test)
+		require.Equal(t, test.leftover, w.leftoverBytes, test)
 	}
 }

@@ -270,6 +270,17 @@ func Measure(b []byte) (size int, empty bool) {
 	return size, binary.BigEndian.Uint32(b[countAt:]) == 0
 }
 
+// MayEndBefore reports whether b is one batch that may have no record at or after an offset, although it covers that
+// offset or follows it. Such a batch has lost records. Only the header is read, so the answer is sure only if the batch
+// is empty.
+func MayEndBefore(b []byte, offset int64) bool {
+	if len(b) < HeaderLen || len(b) != prefixLen+int(binary.BigEndian.Uint32(b[lengthAt:])) {
+		return false
+	}
+	count := int64(binary.BigEndian.Uint32(b[countAt:]))
+	return count == 0 || offset >= int64(binary.BigEndian.Uint64(b))+count
+}
+
 // Check parses the header of the batch b, which must be exactly one whole batch,
 // and verifies its CRC.
 func Check(b []byte) (Header, error) {
