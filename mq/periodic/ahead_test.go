@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
@@ -33,4 +34,35 @@ func TestScheduleWhoseLastTickLiesAhead(t *testing.T) {
 		require.NotEmpty(t, ticks)
 		require.WithinRange(t, ticks[0], reset, reset.Add(time.Minute))
 	})
+}
+
+// One process has sent the day's first tick, or is about to, when one with other rules for the zone takes over.
+func TestOtherRulesForTheZoneNeitherRepeatNorSkipATick(t *testing.T) {
+	for _, test := range []struct {
+		cron          string
+		before, after int // the hours by which the zone is ahead
+		want          []int
+	}{
+		{"0 1 * * *", 1, 0, []int{0}},
+		{"0 1,2 * * *", 1, 0, []int{0, 2}},
+		{"0 1 * * *", 0, 1, []int{0}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			testwait.Sleep(24*time.Hour - time.Minute)
+			c, log := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1}), new(testlog.Buffer)
+			run := func(hours int, d time.Duration) {
+				runFor(t, c.Connect(), "jobs", Config{Cron: test.cron, Location: time.FixedZone("Africa/Casablanca", hours*3600)}, d, log)
+			}
+			run(test.before, 2*time.Minute)
+			run(test.after, 2*time.Hour)
+
+			var hours []int
+			ticks, _ := sent(t, c, mq.ReadCommitted)
+			for _, tick := range ticks {
+				hours = append(hours, tick.Hour())
+			}
+			require.Equal(t, test.want, hours, test)
+			require.Zero(t, log.Count("ahead of the clock"), log.String())
+		})
+	}
 }

@@ -48,6 +48,8 @@ type runner struct {
 	store    store
 	log      *slog.Logger
 	started  time.Time
+	// zoneShift is what resumeAfter has last added to the stored time, for the rules of another process's time zone.
+	zoneShift time.Duration
 	// loggedAhead is the last tick that was logged as being ahead of the clock.
 	loggedAhead    time.Time
 	jobDescription string       // identifies the message and its topic, to detect two schedules with one name
@@ -99,7 +101,7 @@ func (r *runner) warnOfFailure(err error) {
 // it returns after one step, so that the runner notices if the schedule's topic is deleted.
 func (r *runner) sleep(ctx context.Context, through, wake time.Time) error {
 	for time.Until(wake) > 0 {
-		ahead := time.Until(through.Round(0)) > lateMax // Round(0) makes this a comparison of wall clock times
+		ahead := time.Until(through.Round(0))-r.zoneShift > lateMax // Round(0) makes this compare wall clock times
 		if ahead && !through.Equal(r.loggedAhead) {
 			r.loggedAhead = through
 			r.log.Warn("the schedule waits, because its last tick lies ahead of the clock and no tick is sent twice",
@@ -235,20 +237,29 @@ func (r *runner) refuseDuplicateWindow(ctx context.Context) error {
 	return nil
 }
 
-// resumeAfter returns the time after which ticks are still to be sent. That is stored.Through, except in two cases in
-// which the ticks since then must not count as missed.
+// resumeAfter returns the time after which ticks are still to be sent. That is stored.Through, except in three cases.
 func (r *runner) resumeAfter(stored *state) time.Time {
+	r.zoneShift = 0
+
 	// 1. The state was dated by a clock that had been reset, as to 1970.
 	now := time.Now()
 	if slowclock.LooksReset(stored.Through.UnixMilli(), now.UnixMilli()) {
 		return now.Add(-lateMax / 2) // a tick this recent is still on time
 	}
 
-	// 2. The schedule has changed. Its ticks begin with this runner, or where the former schedule has missed one.
+	// 2. The writer has other rules for the time zone. The ticks go on from the same local time.
+	if stored.Schedule == r.schedule.text {
+		if stored.Offset != nil {
+			r.zoneShift = *stored.Offset - r.schedule.Offset(stored.Through)
+		}
+		return stored.Through.Add(r.zoneShift)
+	}
+
+	// 3. The schedule has changed. Its ticks begin with this runner, or where the former schedule has missed one.
 	uptime := now.Sub(r.started) // monotonic, so it holds even if the clock was set since
 	started := now.Add(-uptime)
 	begin := started.Add(-4 * standbyDelay) // another replica may run it already, and be about to send such a tick
-	if stored.Schedule == r.schedule.text || !stored.Through.Before(begin) {
+	if !stored.Through.Before(begin) {
 		return stored.Through
 	}
 	former, err := parseStored(stored.Schedule, r.cfg.Location)
@@ -276,13 +287,16 @@ func (r *runner) sendDue(ctx context.Context, tx *mq.Transaction) (through time.
 		after := r.resumeAfter(stored)
 		ticks, through, skipped = r.schedule.due(after, now, r.cfg.Missed)
 		// A changed schedule is stored even without a tick, so that a later process notices a missed first tick.
-		stateUnchanged := through.Equal(stored.Through) && stored.Schedule == r.schedule.text
+		stateUnchanged := through.Equal(stored.Through.Add(r.zoneShift)) && stored.Schedule == r.schedule.text
 		if stateUnchanged {
 			return after, false, nil
 		}
 	}
 
-	record := r.store.record(&state{Through: through.UTC(), Schedule: r.schedule.text, Job: r.jobDescription})
+	r.zoneShift = 0 // the new state is this process's own
+	record := r.store.record(&state{
+		Through: through.UTC(), Schedule: r.schedule.text, Offset: new(r.schedule.Offset(through)), Job: r.jobDescription,
+	})
 	if err := cmp.Or(tx.Send(record), r.producer.Flush(ctx)); err != nil {
 		return through, false, err
 	}

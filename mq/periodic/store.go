@@ -26,6 +26,8 @@ type state struct {
 	// Through is the time up to which every tick is sent or skipped.
 	Through  time.Time `json:"through"`
 	Schedule string    `json:"schedule"`
+	// Offset is the schedule's calendar.Calendar.Offset at Through, by the writer's time zones. Release 17 stores none.
+	Offset *time.Duration `json:"offset,omitempty"`
 	// Job is what the writer sends, as jobOf describes it. It serves only to warn of two schedules with one name.
 	Job string `json:"job,omitempty"`
 }

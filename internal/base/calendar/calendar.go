@@ -60,7 +60,7 @@ func LenientCron(text string, zone *time.Location) (*Calendar, error) {
 
 	parsed, err := parser.Parse(text)
 	if err != nil {
-		return nil, err
+		return nil, nameWrongField(text, err)
 	}
 	spec, ok := parsed.(*cron.SpecSchedule)
 	if !ok {
@@ -100,8 +100,7 @@ func (c *Calendar) Next(after time.Time) time.Time {
 // nextByWallClock is Next for an expression that names hours. In an hour that the clock repeats, it passes over the
 // readings that the clock has already shown once.
 func (c *Calendar) nextByWallClock(after time.Time) time.Time {
-	_, offset := after.In(c.wallClockZone).Zone()
-	reading := after.UTC().Add(time.Duration(offset) * time.Second)
+	reading := after.UTC().Add(c.Offset(after))
 	for {
 		reading = c.spec.Next(reading)
 		if reading.IsZero() {
@@ -131,6 +130,16 @@ func firstReaching(reading time.Time, zone *time.Location) time.Time {
 		}
 		from = end
 	}
+}
+
+// Offset returns how far the clock that an expression reads is ahead of UTC at a time. It is 0 if the ticks name no
+// hours, and so do not depend on that.
+func (c *Calendar) Offset(at time.Time) time.Duration {
+	if c.wallClockZone == nil {
+		return 0
+	}
+	_, seconds := at.In(c.wallClockZone).Zone()
+	return time.Duration(seconds) * time.Second
 }
 
 // IsDueBy reports whether a result of Next has come.

@@ -1,8 +1,10 @@
 package calendar
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -22,11 +24,40 @@ const (
 	fieldCount
 )
 
-// cronFields has each field's name and its number of values.
+// cronFields has each field's name, its number of values, and those values in words.
 var cronFields = [fieldCount]struct {
 	name   string
 	values int
-}{{"second", 60}, {"minute", 60}, {"hour", 24}, {"day of the month", 31}, {"month", 12}, {"day of the week", 7}}
+	want   string
+}{
+	{"second", 60, "0 to 59"},
+	{"minute", 60, "0 to 59"},
+	{"hour", 24, "0 to 23"},
+	{"day of the month", 31, "1 to 31, L or 15W"},
+	{"month", 12, "1 to 12 or JAN to DEC"},
+	{"day of the week", 7, "0 to 7, SUN to SAT, FRI#3 or FRI#L"},
+}
+
+// nameWrongField replaces the parser's error with one that names the first item which the parser refuses on its own.
+func nameWrongField(text string, parseErr error) error {
+	fields := strings.Fields(text)
+	first := fieldCount - len(fields) // the seconds are optional
+	if (first != fieldSecond && first != fieldMinute) || strings.HasPrefix(text, "@") {
+		return parseErr
+	}
+
+	for i, items := range fields {
+		for item := range strings.SplitSeq(items, ",") {
+			alone := slices.Repeat([]string{"*"}, fieldCount)
+			alone[first+i] = cmp.Or(item, "*")
+			if _, err := parser.Parse(strings.Join(alone, " ")); err != nil {
+				field := cronFields[first+i]
+				return fmt.Errorf("the %s is %.40q, want %s, or a list, range or step such as 1,3 or 1-5 or */2", field.name, item, field.want)
+			}
+		}
+	}
+	return parseErr
+}
 
 // checkDialect returns an error for an expression that the parser would interpret differently from what its author
 // means.

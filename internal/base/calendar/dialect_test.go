@@ -56,3 +56,27 @@ func TestAmbiguousWeekdaysAreRefused(t *testing.T) {
 	_, err := Cron("0 0 9 ? * 7", time.UTC)
 	require.ErrorContains(t, err, "7 is SAT in Quartz and AWS, but SUN in Spring")
 }
+
+func TestErrorsNameTheFieldAndItsText(t *testing.T) {
+	for text, want := range map[string]string{
+		"H * * * *":           `the minute is "H", want 0 to 59`,
+		"H/15 * * * *":        `the minute is "H/15"`,
+		"0~30 * * * *":        `the minute is "0~30"`,
+		"x 0 9 * * *":         `the second is "x"`,
+		"0 9am * * *":         `the hour is "9am"`,
+		"0 8,24 * * *":        `the hour is "24", want 0 to 23`,
+		"0 9 1st * *":         `the day of the month is "1st"`,
+		"0 9 1 January *":     `the month is "January"`,
+		"0 9 * * MON,Tuesday": `the day of the week is "Tuesday"`,
+		"0 9 * * MON#x":       `the day of the week is "MON#x"`,
+		"*/ * * * *":          `the minute is "*/"`,
+		"0 9 * * * root":      `the day of the week is "root"`,
+	} {
+		_, err := Cron(text, time.UTC)
+		require.ErrorContains(t, err, want, text)
+	}
+	for _, text := range []string{"0 0 L * *", "0 0 15W * *", "0 0 * * 7", "0 0 * * FRI#3", "0 0 * * FRI#L"} { // as the errors say
+		_, err := Cron(text, time.UTC)
+		require.NoError(t, err, text)
+	}
+}

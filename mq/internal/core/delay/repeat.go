@@ -3,6 +3,7 @@ package delay
 import (
 	"encoding/hex"
 	"fmt"
+	"hash/crc32"
 
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
@@ -55,6 +56,8 @@ const (
 	// setBackMax is how far the clock may be set back, in milliseconds, and a schedule still waits for its tick. After
 	// a longer step, the former date counts as a mistake.
 	setBackMax = 3 * 3_600_000
+	// zoneShiftMax is by how much two machines' rules for a time zone are taken to differ, in milliseconds.
+	zoneShiftMax = 2 * 3_600_000
 	// computeAgainWait is how long a schedule waits whose next tick cannot be computed, in milliseconds.
 	computeAgainWait = 60_000
 )
@@ -130,7 +133,8 @@ type Position struct {
 func (n *Names) PositionOf(r *batch.Record, calendar Calendar, now int64) Position {
 	_, a, _ := EntryOf(r)
 	key, _ := nameOf(r, a)
-	p := Position{Last: n.lastTicks[key], Next: NextTick(r)}
+	last := n.lastTicks[key]
+	p := Position{Last: last.at, Next: NextTick(r)}
 
 	switch _, moved := FirstOf(r); {
 	case r.Timestamp-now > setBackMax:
@@ -142,7 +146,26 @@ func (n *Names) PositionOf(r *batch.Record, calendar Calendar, now int64) Positi
 	if p.Next == 0 || wasSent {
 		p.resumeAfter(p.Last, calendar)
 	}
+
+	// An unchanged schedule that is sent again under other rules for its zone may find its last tick ahead once more.
+	followsLast := p.Last < p.Next && p.Next <= p.Last+zoneShiftMax && p.Next < last.next
+	if followsLast && last.text == crc32.ChecksumIEEE(RepeatOf(r)) && calendar.After(last.next-1) != last.next {
+		p.Next = last.next
+	}
+	p.followOwnRules(calendar)
 	return p
+}
+
+// followOwnRules postpones a tick that other rules for the zone have put shortly before this calendar's, which would
+// otherwise follow it. If the calendar also has a tick shortly before, Next may stand for that one, and so stays: a
+// repeat is better than a loss.
+func (p *Position) followOwnRules(calendar Calendar) {
+	if p.Next == 0 {
+		return
+	}
+	if own := calendar.After(p.Next - zoneShiftMax - 1); own <= p.Next+zoneShiftMax {
+		p.Next = max(p.Next, own)
+	}
 }
 
 func (p *Position) resumeAfter(time int64, calendar Calendar) {
@@ -236,7 +259,13 @@ func (n *Names) IsOutdatedTick(l *Leaving) bool {
 	}
 	tick := parseNumber(r.Headers.Last(share.HeaderTick), millisMax)
 	key := nameOfID(l.ID(), l.Address)
-	return n.ticking[key] || tick < n.lastTicks[key]
+	return n.ticking[key] || tick < n.lastTicks[key].at
+}
+
+// lastTick is the Position in a name's latest copy that has a HeaderLast.
+type lastTick struct {
+	at, next int64
+	text     uint32 // the checksum of that copy's HeaderRepeat
 }
 
 // noteLastTick takes the next message of a name.
@@ -246,7 +275,7 @@ func (n *Names) noteLastTick(key name, r *batch.Record) {
 		return
 	}
 	if n.lastTicks == nil {
-		n.lastTicks = map[name]int64{}
+		n.lastTicks = map[name]lastTick{}
 	}
-	n.lastTicks[key] = max(parseNumber(text, millisMax), 0)
+	n.lastTicks[key] = lastTick{max(parseNumber(text, millisMax), 0), NextTick(r), crc32.ChecksumIEEE(RepeatOf(r))}
 }
