@@ -48,6 +48,7 @@ const defaultDeliveriesMax = 150
 func init() {
 	queueseam.MarkBare = func(cfg any) { cfg.(*QueueConfig).bare = true }
 	queueseam.AwaitOutputs = awaitOutputs
+	queueseam.IsSuccessor = func(m any) bool { return m.(*Message).isSuccessor }
 	queueseam.MarkReadsCopies = func(cfg any) { cfg.(*ConsumerConfig).readsCopies = true }
 	queueseam.MarkBoundReadsCopies = func(from any) { from.(*Bound).readsCopies = true }
 }

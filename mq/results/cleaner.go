@@ -66,7 +66,7 @@ func (c *cleaner) pass(ctx context.Context) error {
 		if err != nil || !ok { // another program's row
 			continue
 		}
-		if err := c.deleteIfEnded(ctx, id, entry.Value.Origin); err != nil {
+		if err := c.deleteIfEnded(ctx, entry.Key, id, entry.Value.Origin); err != nil {
 			return err
 		}
 	}
@@ -74,7 +74,7 @@ func (c *cleaner) pass(ctx context.Context) error {
 }
 
 // deleteIfEnded deletes the progress that a message has saved, unless that message is unfinished.
-func (c *cleaner) deleteIfEnded(ctx context.Context, id string, saver origin) error {
+func (c *cleaner) deleteIfEnded(ctx context.Context, key, id string, saver origin) error {
 	for m, err := range c.queue.Find(ctx, id) {
 		if err != nil {
 			return err
@@ -86,8 +86,8 @@ func (c *cleaner) deleteIfEnded(ctx context.Context, id string, saver origin) er
 	if err := c.rows.table.Sync(ctx); err != nil {
 		return err
 	}
-	if now, err := c.rows.table.Get(progressKey(id)); err != nil || now.Origin != saver { // gone, or a later job's
+	if now, err := c.rows.table.Get(key); err != nil || now.Origin != saver { // gone, or a later job's
 		return nil
 	}
-	return c.rows.table.Delete(ctx, progressKey(id))
+	return c.rows.table.Delete(ctx, key)
 }

@@ -39,11 +39,11 @@ func (s *Store[P, R]) FindKey(ctx context.Context, key string) (map[string]Recor
 	}
 
 	records := map[string]Record[P, R]{}
-	for id, result := range results {
-		if records[id], err = s.recordOf(ctx, id, &result, jobs[id]); err != nil {
+	for _, result := range results {
+		if records[result.id], err = s.recordOf(ctx, result.id, &result.row, jobs[result.id]); err != nil {
 			return nil, err
 		}
-		delete(jobs, id)
+		delete(jobs, result.id)
 	}
 	for id := range jobs {
 		if records[id], err = s.recordOf(ctx, id, nil, jobs[id]); err != nil {
@@ -76,14 +76,23 @@ func (s *Store[P, R]) DeleteKey(ctx context.Context, key string) (int, error) {
 		return 0, err
 	}
 
-	if err := s.rows.deleteResults(ctx, slices.Collect(maps.Keys(results))); err != nil {
+	ids := map[string]bool{}
+	for _, result := range results {
+		ids[result.id] = true
+	}
+	if err := s.rows.deleteResults(ctx, slices.Collect(maps.Keys(ids))); err != nil {
 		return 0, err
 	}
-	if err := s.rows.deleteEach(ctx, progressKey, slices.Collect(maps.Keys(progress))); err != nil {
+
+	var keys []string
+	for _, saved := range progress {
+		ids[saved.id] = true
+		keys = append(keys, saved.tableKey)
+	}
+	if err := s.rows.deleteEach(ctx, keys); err != nil {
 		return 0, err
 	}
-	maps.Copy(results, progress)
-	return len(results), s.reportResultsWithoutKey(key)
+	return len(ids), s.reportResultsWithoutKey(key)
 }
 
 // reportResultsWithoutKey returns an error if a result of release 16 may have the key. The error names no ID, which may

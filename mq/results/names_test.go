@@ -1,10 +1,12 @@
 package results_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -15,6 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
+	"github.com/vivarium-go/vivarium/mq/periodic"
 	"github.com/vivarium-go/vivarium/mq/table"
 	"github.com/vivarium-go/vivarium/mq/typed"
 )
@@ -232,5 +235,138 @@ func TestRepeatReplacesAnOlderResult(t *testing.T) {
 			c.ProduceRecords(&mq.Record{Topic: "results.exports", Key: []byte(`result/"17"`), Value: []byte(value)})
 		}
 		require.Equal(t, done("newer"), c.start().get("17"))
+	})
+}
+
+func TestWaitAfterADebouncedSendReturnsItsOwnResult(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start().work(func(ctx context.Context, j *job) (string, error) {
+			switch string(j.Message.Value) {
+			case "rejected":
+				return "", mq.Reject(errors.New("declined"))
+			case "slow":
+				testwait.Sleep(3 * time.Second)
+			case "recurs":
+				return "recurs", c.start().queue.Send(ctx, named("successor", time.Hour))
+			}
+			return echo(ctx, j)
+		})
+		for _, previous := range []string{"quick", "rejected", "slow", "recurs"} {
+			p.send(named(previous, 0))
+			testwait.Sleep(time.Second)
+			p.send(named("edit", 5*time.Second))
+			require.Equal(t, mq.StateDelayed, p.get("17").State, previous)
+			require.Equal(t, done("edit"), p.wait("17"), previous)
+		}
+	})
+}
+
+func TestSuccessorInATransactionLeavesTheResult(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start()
+		producer := must(p.client.NewProducer(mq.ProducerConfig{TransactionalID: "worker"}))
+		p.work(func(ctx context.Context, _ *job) (string, error) {
+			return "ok", producer.Transact(ctx, func(tx *mq.Transaction) error { return p.queue.SendIn(tx, named("next", time.Hour)) })
+		})
+		p.send(named("first", 0))
+		testwait.Sleep(10 * time.Second)
+		require.Equal(t, done("ok"), p.get("17"))
+	})
+}
+
+// Without the handler's context, each successor looks like a new request.
+func TestWaitEndsAlthoughAVersionAlwaysWaits(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start()
+		p.work(func(ctx context.Context, j *job) (string, error) {
+			return string(j.Message.Value), p.queue.Send(t.Context(), named("next", time.Minute))
+		})
+		p.send(named("first", time.Second))
+		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+		defer cancel()
+		require.Equal(t, done("first"), must(p.Wait(ctx, "17")))
+	})
+}
+
+func TestEachUnfinishedJobOfAnIDKeepsItsProgress(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		var resumed sync.Map
+		p := c.start().work(func(ctx context.Context, j *job) (string, error) {
+			minute := j.Message.Tick.Minute()
+			if j.Message.Deliveries > 1 {
+				resumed.Store(minute, j.Progress)
+				return "ok", nil
+			}
+			return "", mq.RetryAfter(150*time.Second, errors.Join(j.Save(ctx, minute), errors.New("later")))
+		})
+		p.send(&mq.Message{ID: "17", Key: []byte("ann"), Repeat: &mq.Schedule{Every: time.Minute}})
+		testwait.Sleep(5*time.Minute + 10*time.Second)
+		for _, minute := range []int{1, 2} {
+			progress, _ := resumed.Load(minute)
+			require.Equal(t, minute, progress)
+		}
+		require.Equal(t, 5, p.get("17").Progress)
+		require.Equal(t, 1+3, p.rows())
+		require.Equal(t, 1, must(p.DeleteKey(t.Context(), "ann")))
+		require.Zero(t, p.rows())
+	})
+}
+
+func TestProgressOfRelease17IsResumedAndDeleted(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start()
+		c.ProduceRecords(&mq.Record{
+			Topic: "results.exports", Key: []byte(`progress/"17"`),
+			Value: []byte(`{"value":8,"origin":{"topic":"exports","partition":0,"offset":3,"ms":1}}`),
+		})
+		handle := p.Handler(func(_ context.Context, j *job) (string, error) { return fmt.Sprint(j.Progress), nil })
+		require.NoError(t, handle(t.Context(), &mq.Message{ID: "17", Topic: "exports", Offset: 3, Timestamp: time.UnixMilli(1)}))
+		require.Equal(t, done("8"), p.get("17"))
+		require.Equal(t, 1, p.rows())
+	})
+}
+
+// Of three ticks one becomes a dead letter, and is redriven.
+func TestRedrivenTickHidesNoLaterOne(t *testing.T) {
+	for _, failing := range []int{1, 3} {
+		for _, inCode := range []bool{false, true} {
+			withCluster(t, 1, func(t *testing.T, c *cluster) {
+				var runs atomic.Int32
+				p := c.start().work(func(_ context.Context, j *job) (string, error) {
+					tick, _ := periodic.Tick(j.Message)
+					minute := cmp.Or(j.Message.Tick, tick).Minute()
+					if minute == failing && runs.Add(1) <= 2 {
+						return "", mq.Reject(errors.New("declined"))
+					}
+					return fmt.Sprint(minute), nil
+				})
+				if inCode {
+					p.client.Go(func(ctx context.Context) error {
+						return periodic.Run(ctx, p.client, p.queue, periodic.Config{Name: "a", Every: time.Minute, Message: mq.Message{ID: "17"}})
+					})
+				} else {
+					p.send(&mq.Message{ID: "17", Repeat: &mq.Schedule{Every: time.Minute}})
+				}
+				testwait.Sleep(3*time.Minute + 10*time.Second)
+
+				before := p.get("17")
+				for _, want := range []record{before, done("3")} { // it dies once more
+					require.Equal(t, 1, must(p.queue.Redrive(t.Context())))
+					testwait.Sleep(5 * time.Second)
+					require.Equal(t, want, p.get("17"))
+				}
+			})
+		}
+	}
+}
+
+func TestTickAfterTheClockWasSetBackStoresItsResult(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start()
+		for offset, at := range []time.Time{time.Now().AddDate(1, 0, 0), time.Now()} {
+			m := &mq.Message{ID: "17", Topic: "exports", Offset: int64(offset), Timestamp: at, Tick: at, Value: fmt.Append(nil, offset)}
+			require.NoError(t, p.Handler(echo)(t.Context(), m))
+		}
+		require.Equal(t, done("1"), p.get("17"))
 	})
 }

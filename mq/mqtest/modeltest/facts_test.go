@@ -58,6 +58,8 @@ func tickNumber(schedule int, tick time.Time) int {
 	return schedule + 1000*int(tick.Sub(bubbleStart)/time.Minute)
 }
 
+func minuteOfTick(number int) int { return number / 1000 }
+
 // bubbleStart is the time at which a world begins.
 var bubbleStart = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
 

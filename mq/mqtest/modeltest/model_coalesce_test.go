@@ -7,8 +7,12 @@ import (
 
 // This file has the rules for Message.Coalesce.
 
-// isCopyOf reports whether two records have Coalesce, and the same key, subject, value and priority.
+// isCopyOf reports whether two records have Coalesce, and the same key, subject, value and priority. A tick is
+// a copy only of ticks with its ID.
 func (r *record) isCopyOf(other *record) bool {
+	if r.isTick != other.isTick || (r.isTick && r.id != other.id) {
+		return false
+	}
 	return r.job != "" && r.job == other.job && r.key == other.key && r.level == other.level && parity(r.number) == parity(other.number)
 }
 

@@ -84,17 +84,19 @@ func (m *model) candidates(f *recordSeen) (all []candidate) {
 	return only(all, func(c candidate) bool { return c.record.id == f.id && c.exists != no })
 }
 
-// hides reports whether Get must prefer one candidate to another. A version counts once it is due.
+// hides reports whether Get must prefer one candidate to another. A schedule counts once it is due, and ticks go by
+// their own times, even if they are redriven.
 func (m *model) hides(newer, older candidate) bool {
 	a, b := newer.record, older.record
-	if isNextRun := b.named && !m.hasArrived(b); isNextRun {
-		return m.hasArrived(a) || !a.named
-	}
 	switch {
+	case b.repeats:
+		return !a.repeats
+	case a.isTick && b.isTick && minuteOfTick(a.number) != minuteOfTick(b.number):
+		return minuteOfTick(a.number) > minuteOfTick(b.number)
 	case !m.hasArrived(b):
 		return false
 	case !m.hasArrived(a):
-		return !a.named
+		return !a.repeats
 	}
 
 	if a.wasDelayed || b.wasDelayed {

@@ -61,6 +61,15 @@ var scenes = []struct {
 		"receive event:x/b,once; send event:x/b,once on; purge event:x/b,once; month; look",
 	},
 	{
+		"Get describes a version that is not due, but no schedule", inMemory,
+		"listen job:a/a,results; send job:a/a,results named; send job:a/a,results late named; look; send job:a/a,results repeat; look",
+	},
+	{
+		"a redriven tick hides no later one, and ticks coalesce only with each other", inMemory,
+		"send job:a/a,results repeat on; days; send job:a/a,results on; receive job:a/a,results reject; month; receive job:a/a,results; " +
+			"redrive job:a/a,results; look; receive job:a/a,results; look",
+	},
+	{
 		"a result skips no later job, and Get describes the newest", inMemory,
 		"listen job:a/a,results; send job:a/a,results shared; send job:a/a,results shared; look; send job:a/a,results late named; look; send job:a/a,results late shared; look",
 	},

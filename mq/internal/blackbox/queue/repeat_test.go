@@ -26,6 +26,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
+	"github.com/vivarium-go/vivarium/mq/periodic"
 	"github.com/vivarium-go/vivarium/mq/results"
 )
 
@@ -781,5 +782,31 @@ func TestScheduleOutlastsAFullDisk(t *testing.T) {
 		require.Equal(t, []int{1, 2, 20, 21, 22}, ticksIn(records), "the second was on its way")
 		require.NotContains(t, mqtest.Values(records), "refused")
 		require.EqualValues(t, 1, t.InfoOf(q).Schedules)
+	})
+}
+
+func TestCoalesceMergesOnlyTheTicksOfOneSchedule(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1}).Connect()
+		q := harness.Must(client.NewQueue(mq.JobQueue("billing")))
+		for _, id := range []string{"report", "invoice"} {
+			require.NoError(t, q.Send(t.Context(), &mq.Message{ID: id, Key: []byte("t17"), Coalesce: true, Repeat: &mq.Schedule{Every: time.Minute}}))
+			inCode := periodic.Config{Name: id, Every: time.Minute, Message: mq.Message{ID: id + " in code", Key: []byte("t18"), Coalesce: true}}
+			client.Go(func(ctx context.Context) error { return periodic.Run(ctx, client, q, inCode) })
+		}
+		passTick(3)
+
+		ran := make(chan string, 12)
+		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		defer cancel()
+		require.NoError(t, q.Receive(ctx, func(_ context.Context, m *mq.Message) error {
+			ran <- m.ID
+			return nil
+		}))
+		var ids []string
+		for len(ran) > 0 {
+			ids = append(ids, <-ran)
+		}
+		require.ElementsMatch(t, []string{"report", "invoice", "report in code", "invoice in code"}, ids)
 	})
 }

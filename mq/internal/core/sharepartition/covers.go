@@ -11,13 +11,19 @@ import (
 // CoversMax bounds the covers of a Partition. The copies of a job without a cover are delivered.
 const CoversMax = 100_000
 
-// jobHash identifies the records with one key, subject and value.
+// jobHash identifies the records with one key, subject and value. A tick's ID counts too, since it may be all that
+// tells one schedule from another.
 type jobHash [sha256.Size]byte
 
 func hashJob(r *share.Record, headers share.QueueHeaders) (job jobHash) {
+	var schedule []byte
+	if headers.Tick || r.Headers.Last(share.HeaderPeriodicTick) != nil {
+		schedule = headers.ID
+	}
+
 	h := sha256.New()
 	var length [8]byte
-	for _, field := range [...][]byte{r.Key, headers.Subject, r.Value} {
+	for _, field := range [...][]byte{r.Key, headers.Subject, r.Value, schedule} {
 		binary.BigEndian.PutUint64(length[:], uint64(len(field)))
 		_, _ = h.Write(length[:])
 		_, _ = h.Write(field)
