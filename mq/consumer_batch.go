@@ -82,8 +82,24 @@ func (h *recordHandler) endBatch(state retryState, failure error) (retried bool)
 	}
 	state.retryAt = time.Now().Add(verdict.Wait)
 	state.failure = failure
+	if !verdict.Postpone && !verdict.Reject {
+		h.logBatchFailure(&state)
+	}
 	h.scheduleRetry(state)
 	return true
+}
+
+// logBatchFailure logs once a minute at most. If only large batches fail, as by a limit of the database, no record ever
+// blocks, and nothing else would show the failures.
+func (h *recordHandler) logBatchFailure(state *retryState) {
+	h.logIfPersistent(state)
+	if time.Since(h.batchLoggedAt) < time.Minute {
+		return
+	}
+	h.batchLoggedAt = time.Now()
+	h.consumer.client.cfg.Logger.Warn("mq consumer: a batch has failed, and is delivered again in halves", "group", h.consumer.cfg.Group,
+		"from", state.recordName(), "records", len(h.batch), "err", state.failure,
+		"cure", "fix the cause; if only large batches fail, lower HandleConfig.BatchRecordsMax")
 }
 
 // withinBatchHooks calls fn with OnHandle around it, once for each record. fn gets none of the hooks' contexts, since

@@ -18,7 +18,10 @@ import (
 func (c *Consumer) noteDoubts() {
 	program := &c.client.program
 	for tp, offset := range c.engine.LeftRecords() {
-		program.noteLeftRecord(c.cfg.Group, TopicPartition(tp), offset)
+		isNews := program.noteLeftRecord(c.cfg.Group, TopicPartition(tp), offset)
+		if isNews && program.kind() == noRun { // the error of a deferred Commit is usually dropped
+			c.client.cfg.Logger.Warn("a consumer has closed with an unfinished record", "err", consume.LeftError(c.cfg.Group, tp, offset))
+		}
 	}
 	if c.engine.NeverCommitted() && !c.client.inMemory {
 		program.noteNeverCommitted(c.cfg.Group)

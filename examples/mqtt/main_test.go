@@ -5,6 +5,7 @@ import (
 	"context"
 	"io"
 	"net/http"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -25,8 +26,9 @@ func await(t *testing.T, token paho.Token) {
 // Paho's client, whose WebSocket is another library's, publishes and subscribes over both kinds of connection.
 func TestDevices(t *testing.T) {
 	ctx, stop := context.WithTimeout(t.Context(), 2*patience)
+	dir := t.TempDir()
 	printed, out := io.Pipe()
-	go func() { _ = out.CloseWithError(run(ctx, "127.0.0.1:0", "127.0.0.1:0", out)) }()
+	go func() { _ = out.CloseWithError(run(ctx, dir, "127.0.0.1:0", "127.0.0.1:0", out)) }()
 	defer func() { stop(); _, _ = io.Copy(io.Discard, printed) }()
 	lines := bufio.NewScanner(printed)
 	require.True(t, lines.Scan(), lines.Err())
@@ -53,8 +55,6 @@ func TestDevices(t *testing.T) {
 	}
 	for _, device := range devices {
 		await(t, device.Publish("rooms/attic/temperature", 2, false, "31"))
-		require.True(t, lines.Scan(), lines.Err())
-		require.Equal(t, `"rooms/attic/temperature": "31"`, lines.Text())
 		everybodyGets("rooms/attic/fan on")
 	}
 	large := strings.Repeat("x", 200_000) // more than the WebSocket library reads by default
@@ -64,4 +64,14 @@ func TestDevices(t *testing.T) {
 	_, response, err := websocket.Dial(ctx, urls[1], &websocket.DialOptions{HTTPHeader: http.Header{"Origin": {"https://example.org"}}})
 	require.Error(t, err)
 	require.Equal(t, http.StatusForbidden, response.StatusCode)
+
+	stop()
+	require.False(t, lines.Scan())
+	require.NoError(t, lines.Err(), "the result of run")
+	db, err := openDatabase(t.Context(), filepath.Join(dir, "rooms.db"))
+	require.NoError(t, err)
+	defer db.Close()
+	var stored string
+	require.NoError(t, db.QueryRow("SELECT group_concat(room || ' ' || degrees) FROM readings").Scan(&stored))
+	require.Equal(t, "rooms/attic 31.0,rooms/attic 31.0", stored)
 }

@@ -285,5 +285,5 @@ func profile(dir, name string) (stop func()) {
 
 // Rows returns all rows.
 func Rows() []Row {
-	return slices.Concat(walRows(), zkRows(), mqRows(), kafkaRows(), queueRows(), manyQueueRows(), drainRows(), turnRows(), nameRows(), jobRows(), replicaRows(), latencyRows(), stateRows(), embeddedRows(), busRows(), mqttRows(), amqpRows(), failoverRows())
+	return slices.Concat(walRows(), zkRows(), mqRows(), kafkaRows(), queueRows(), manyQueueRows(), drainRows(), turnRows(), nameRows(), jobRows(), replicaRows(), latencyRows(), stateRows(), embeddedRows(), busRows(), sinkRows(), mqttRows(), amqpRows(), failoverRows())
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// groupKinds read a topic up to its end, or operate a group on it, on mem:.
+// groupKinds read a topic up to its end, feed a sink from it, or operate a group on it, on mem:.
 var groupKinds = []Kind{
 	{Name: "read-records", N: 50_000, try: onMemory(func(ctx context.Context, client *mq.Client, n int, cost *Cost) error {
 		return readAll(ctx, client, 1, n, cost)
@@ -15,6 +15,8 @@ var groupKinds = []Kind{
 	{Name: "read-partitions", N: 200, try: onMemory(func(ctx context.Context, client *mq.Client, n int, cost *Cost) error {
 		return readAll(ctx, client, n, 1, cost)
 	})},
+	{Name: "sink-records", N: 50_000, try: onSink(func(n int) (partitions, records int) { return 1, n })},
+	{Name: "sink-partitions", N: 200, try: onSink(func(n int) (partitions, records int) { return n, 1 })},
 	{Name: "group-lag-partitions", N: 200, try: onGroup(func(ctx context.Context, client *mq.Client) error {
 		_, err := client.GroupLag(ctx, "g", "t")
 		return err
@@ -60,6 +62,18 @@ func readAll(ctx context.Context, client *mq.Client, partitions, records int, co
 			return fmt.Errorf("%d of %d records were read", read, partitions*records)
 		}
 		return nil
+	})
+}
+
+// onSink returns a trial of HandleBatch with stored positions. shape says what n stands for.
+func onSink(shape func(n int) (partitions, records int)) trial {
+	return onMemory(func(ctx context.Context, client *mq.Client, n int, cost *Cost) error {
+		partitions, records := shape(n)
+		if err := fillPartitions(ctx, client, partitions, records); err != nil {
+			return err
+		}
+		const inBatches = true
+		return cost.measure(1, func(int) error { return handleAll(ctx, client, "t", new(positionsOnly), n, inBatches) })
 	})
 }
 

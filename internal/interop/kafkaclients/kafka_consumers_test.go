@@ -2,7 +2,9 @@ package kafkaclients
 
 import (
 	"context"
+	"errors"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -26,6 +28,7 @@ func TestConsumersOnApache(t *testing.T) {
 		"CommitRecords":        (*consumerStory).commitRecords,
 		"latest is now":        (*consumerStory).latestIsNow,
 		"a static member":      (*consumerStory).staticMember,
+		"stored positions":     (*consumerStory).storedPositions,
 		"Read":                 (*consumerStory).read,
 		"operating a group":    (*consumerStory).operateGroup,
 	} {
@@ -107,6 +110,65 @@ func (s *consumerStory) commitRecords() {
 	}
 	require.NoError(s, c.CommitRecords(s.ctx, handled[0]))
 	require.EqualValues(s, 3, s.committed(), "a commit does not move back")
+}
+
+// Each member handles batches until it has caught up. The record at offset 3 is invalid in the first topic.
+func (s *consumerStory) storedPositions() {
+	var mu sync.Mutex
+	var position string
+	var stored []int64
+	invalid := int64(3)
+	load := func(context.Context, string) (string, error) {
+		mu.Lock()
+		defer mu.Unlock()
+		return position, nil
+	}
+	store := func(ctx context.Context, batch []*mq.Record) error {
+		update, err := mq.Checkpoint(ctx)
+		mu.Lock()
+		defer mu.Unlock()
+		if err != nil || update.Old != position {
+			return errors.Join(errors.New("fenced"), err)
+		}
+		if batch[0].Offset <= invalid && invalid <= batch[len(batch)-1].Offset {
+			return mq.Reject(nil)
+		}
+		position = update.New
+		for _, r := range batch {
+			stored = append(stored, r.Offset)
+		}
+		return nil
+	}
+	catchUp := func(want ...int64) {
+		c := s.open(mq.ConsumerConfig{Group: s.topic, LoadPosition: load})
+		defer c.Close()
+		ctx, stop := context.WithCancel(s.ctx)
+		result := make(chan error, 1)
+		go func() { result <- c.HandleBatch(ctx, mq.HandleConfig{DeadLetters: s.topic + "-dead"}, store) }()
+		err := c.Sync(s.ctx)
+		stop()
+		require.NoError(s, errors.Join(err, <-result))
+		require.Equal(s, want, stored)
+		stored = nil
+	}
+
+	catchUp(0, 1, 2, 4)
+	require.EqualValues(s, 5, s.committed())
+	require.ErrorIs(s, s.client.ResetGroup(s.ctx, s.topic, s.topic, mq.AtStart()), errors.ErrUnsupported)
+	s.send(s.topic)
+	catchUp(5)
+	position = "" // the database is cleared
+	catchUp(0, 1, 2, 4, 5)
+
+	invalid = -1
+	require.NoError(s, s.client.DeleteTopics(s.ctx, s.topic))
+	testwait.Until(s, "the topic is created again", func() bool {
+		return s.client.CreateTopic(s.ctx, mq.TopicSpec{Name: s.topic, Partitions: 1}) == nil
+	})
+	for range 7 {
+		s.send(s.topic)
+	}
+	catchUp(0, 1, 2, 3, 4, 5, 6)
 }
 
 func (s *consumerStory) latestIsNow() {

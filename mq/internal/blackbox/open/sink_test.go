@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -87,12 +86,21 @@ func (db *database) edit(fn func()) {
 	fn()
 }
 
-// requireOnce checks that the database has n values, once each.
+// requireOnce checks that the database has the values 0 to n-1, once each.
 func (db *database) requireOnce(t testing.TB, n int) {
 	t.Helper()
+	db.requireRange(t, 0, n)
+}
+
+func (db *database) requireRange(t testing.TB, from, to int) {
+	t.Helper()
+	want := map[string]int{}
+	for i := from; i < to; i++ {
+		want[fmt.Sprint(i)] = 1
+	}
 	db.mu.Lock()
 	defer db.mu.Unlock()
-	require.Equal(t, slices.Repeat([]int{1}, n), append([]int{}, slices.Collect(maps.Values(db.counts))...))
+	require.Equal(t, want, db.counts)
 }
 
 // numbers sends the values from..to-1 to the topic orders.
@@ -246,7 +254,10 @@ func TestBadRecordOfABatchDiesAlone(t *testing.T) {
 		require.NoError(t, consumer.Sync(t.ctx))
 		require.Less(t, time.Since(began), time.Second, "no backoff")
 		require.Less(t, calls, 30)
-		db.requireOnce(t, 1199)
+		db.edit(func() {
+			require.Len(t, db.counts, 1199)
+			require.NotContains(t, db.counts, "321")
+		})
 
 		fixed.Store(true)
 		letters := harness.Must(t.client.NewQueue(mq.QueueConfig{Name: "billing", Topic: "orders", DeadLetters: "dead"}))
@@ -280,6 +291,7 @@ func TestVerdictsOfABatch(t *testing.T) {
 			return nil
 		})
 		require.NoError(t, consumer.Sync(t.ctx))
+		require.Equal(t, 1, t.log.Count("a batch has failed"))
 		require.Equal(t, []string{"0+4 at 0s", "0+4 at 1m0s", "0+4 at 1m0s", "0+2 at 2m0s", "2+4 at 2m0s", "6+2 at 2m0s"}, calls)
 	})
 }
@@ -359,4 +371,46 @@ func TestRunReportsWhatTheNextStartWouldRepeat(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestLeftRecordIsReportedAfterARebalanceAndWithoutARun(t *testing.T) {
+	inMemory(t, "mem:", func(t *idleTest) {
+		t.topic("orders", 1)
+		t.numbers(0, 3)
+		cfg := mq.ConsumerConfig{Group: "billing", Topics: []string{"orders"}, GroupProtocol: mq.GroupProtocolClassic}
+		consumer := harness.Must(t.client.NewConsumer(cfg))
+		for range consumer.Records(t.ctx) {
+			break
+		}
+		harness.Must(t.client.NewConsumer(cfg))
+		testwait.Sleep(5 * time.Second)
+		require.NoError(t, errors.Join(consumer.Close(), consumer.Close()))
+		require.Equal(t, 1, t.log.Count("closed with an unfinished record"))
+	})
+}
+
+// A worker holds a record through a reset, and names it while the replay's records still wait for the workers.
+func TestRecordFromBeforeAResetCommitsNothing(t *testing.T) {
+	inMemory(t, "mem:", func(t *idleTest) {
+		t.topic("orders", 1)
+		t.numbers(0, 10)
+		consumer := t.consumer("billing", "orders")
+		readTo := func(offset int64) (last *mq.Record) {
+			ctx, stop := context.WithCancel(t.ctx)
+			defer stop()
+			for r, err := range consumer.Records(ctx) {
+				require.NoError(t, err)
+				last = r
+				if r.Offset == offset {
+					stop()
+				}
+			}
+			return last
+		}
+		held := readTo(9)
+		require.NoError(t, t.client.ResetGroup(t.ctx, "billing", "orders", mq.AtStart()))
+		readTo(3)
+		require.NoError(t, consumer.CommitRecords(t.ctx, held))
+		require.EqualValues(t, 10, harness.Must(t.client.GroupLag(t.ctx, "billing", "orders"))[0])
+	})
 }

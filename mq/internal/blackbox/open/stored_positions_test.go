@@ -7,16 +7,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/backup"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
 const ordersKey = "billing/orders/0"
@@ -36,7 +37,10 @@ func (t *idleTest) follower(db *database) *mq.Consumer {
 
 // catchUp runs a new member until it has handled all records.
 func (t *idleTest) catchUp(db *database, cfg mq.HandleConfig, store func(context.Context, []*mq.Record) error) error {
-	consumer := t.follower(db)
+	return t.catchUpWith(t.follower(db), cfg, store)
+}
+
+func (t *idleTest) catchUpWith(consumer *mq.Consumer, cfg mq.HandleConfig, store func(context.Context, []*mq.Record) error) error {
 	defer consumer.Close()
 	ctx, stop := context.WithCancel(t.ctx)
 	result := make(chan error)
@@ -74,14 +78,16 @@ func TestIdlePartitionFollowsItsDatabase(t *testing.T) {
 	withDatabase(t, "mem:", func(t *idleTest, db *database) {
 		consumer := t.sink(t.follower(db), mq.HandleConfig{}, db.addOnce)
 		require.NoError(t, t.client.AwaitGroup(t.ctx, "billing", "orders"))
-		for position, want := range map[string]int{"": 10, "7": 3} {
+		for position, from := range map[string]int{"": 0, "7": 7} {
 			db.edit(func() {
 				clear(db.counts)
 				db.positions[ordersKey] = position
 			})
 			testwait.Sleep(12 * time.Second)
-			db.requireOnce(t, want)
+			db.requireRange(t, from, 10)
 		}
+		db.edit(func() { db.positions[ordersKey] = "10" }) // it stays, and names no topic
+		testwait.Sleep(12 * time.Second)
 
 		require.NoError(t, t.client.DeleteTopics(t.ctx, "orders"))
 		db.edit(func() { clear(db.counts) })
@@ -89,6 +95,22 @@ func TestIdlePartitionFollowsItsDatabase(t *testing.T) {
 		t.numbers(0, 20)
 		require.NoError(t, consumer.Sync(t.ctx))
 		db.requireOnce(t, 20)
+	})
+}
+
+// The group's commit is at the end, so only the database shows that there is work.
+func TestCommandRebuildsAClearedDatabase(t *testing.T) {
+	onThreeBrokers(t, func(t *idleTest, c *mqtest.Cluster) {
+		t.topic("orders", 1)
+		t.numbers(0, 10)
+		db := newDatabase()
+		require.NoError(t, t.catchUp(db, mq.HandleConfig{}, db.addOnce))
+
+		c.Inject(kmsg.ConsumerGroupHeartbeat, mqtest.Fault{Delay: 2 * time.Second}) // the next member joins late
+		cleared := newDatabase()
+		t.sink(t.follower(cleared), mq.HandleConfig{}, cleared.addOnce)
+		require.NoError(t, t.client.WaitIdle(t.ctx))
+		cleared.requireOnce(t, 10)
 	})
 }
 
@@ -109,21 +131,36 @@ func TestStoredPositionNoticesARestore(t *testing.T) {
 	})
 }
 
-func TestDeadLetterIsNotRepeatedAtTheNextStart(t *testing.T) {
-	withDatabase(t, "mem:", func(t *idleTest, db *database) {
-		var rejections atomic.Int64
-		for range 2 {
-			require.NoError(t, t.catchUp(db, mq.HandleConfig{DeadLetters: "dead", BatchRecordsMax: 1}, func(ctx context.Context, batch []*mq.Record) error {
-				if batch[0].Offset == 9 {
-					rejections.Add(1)
-					return mq.Reject(nil)
+// Only a group's commit gets past a last dead letter.
+func TestStoredPositionsAtTheNextStart(t *testing.T) {
+	for name, c := range map[string]struct {
+		cfg              mq.ConsumerConfig
+		from, rejections int
+	}{
+		"a member":         {mq.ConsumerConfig{Group: "billing", Topics: []string{"orders"}}, 0, 1},
+		"fixed partitions": {mq.ConsumerConfig{Group: "billing", Partitions: map[mq.TopicPartition]int64{orders0: 2}}, 2, 1},
+		"no group":         {mq.ConsumerConfig{Topics: []string{"orders"}}, 0, 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withDatabase(t, "mem:", func(t *idleTest, db *database) {
+				rejections := 0
+				store := func(ctx context.Context, batch []*mq.Record) error {
+					if batch[0].Offset == 9 {
+						rejections++
+						return mq.Reject(nil)
+					}
+					return db.addOnce(ctx, batch)
 				}
-				return db.addOnce(ctx, batch)
-			}))
-		}
-		db.requireOnce(t, 9)
-		require.EqualValues(t, 1, rejections.Load())
-	})
+				c.cfg.LoadPosition = db.position
+				for range 2 {
+					consumer := harness.Must(t.client.NewConsumer(c.cfg))
+					require.NoError(t, t.catchUpWith(consumer, mq.HandleConfig{DeadLetters: "dead", BatchRecordsMax: 1}, store))
+				}
+				db.requireRange(t, c.from, 9)
+				require.Equal(t, c.rejections, rejections)
+			})
+		})
+	}
 }
 
 func TestPositionsThatCouldCountTwiceAreRefused(t *testing.T) {
@@ -134,6 +171,7 @@ func TestPositionsThatCouldCountTwiceAreRefused(t *testing.T) {
 	}{
 		"none, after plain commits": {mq.CommittedOffset{Offset: 4}, "", `store "4" to go on there or "0"`},
 		"one of the copied topic":   {mq.CommittedOffset{Offset: 4, Metadata: "stored=" + fmt.Sprintf(otherTopic, 54)}, fmt.Sprintf(otherTopic, 56), `store "4"`},
+		"one from before the copy":  {mq.CommittedOffset{Offset: 4, Metadata: "stored=4"}, fmt.Sprintf(otherTopic, 52), `store "4"`},
 		"beyond the end":            {mq.CommittedOffset{}, "11", "offset 11 lies beyond the end"},
 		"a typo":                    {mq.CommittedOffset{}, "4 ", `"4 " is neither a position`},
 	} {
@@ -147,7 +185,7 @@ func TestPositionsThatCouldCountTwiceAreRefused(t *testing.T) {
 				}
 				db.edit(func() { db.positions[ordersKey] = "4" })
 				require.NoError(t, t.catchUp(db, mq.HandleConfig{}, db.addOnce))
-				db.requireOnce(t, 6)
+				db.requireRange(t, 4, 10)
 			})
 		})
 	}
@@ -162,7 +200,7 @@ func TestStoredPositionOfACopiedTopicGoesByTheCommit(t *testing.T) {
 			require.NoError(t, t.client.CommitOffsets(t.ctx, "billing", copied))
 		}
 		require.NoError(t, t.catchUp(db, mq.HandleConfig{}, db.addOnce))
-		db.requireOnce(t, 6)
+		db.requireRange(t, 4, 10)
 	})
 }
 
@@ -196,6 +234,9 @@ func TestOnlyTheDatabaseMovesAStoredPosition(t *testing.T) {
 		start := map[mq.TopicPartition]mq.CommittedOffset{orders0: {}}
 		require.ErrorIs(t, t.client.ResetGroup(t.ctx, "billing", "orders", mq.AtStart()), errors.ErrUnsupported)
 		require.ErrorIs(t, t.client.CommitOffsets(t.ctx, "billing", start), errors.ErrUnsupported)
+		edited := harness.Must(t.client.CommittedOffsets(t.ctx, "billing"))
+		edited[orders0] = mq.CommittedOffset{Offset: 3, Metadata: edited[orders0].Metadata}
+		require.ErrorIs(t, t.client.CommitOffsets(t.ctx, "billing", edited), errors.ErrUnsupported)
 
 		plain := t.sink(t.consumer("billing", "orders"), mq.HandleConfig{}, db.add) // the group has given its positions up
 		require.NoError(t, plain.Sync(t.ctx))

@@ -167,7 +167,9 @@ func (c *Consumer) call(ctx context.Context, callback Callback, partitions []kaf
 func (c *Consumer) committedFor(ctx context.Context, partitions []kafka.TopicPartition, offsets map[kafka.TopicPartition]int64) (map[kafka.TopicPartition]kafka.CommittedOffset, topicIDs, error) {
 	var ask []kafka.TopicPartition
 	for _, tp := range partitions {
-		if o, ok := offsets[tp]; c.group != nil && (!ok || o == kafka.OffsetCommitted) {
+		start, explicit := offsets[tp]
+		needsCommit := !explicit || start == kafka.OffsetCommitted || c.cfg.LoadPosition != nil
+		if c.group != nil && needsCommit {
 			ask = append(ask, tp)
 		}
 	}
@@ -227,6 +229,9 @@ func (c *Consumer) unassign(ctx context.Context, partitions []kafka.TopicPartiti
 		if pp := c.mu.partitions[tp]; pp != nil {
 			if c.mu.exit.pp == pp { // the next owner gets the record at which the loop was left
 				c.mu.exit = loopExit{}
+			}
+			if pp.hasLeftRecordLocked() {
+				c.mu.revokedWithLeft[tp] = pp.left.offset
 			}
 			if c.txn.enlisted && pp.yieldedSinceCommit() {
 				c.txn.lostPartitions = true // the open transaction must abort

@@ -3,6 +3,7 @@ package consume
 import (
 	"errors"
 	"fmt"
+	"maps"
 
 	"github.com/vivarium-go/vivarium/mq/internal/client/kafka"
 	"github.com/vivarium-go/vivarium/mq/internal/client/mqerr"
@@ -121,13 +122,21 @@ func LeftError(group string, tp kafka.TopicPartition, offset int64) error {
 	return &mqerr.OpError{Op: "finish", Subject: fmt.Sprintf("%s at offset %d in group %s", tp, offset, group), Err: mqerr.ErrRecordLeft}
 }
 
-// LeftRecords returns the offsets of the records whose bodies were left without a stop, and that are still unfinished.
+func (pp *partition) hasLeftRecordLocked() bool {
+	return pp.left.isError && pp.consumedOffset.Load() <= pp.left.offset
+}
+
+// LeftRecords returns the offsets of the records whose bodies were left without a stop, and that this consumer has not
+// finished since.
 func (c *Consumer) LeftRecords() map[kafka.TopicPartition]int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	offsets := map[kafka.TopicPartition]int64{}
+	offsets := maps.Clone(c.mu.revokedWithLeft)
 	for tp, pp := range c.mu.partitions {
-		if pp.left.isError && pp.consumedOffset.Load() <= pp.left.offset {
+		if pp.consumedOffset.Load() > offsets[tp] {
+			delete(offsets, tp)
+		}
+		if pp.hasLeftRecordLocked() {
 			offsets[tp] = pp.left.offset
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -51,6 +50,12 @@ const storedPrefix = "stored="
 
 // NamesStoredPosition reports whether a commit with this metadata was made by a consumer with LoadPosition.
 func NamesStoredPosition(metadata string) bool { return strings.HasPrefix(metadata, storedPrefix) }
+
+// NamesOtherTopic reports whether a commit's metadata names a position that is not in the topic with this id.
+func NamesOtherTopic(metadata string, topicID [16]byte) bool {
+	p, err := parsePosition(strings.TrimPrefix(metadata, storedPrefix))
+	return err == nil && DifferentTopics(p.topicID, topicID)
+}
 
 // errMovedByDatabase refuses a move that the database would not know of.
 var errMovedByDatabase = fmt.Errorf("mq: with ConsumerConfig.LoadPosition the database says where a partition continues, so change the position there: %w",
@@ -122,14 +127,22 @@ func (c *Consumer) NoteStored(update PositionUpdate) {
 	defer c.mu.Unlock()
 	pp := c.yieldingPartition.Load()
 	pp.setStoredLocked(update.New)
+	delete(c.mu.plainPositions, pp.tp)
 	if pp.repositioned.Load() { // as by a truncation, and perhaps into the middle of the stored batch
 		c.awaitPositionLocked(pp)
+		return
 	}
+	pp.position.Store(c.lastYieldedOffset() + 1) // now, so that a later truncation compares the whole batch
 }
 
 func (pp *partition) setStoredLocked(text string) {
 	pp.stored.text = text
 	pp.commitMetadata = storedPrefix + text
+}
+
+// mayMoveToStoredLocked reports whether the partition's stored position has yet to be loaded, or compared with the log.
+func (pp *partition) mayMoveToStoredLocked() bool {
+	return pp.stored.awaited || (pp.stored.text != "" && pp.needsTruncationCheck)
 }
 
 // awaitPositionLocked stops the partition's records and commits until its position is loaded, if it has a stored one.
@@ -169,26 +182,47 @@ func (c *Consumer) followPositions() {
 
 // loadAllPositions is one round of followPositions. It returns the first error.
 func (c *Consumer) loadAllPositions(retryIn time.Duration) (stillAwaited bool, firstErr error) {
+	var awaited, others []*partition
 	c.mu.Lock()
-	partitions := slices.Collect(maps.Values(c.mu.partitions))
+	for _, pp := range c.mu.partitions {
+		if pp.stored.awaited {
+			awaited = append(awaited, pp)
+		} else {
+			others = append(others, pp)
+		}
+	}
 	c.mu.Unlock()
 
-	for _, pp := range partitions {
+	for i, pp := range slices.Concat(awaited, others) {
 		if c.UntilClose.Err() != nil {
 			break
 		}
 		const ofLoop = false
 		_, err := c.loadPosition(c.UntilClose, pp, ofLoop)
-		firstErr = cmp.Or(firstErr, err)
-
-		c.mu.Lock()
-		if pp.stored.awaited && err != nil { // it counts as a retry, so that the waits for idleness end
-			pp.retry = pendingRetry{failed: true, offset: pp.position.Load(), at: time.Now().Add(retryIn), cause: err}
+		if err != nil && i < len(awaited) {
+			waiting := awaited[i : i+1]
+			if firstErr == nil { // each of the later loads may take a whole timeout
+				waiting = awaited[i:]
+			}
+			c.noteUnplaced(waiting, Retry{At: time.Now().Add(retryIn), Cause: err})
 		}
-		stillAwaited = stillAwaited || pp.stored.awaited
-		c.mu.Unlock()
+		firstErr = cmp.Or(firstErr, err)
 	}
-	return stillAwaited, firstErr
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.ContainsFunc(awaited, func(pp *partition) bool { return pp.stored.awaited }), firstErr
+}
+
+// noteUnplaced makes partitions that lack their positions count as retries, so that the waits for idleness end.
+func (c *Consumer) noteUnplaced(partitions []*partition, retry Retry) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, pp := range partitions {
+		if pp.stored.awaited {
+			pp.retry = pendingRetry{failed: true, offset: pp.position.Load(), at: retry.At, cause: retry.Cause}
+		}
+	}
 }
 
 // ReloadPosition loads the position of the yielded partition after its handler has failed. It reports whether the
@@ -257,6 +291,12 @@ func (c *Consumer) moveToStoredLocked(pp *partition, text string, p position) {
 	if given, explicit := c.cfg.Partitions[pp.tp]; text == "" && explicit && given >= 0 {
 		p.at.Offset = given
 	}
+	isPlain := p.topicID == noTopicID && p.at.LeaderEpoch == unknownEpoch
+	if !isPlain {
+		delete(c.mu.plainPositions, pp.tp)
+	} else if outlived := c.outlivesTopicLocked(pp, text); outlived {
+		p = startPosition
+	}
 	if DifferentTopics(p.topicID, pp.topicID) {
 		c.client.Logger.Warn("mq consumer: the stored position belongs to another topic of the same name, so it does not count",
 			"key", c.positionKey(pp.tp))
@@ -267,7 +307,9 @@ func (c *Consumer) moveToStoredLocked(pp *partition, text string, p position) {
 	pp.stored = storedPosition{}
 	pp.setStoredLocked(text)
 	at := p.at
-	if commit := pp.committed; commit.Metadata == pp.commitMetadata && commit.Offset > max(at.Offset, nothingConsumed) {
+	// A commit lags behind a position from Checkpoint. Behind a plain offset it shows that the log has changed.
+	commit := pp.committed
+	if commit.Metadata == pp.commitMetadata && (isPlain || commit.Offset > at.Offset) {
 		at = kafka.CommittedOffset{Offset: commit.Offset, LeaderEpoch: max(commit.LeaderEpoch, at.LeaderEpoch)}
 	}
 	pp.commitInDoubt = true // the commit may name another position, even if its offset is right
@@ -277,17 +319,28 @@ func (c *Consumer) moveToStoredLocked(pp *partition, text string, p position) {
 	pp.setEpochLocked(at.LeaderEpoch)
 	pp.needsTruncationCheck = at.LeaderEpoch >= 0 // the topic may have been restored since
 
-	if at.Offset == kafka.OffsetEarliest && !pp.commitFollowsDatabaseLocked() {
-		pp.stored.floor = startFloor{offset: pp.committed.Offset, seekCount: pp.seekCount, isCommit: true}
+	// A database that has lost its position has lost its records too. Of other commits it may well have the records:
+	// of those from before LoadPosition, or from the topic of which this one is a copy.
+	wasCleared := text == "" && NamesStoredPosition(commit.Metadata)
+	if at.Offset == kafka.OffsetEarliest && !wasCleared {
+		pp.stored.floor = startFloor{offset: commit.Offset, seekCount: pp.seekCount, isCommit: true}
 	}
 }
 
-// commitFollowsDatabaseLocked reports whether the group's commit comes from a position in this topic. If so, a database
-// without a position has lost its records too. A commit from before LoadPosition, or of a copied topic, tells nothing.
-func (pp *partition) commitFollowsDatabaseLocked() bool {
-	text, named := strings.CutPrefix(pp.committed.Metadata, storedPrefix)
-	p, err := parsePosition(text)
-	return named && err == nil && !DifferentTopics(p.topicID, pp.topicID)
+// plainPosition is a position that names no topic, with the topic for which the consumer has first loaded it.
+type plainPosition struct {
+	text    string
+	topicID [16]byte
+}
+
+// outlivesTopicLocked notes a plain position, and reports whether it was already there for an earlier topic.
+func (c *Consumer) outlivesTopicLocked(pp *partition, text string) bool {
+	first := c.mu.plainPositions[pp.tp]
+	if first.text != text || first.topicID == noTopicID {
+		c.mu.plainPositions[pp.tp] = plainPosition{text, pp.topicID}
+		return false
+	}
+	return DifferentTopics(first.topicID, pp.topicID)
 }
 
 // refuseStartLocked stops the partition if it must not start over at the log's start.
@@ -302,7 +355,6 @@ func (c *Consumer) refuseStartLocked(pp *partition, start int64) (refused bool) 
 	if floor.isCommit {
 		refusal = fmt.Errorf(`the database has none for this topic, but the group has committed offset %d, so the earlier records could count twice; `+
 			`store "%[1]d" to go on there or "0" to start over, and likewise for the other partitions: %w`, floor.offset, mqerr.ErrNoOffset)
-		pp.commitMetadata = "" // a renewal must not make the old commit count
 	}
 	pp.stored.refusal = refusal
 	c.awaitPositionLocked(pp)
