@@ -21,8 +21,8 @@ const batchRecordsDefault = 500
 // slice.
 //
 // The handler's result is that of the whole batch. After a failure, HandleBatch delivers the records again in ever
-// smaller batches, until one record fails alone. Only that record is retried with a backoff, or dead-lettered. So return
-// [Reject] if any record is invalid. [Postpone] repeats the whole batch.
+// smaller batches, until one record fails alone. Only that record is retried with a backoff, or dead-lettered. So
+// return [Reject] if any record is invalid. [Postpone] repeats the whole batch.
 //
 // ClientConfig.OnHandle is called for each record, and [Record.Context] returns its result.
 func (c *Consumer) HandleBatch(ctx context.Context, cfg HandleConfig, handle func(ctx context.Context, batch []*Record) error) error {

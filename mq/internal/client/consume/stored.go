@@ -360,7 +360,8 @@ func (c *Consumer) refuseStartLocked(pp *partition, start int64) (refused bool) 
 	c.awaitPositionLocked(pp)
 
 	err := c.unusablePosition(pp, refusal)
-	c.client.Logger.Warn("mq consumer: a partition waits for another stored position", "err", err)
+	c.client.Logger.Warn("mq consumer: a partition waits for another stored position", "err", err,
+		"cure", "store the position that the error asks for")
 	if floor.isCommit { // a mistake of the deploy, unlike a wrong row, which must not stop a running service
 		c.queueErrorLocked(err)
 	}
