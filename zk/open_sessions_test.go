@@ -112,12 +112,28 @@ func TestOpenDeletesTheExpiredZnodesOfAFile(t *testing.T) {
 	})
 }
 
+// fillWithZnodes writes until the disk is full. A refusal can let a compaction free some space, so it takes several.
+func fillWithZnodes(t *testing.T, c *zk.Client, data []byte) {
+	for refusals := 0; refusals < 3; {
+		_, err := c.Create(t.Context(), "/ballast", data, zk.PersistentSequential)
+		if err == nil {
+			refusals = 0
+			continue
+		}
+		require.ErrorIs(t, err, zk.ErrQuotaExceeded)
+		refusals++
+		testwait.Sleep(2 * time.Second)
+	}
+}
+
 func TestExpiredZnodesFailNoStartOnAFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, disk := t.Context(), vfs.NewMem()
 		cfg := zk.EnsembleConfig{
 			Servers: 1, DataDir: "data", FS: disk, ExpireSessions: true, Server: zk.Config{ExtendedTypes: true}, Logger: new(testlog.Buffer).Logger(),
 		}
+		disk.SetCapacity(20 << 20)
+		ballast := make([]byte, 500_000)
 		for run := range 2 {
 			e, err := zk.StartEnsemble(ctx, cfg)
 			require.NoError(t, err)
@@ -128,7 +144,10 @@ func TestExpiredZnodesFailNoStartOnAFullDisk(t *testing.T) {
 			if run == 0 {
 				_, err = c.Create(ctx, "/mark", nil, zk.PersistentTTL(time.Minute))
 				require.NoError(t, err)
+				fillWithZnodes(t, c, ballast)
 			}
+			_, err = c.Create(ctx, "/more", ballast, zk.Persistent)
+			require.ErrorIs(t, err, zk.ErrQuotaExceeded, "in run %d", run)
 			c.Abandon()
 			require.NoError(t, e.Close())
 			disk.Fill()
