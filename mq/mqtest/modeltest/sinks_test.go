@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -194,6 +195,7 @@ type sinkWorld struct {
 	backup  sinkContents
 	members []*sinkMember
 	started int
+	isSlow  atomic.Bool // the writes that begin now take long
 }
 
 // store is the handler. It ignores its context, as a write that is under way does.
@@ -209,8 +211,12 @@ func (w *sinkWorld) store(ctx context.Context, m *sinkMember, batch []*mq.Record
 		return err
 	}
 
+	work := 80 * time.Millisecond
+	if w.isSlow.Load() {
+		work = 5 * time.Second // half a session
+	}
 	select {
-	case <-time.After(80 * time.Millisecond):
+	case <-time.After(work):
 	case <-m.killed:
 		if !w.storesPositions {
 			return errSinkFault
@@ -269,8 +275,12 @@ func (w *sinkWorld) kill(m *sinkMember) {
 	})
 }
 
-// reset sets each partition back to some offset that the group has committed.
+// reset sets each partition back to some offset that the group has committed, while slow writes are under way.
 func (w *sinkWorld) reset() {
+	w.isSlow.Store(true)
+	testwait.Sleep(time.Second)
+	w.isSlow.Store(false)
+
 	committed, err := w.admin.CommittedOffsets(w.Context(), "g")
 	require.NoError(w, err)
 	targets := map[int32]int64{}
