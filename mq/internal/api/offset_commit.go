@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"encoding/binary"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
@@ -84,13 +86,15 @@ func (c *commit) add(topic string, id zklayout.ID, partition int32, o classicgro
 	if c.byID {
 		topic = apimsg.TopicName(c.img, id)
 	}
+	// A tool that has read only the stand-in of long marks must not store it, since no redrive could read it.
+	lacksMarks := o.Metadata == wire.LongMetadata && strings.HasSuffix(c.Group, share.RedriveSuffix)
 	code := kerr.None
 	switch {
 	case c.byID && topic == "":
 		code = kerr.UnknownTopicID
 	case c.img.Partition(topic, partition) == nil:
 		code = kerr.UnknownTopicOrPartition
-	case len(o.Metadata) > c.metadataMax:
+	case len(o.Metadata) > c.metadataMax, lacksMarks:
 		code = kerr.OffsetMetadataTooLarge
 		c.anyExists = true
 	default:

@@ -412,6 +412,11 @@ func TestKeysAreErasedAmongManyScatteredDeadLetters(t *testing.T) {
 		_, err := share.ParseRedriven(seen.Offset, *seen.Metadata)
 		require.Error(t, err)
 
+		// The copy command of release 17 commits what it has read.
+		standIn := map[mq.TopicPartition]mq.CommittedOffset{{Topic: "dlq.orders"}: {Offset: seen.Offset, Metadata: *seen.Metadata}}
+		require.ErrorIs(t, t.Client.CommitOffsets(t.Ctx, group, standIn), mq.ErrOffsetMetadataTooLarge)
+		require.NoError(t, t.Client.CommitOffsets(t.Ctx, "ordinary", standIn))
+
 		// vivarium copy does this.
 		marks := harness.Must(t.Client.CommittedOffsets(t.Ctx, group))
 		require.NoError(t, t.Client.DeleteGroups(t.Ctx, group))
