@@ -1,6 +1,7 @@
 package queuehost
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -85,5 +86,15 @@ func TestNewSourceOfLettersNeedsWrite(t *testing.T) {
 		t.declare("q", func(set *share.Settings) { set.LettersFrom = "others" })
 		require.Equal(t, kerr.TopicAuthorizationFailed, admit())
 		require.Equal(t, kerr.TopicAuthorizationFailed, reader.fetchResult(1).Code)
+	})
+}
+
+func TestCountRefusesMarksThatNoBrokerWouldStore(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		t.declare("q", withLetters)
+		marks := queueadmin.Position{Metadata: "v1" + strings.Repeat(".1.1", share.RedrivenBytesMax/4)}
+		result := t.manageQueue(queueadmin.CountDead, queueadmin.Queue{Redriven: map[int32]queueadmin.Position{0: marks}})
+		require.NotNil(t, result.Error)
+		require.Equal(t, kerr.InvalidRequest, result.Error.Code)
 	})
 }
