@@ -474,3 +474,15 @@ func TestSubscribersCancelNoDelayedJobOfAQueueThatHasOnlySent(t *testing.T) {
 		})
 	}
 }
+
+func TestDelayedJobIsErasedIfItsQueueHasOnlySentAndCancelsFirst(t *testing.T) {
+	withErasure(t, 1, nil, func(t *erasureTest) {
+		jobs, audit := t.Queue(mq.JobQueue("mail")), t.Queue(mq.EventQueue("audit", "mail"))
+		t.send(jobs, &mq.Message{Key: []byte("ann"), Value: []byte("ann@example.com"), Delay: year})
+		require.NoError(t, audit.Declare(t.Ctx))
+		t.Changed(1)(jobs.CancelKey(t.Ctx, "ann"))
+		t.Changed(1)(audit.CancelKey(t.Ctx, "ann"))
+		t.restartAfter(week)
+		t.requireErased("ann@example.com")
+	})
+}
