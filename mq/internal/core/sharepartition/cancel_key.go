@@ -38,6 +38,9 @@ func (k *KeyRecords) NoteOther(r *share.Record) {
 	}
 }
 
+// Bytes returns the memory that the offsets take.
+func (k *KeyRecords) Bytes() int { return 16 * (len(k.Own) + len(k.others)) }
+
 // Truncate forgets the records from an offset on.
 func (k *KeyRecords) Truncate(end int64) {
 	k.Own = k.Own.Without(intervals.From(end))

@@ -23,22 +23,6 @@ import (
 // keyRangesMax bounds the ranges of offsets that such a search collects, which take 16 bytes each.
 const keyRangesMax = 1 << 24
 
-// keySearchID names a search that is kept for the next request of a call.
-type keySearchID struct {
-	partitionKey
-	epoch int32
-	key   queueadmin.Name
-	call  string
-}
-
-// keySearch is a search for the records of a key.
-type keySearch struct {
-	sharepartition.KeyRecords
-	// isLong keeps a search even if it is complete. The client repeats a request until all partitions finish in the
-	// same one, which would never happen if each began again. Its next pass then also reads only the new records.
-	isLong bool
-}
-
 // longSearchTime is the duration from which a search is long. So the kept searches are few.
 const longSearchTime = 20 * time.Millisecond
 
@@ -50,15 +34,15 @@ func (t *task) cancelKey(ctx context.Context, rights backend.Rights) {
 		t.part.End = new(int64(0))
 		return
 	}
-	found := t.s.keySearches.take(keySearchID{partitionKey{t.q.name, t.Part}, t.epoch, t.q.Key, t.q.Call})
-	if found.ReadTo == 0 {
-		found.KeyRecords = sharepartition.NewKeyRecords([]byte(t.q.Key))
-	}
-
+	id := keySearchID{partitionKey{t.q.name, t.Part}, t.epoch, t.q.Key, t.q.Call}
+	found := t.s.keySearches.take(id)
 	t.asGuest(ctx, rights, func(p *partition) { t.cancelKeyIn(ctx, p, found) })
 	// Only a call that names itself gets a complete search. For another call, a reset may have outdated it.
 	isNeeded := t.part.Unfinished || (found.isLong && t.q.Call != "")
-	t.s.keySearches.release(found, isNeeded && t.refusal == nil)
+	if isNeeded && t.refusal == nil {
+		isKept := t.s.keySearches.keep(id, found)
+		t.part.Continues = t.part.Continues && isKept // otherwise the client backs off, and gives up in the end
+	}
 	if t.part.Continues {
 		t.part.Unfinished = false
 	}
@@ -89,6 +73,7 @@ func (t *task) searchAndCancelKey(ctx context.Context, p *partition, search *key
 	found := &search.KeyRecords
 	began, readBefore := time.Now(), found.ReadTo
 	unstable, complete := t.searchKey(ctx, found)
+	search.isComplete = complete
 	search.isLong = search.isLong || !complete || time.Since(began) >= longSearchTime
 	t.part.Continues = !complete && found.ReadTo > readBefore && t.q.Call != "" && t.refusal == nil
 	if complete && unstable >= 0 {

@@ -86,6 +86,49 @@ func TestLongSearchIsKeptForItsCall(t *testing.T) {
 	})
 }
 
+func TestKeptSearchesAreBounded(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		t.declare("q", func(*share.Settings) {})
+		for range 20 {
+			t.send(message{key: []byte("B"), value: []byte(strings.Repeat("x", pageBytes))})
+		}
+		t.logs["jobs"].beforeRead.Store(new(func() { _ = retry.Sleep(t.Context(), changeTime/4) }))
+		defer t.logs["jobs"].beforeRead.Store(nil)
+		searches := &t.s.keySearches
+		for i := range keptSearchesMax {
+			require.True(t, searches.keep(keySearchID{call: fmt.Sprint(i)}, &keySearch{isComplete: i == 0}))
+		}
+
+		first, second := queueadmin.Queue{Key: "A", Call: "first"}, queueadmin.Queue{Key: "A", Call: "second"}
+		require.True(t, t.manage(queueadmin.Cancel, first).Continues, "a complete search gives way")
+		part := t.manage(queueadmin.Cancel, second)
+		require.False(t, part.Continues)
+		require.True(t, part.Unfinished)
+		require.True(t, t.manage(queueadmin.Cancel, first).Continues)
+
+		elapse(2 * keptSearchIdleLimit)
+		searches.mu.Lock()
+		defer searches.mu.Unlock()
+		require.Empty(t, searches.kept)
+		require.Zero(t, searches.bytes)
+	})
+}
+
+func TestKeptSearchesShareTheirBytes(t *testing.T) {
+	var searches keySearches
+	key := queueadmin.Name(strings.Repeat("k", 1<<20))
+	keep := func(call string, epoch int32) bool {
+		return searches.keep(keySearchID{epoch: epoch, key: key, call: call}, &keySearch{isComplete: true})
+	}
+	const fit = keptSearchBytesMax / (1<<20 + 1)
+	for epoch := range int32(fit) {
+		require.True(t, keep("a", epoch))
+	}
+	require.False(t, keep("a", fit), "a call drops none of its own searches")
+	require.True(t, keep("b", 0))
+	require.Len(t, searches.kept, fit)
+}
+
 func TestSlowStateLeavesTimeForReading(t *testing.T) {
 	withCluster(t, other, func(t *fakeCluster) {
 		t.send(jobOfKey("B", strings.Repeat("x", pageBytes)), jobOfKey("B", strings.Repeat("x", pageBytes)), jobOfKey("A", "a"))
