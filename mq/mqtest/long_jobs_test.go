@@ -195,7 +195,8 @@ func TestCutOffHandlerEndsBeforeItsSuccessorStarts(t *testing.T) {
 		for _, withLeader := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, ", with the leader ", withLeader), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					cut := cutOffHandler(t, job.cfg, job.message, withLeader)
+					const unsaved = false
+					cut := cutOffHandler(t, job.cfg, job.message, withLeader, unsaved)
 					began := time.Now()
 					<-cut.started
 					took := time.Since(began)
@@ -215,10 +216,12 @@ func TestPurgeLetsNoJobStartBesideACutOffHandlerOfItsKey(t *testing.T) {
 	for _, withLeader := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			key := []byte("ann")
-			cut := cutOffHandler(t, mq.QueueConfig{OrderByKey: true}, mq.Message{Key: key}, withLeader)
+			const unsaved = true
+			cut := cutOffHandler(t, mq.QueueConfig{OrderByKey: true}, mq.Message{Key: key}, withLeader, unsaved)
 			purged, err := cut.queue.Purge(t.Context())
 			require.NoError(t, err)
 			require.EqualValues(t, 1, purged)
+			go cut.receive()
 			require.NoError(t, cut.queue.Send(t.Context(), &mq.Message{Key: key}))
 			require.NoError(t, cut.first.Err())
 			<-cut.started
@@ -230,8 +233,8 @@ func TestPurgeLetsNoJobStartBesideACutOffHandlerOfItsKey(t *testing.T) {
 // The new leader cannot tell this job from one that nobody has received, so Cancel waits for both.
 func TestCancelOutlastsAHandlerThatTheNewLeaderDoesNotKnow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const withLeader = true
-		cut := cutOffHandler(t, mq.QueueConfig{OrderByKey: true}, mq.Message{ID: "a", Key: []byte("ann")}, withLeader)
+		const withLeader, unsaved = true, true
+		cut := cutOffHandler(t, mq.QueueConfig{OrderByKey: true}, mq.Message{ID: "a", Key: []byte("ann")}, withLeader, unsaved)
 		_, err := cut.queue.Cancel(t.Context(), "a")
 		require.NoError(t, err)
 		require.Error(t, cut.first.Err())
@@ -243,33 +246,45 @@ type cutOff struct {
 	first   context.Context      // of that job's handler
 	started chan context.Context // gets those of later handlers
 	queue   *mq.Queue            // of the second receiver
+	receive func()               // runs that receiver, which has not started if the job's lock is unsaved
 }
 
-func cutOffHandler(t *testing.T, cfg mq.QueueConfig, m mq.Message, withLeader bool) cutOff {
+func cutOffHandler(t *testing.T, cfg mq.QueueConfig, m mq.Message, withLeader, unsaved bool) cutOff {
 	c := mqtest.Start(t, mq.ClusterConfig{Brokers: 3, Servers: 1, Broker: mq.Config{ZookeeperSessionTimeout: 6 * time.Second}})
 	require.NoError(t, c.Connect().CreateTopic(t.Context(), mq.TopicSpec{Name: "t", Assignment: [][]int32{{3, 1, 2}}}))
 	cfg.Name = "q"
 	cfg.Topic = "t"
 	cfg.LockDuration = 20 * time.Second
 	started := make(chan context.Context, 2)
-	receive := func(host string) *mq.Queue {
+	queueAt := func(host string) *mq.Queue {
 		client, err := c.ConnectWith(t.Context(), mq.ClientConfig{Network: c.Network.Host(host)})
 		require.NoError(t, err)
 		q, err := client.NewQueue(cfg)
 		require.NoError(t, err)
-		go func() {
-			_ = q.Receive(t.Context(), func(ctx context.Context, _ *mq.Message) error {
-				started <- ctx
-				<-ctx.Done()
-				return ctx.Err()
-			})
-		}()
 		return q
 	}
-	require.NoError(t, receive("first").Send(t.Context(), &m))
+	receive := func(q *mq.Queue) {
+		_ = q.Receive(t.Context(), func(ctx context.Context, m *mq.Message) error {
+			if m.Subject == "quick" {
+				return nil
+			}
+			started <- ctx
+			<-ctx.Done()
+			return ctx.Err()
+		})
+	}
+	q, second := queueAt("first"), queueAt("second")
+	go receive(q)
+	if unsaved { // after a first job, the leader delivers without a save
+		require.NoError(t, q.Send(t.Context(), &mq.Message{Subject: "quick"}))
+		testwait.Sleep(time.Second)
+	}
+	require.NoError(t, q.Send(t.Context(), &m))
 	first := <-started
-	second := receive("second")
-	testwait.Sleep(5 * time.Second)
+	if !unsaved { // otherwise no fetch makes a new leader read the job
+		go receive(second)
+		testwait.Sleep(5 * time.Second)
+	}
 
 	t.Cleanup(c.Heal)
 	c.Network.Isolate("first", mqtest.Host(1), mqtest.Host(2))
@@ -280,7 +295,7 @@ func cutOffHandler(t *testing.T, cfg mq.QueueConfig, m mq.Message, withLeader bo
 		c.Network.Reset("first", mqtest.Host(3))
 		c.Network.Isolate("first", mqtest.Host(3))
 	}
-	return cutOff{first, started, second}
+	return cutOff{first, started, second, func() { receive(second) }}
 }
 
 func TestCleanStopOfAllBrokersDelaysNoOrderedJob(t *testing.T) {
