@@ -290,6 +290,8 @@ func (c *Client) awaitDeletionAt(ctx context.Context, broker int32, deleted []st
 // Resume them ten seconds after the growth. Other libraries' producers may keep the old count for five minutes.
 //
 // It fails with ErrPolicyViolation while a queue with OrderByKey has unfinished jobs on the topic, except delayed ones.
+// The brokers search the topic's unfinished jobs for those. If that takes over 4 s, or a partition has no leader, the
+// call fails with ErrLeaderNotAvailable. Call again, which continues the search.
 func (c *Client) CreatePartitions(ctx context.Context, topic string, count int) error {
 	grown := TopicSpec{Name: topic, Partitions: count}
 	if err := grown.checkCounts("create partitions of"); err != nil {

@@ -172,6 +172,10 @@ var scenes = []struct {
 		"declare job:a/a,odd; send job:a/a; receive job:a/a,odd; receive job:a/a; look; redrive job:a/a; receive job:a/a",
 	},
 	{
+		"an ordered job keeps its topic from growing", inMemory,
+		"declare job:a/a; send job:a/a,ordered key1; grow a; receive job:a/a fail; grow a; wait; receive job:a/a; grow a",
+	},
+	{
 		"a stopped group holds a partition that is added", inMemory,
 		"declare job:a/a; consume ga/a; grow a; produce a key1; produce a key2; produce a key3; receive job:a/a; wait; consume ga/a",
 	},

@@ -80,3 +80,19 @@ func TestOrderedJobsKeepTheirTopicFromGrowing(t *testing.T) {
 		})
 	}
 }
+
+func TestOrderedJobBehindABacklogKeepsItsTopicFromGrowing(t *testing.T) {
+	harness.WithQueues(t, 1, func(t *harness.QueueTest) {
+		cfg := mq.JobQueue("mail")
+		plain := t.Queue(cfg)
+		require.NoError(t, plain.Declare(t.Ctx))
+		require.NoError(t, plain.Send(t.Ctx, harness.JobsOfSize(200, 50_000)...)) // many pages in every partition
+		partitions := len(harness.Must(t.Client.DescribeTopic(t.Ctx, "mail")).Partitions)
+		require.NoError(t, t.Client.CreatePartitions(t.Ctx, "mail", partitions+1))
+
+		require.NoError(t, plain.Send(t.Ctx, &mq.Message{Key: []byte("ann"), Value: make([]byte, 600_000)}))
+		cfg.OrderByKey = true
+		require.NoError(t, t.Queue(cfg).Send(t.Ctx, &mq.Message{Key: []byte("ann")}))
+		require.ErrorIs(t, t.Client.CreatePartitions(t.Ctx, "mail", partitions+2), mq.ErrPolicyViolation)
+	})
+}

@@ -1,12 +1,18 @@
 package admin
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/release"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/control/peer"
@@ -18,40 +24,83 @@ import (
 // overtake one that waits. Delayed jobs do not count, since they get their partition when they are due.
 //
 // If a queue's settings have the order, any unfinished job is in danger. If only senders ask for it, the order is a
-// mark on each job, and the first page of each list of jobs is searched for one.
+// mark on each job, and the leaders search the unfinished jobs for one. Every queue's topic needs that search, and a
+// long backlog outlasts a request. So the request is refused, and the next one continues the search.
 
-// marksWaitMax bounds that search, which every queue's topic needs. So a broker that hangs only delays the growth.
-const marksWaitMax = 4 * time.Second
+const (
+	// keyOrderWaitMax bounds the check of one request, and keyOrderRetryPause follows a failure within it.
+	keyOrderWaitMax    = 4 * time.Second
+	keyOrderRetryPause = 200 * time.Millisecond
+	// markSearchKept is how long an incomplete search waits for the next request.
+	markSearchKept = 10 * time.Minute
+)
 
-// checkKeyOrder refuses more partitions for a topic on which a queue has unfinished jobs that are ordered by key.
-func (a *Admin) checkKeyOrder(ctx context.Context, topic string) backend.Outcome {
+var errLongBacklog = errors.New("its backlog is long")
+
+// checkKeyOrder refuses more partitions for a topic on which a queue has unfinished jobs that are ordered by key, or
+// may have some.
+func (a *Admin) checkKeyOrder(ctx context.Context, topic string, id zklayout.ID) backend.Outcome {
 	ordered, others := a.possibleReaders(a.Image(), topic)
 	if len(ordered)+len(others) == 0 {
 		return backend.Outcome{}
 	}
 	cluster, done := peer.QueueAdmin(ctx, a.dialer, a.Image)
 	defer done()
-	jobs := topicJobs{cluster, topic}
+	ctx, cancel := context.WithTimeout(ctx, keyOrderWaitMax)
+	defer cancel()
+	jobs := topicJobs{cluster: cluster, image: a.Image, topic: topic, search: a.takeMarkSearch(id)}
 
-	for _, q := range ordered {
-		found, err := jobs.anyUnfinished(ctx, q)
+	for i, q := range slices.Concat(ordered, others) {
+		look := jobs.anyMarked
+		if i < len(ordered) {
+			look = jobs.anyUnfinished
+		}
+		found, err := jobs.withRetries(ctx, q, look)
 		if err != nil {
-			text := fmt.Sprintf("queue %.300s orders its jobs by key, and they cannot be counted, so try again later: %v", q.Name, err)
-			return backend.Outcome{Code: kerr.LeaderNotAvailable, Text: text}
+			a.keepMarkSearch(id, jobs.search)
+			const text = "the search of queue %.300s for jobs with OrderByKey is incomplete (%v); try again, which continues it"
+			return backend.Outcome{Code: kerr.LeaderNotAvailable, Text: fmt.Sprintf(text, q.Name, err)}
 		}
 		if found {
 			return overtaking(q)
 		}
 	}
-
-	ctx, cancel := context.WithTimeout(ctx, marksWaitMax)
-	defer cancel()
-	for _, q := range others {
-		if jobs.anyMarked(ctx, q) {
-			return overtaking(q)
-		}
-	}
 	return backend.Outcome{}
+}
+
+// markSearch is the progress of the search for marks in one topic.
+type markSearch struct {
+	searched map[queuePartition]searchedTo
+	keptAt   time.Time
+}
+
+type queuePartition struct {
+	queue queueadmin.Name
+	index int32
+}
+
+// searchedTo says that no unfinished job below an offset has a mark. It holds only in that leader epoch, since another
+// leader may have other records there, or older progress.
+type searchedTo struct {
+	offset int64
+	epoch  int32
+}
+
+// takeMarkSearch returns a topic's incomplete search, which the caller then owns, or else a new one.
+func (a *Admin) takeMarkSearch(topic zklayout.ID) *markSearch {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	maps.DeleteFunc(a.markSearches, func(_ zklayout.ID, s *markSearch) bool { return time.Since(s.keptAt) > markSearchKept })
+	s := a.markSearches[topic]
+	delete(a.markSearches, topic)
+	return cmp.Or(s, &markSearch{searched: map[queuePartition]searchedTo{}})
+}
+
+func (a *Admin) keepMarkSearch(topic zklayout.ID, s *markSearch) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	s.keptAt = time.Now()
+	a.markSearches[topic] = s
 }
 
 func overtaking(q queueadmin.Queue) backend.Outcome {
@@ -87,7 +136,24 @@ func (a *Admin) possibleReaders(img *metadata.Image, topic string) (ordered, oth
 // topicJobs looks for queues' unfinished jobs in one topic.
 type topicJobs struct {
 	cluster *queueadmin.Cluster
+	image   func() *metadata.Image
 	topic   string
+	search  *markSearch
+}
+
+// withRetries returns what look finds in a queue, if that reads the topic. It repeats what fails until ctx ends.
+func (j topicJobs) withRetries(ctx context.Context, q queueadmin.Queue, look func(context.Context, queueadmin.Queue) (bool, error)) (bool, error) {
+	for {
+		j.cluster.Brokers = j.image().BrokerIDs() // also those that have failed before
+		found := false
+		narrowed, reads, err := j.narrow(ctx, q)
+		if reads {
+			found, err = look(ctx, narrowed)
+		}
+		if err == nil || retry.Sleep(ctx, keyOrderRetryPause) != nil {
+			return found, err
+		}
+	}
 }
 
 // ask does an operation for one queue.
@@ -117,39 +183,79 @@ func (j topicJobs) narrow(ctx context.Context, q queueadmin.Queue) (_ queueadmin
 
 // anyUnfinished reports whether a queue has an unfinished job.
 func (j topicJobs) anyUnfinished(ctx context.Context, q queueadmin.Queue) (bool, error) {
-	q, reads, err := j.narrow(ctx, q)
-	if !reads {
-		return false, err
-	}
 	r, err := j.ask(ctx, queueadmin.CountMessages, q)
 	if err != nil {
 		return false, err
 	}
-	return slices.ContainsFunc(r.Parts, func(p queueadmin.Part) bool {
-		return p.Counts.Ready+p.Counts.Locked+p.Counts.Retrying+p.Counts.Blocked > 0
-	}), nil
+	for _, part := range r.Parts {
+		if c := part.Counts; c.Ready+c.Locked+c.Retrying+c.Blocked > 0 {
+			return true, nil
+		}
+		if part.Counts.Estimated {
+			err = errLongBacklog
+		}
+	}
+	return false, err
 }
 
-// anyMarked reports whether a queue shows an unfinished job whose sender has asked for order. After a failure it shows
-// none, since most queues have no such sender.
-func (j topicJobs) anyMarked(ctx context.Context, q queueadmin.Queue) bool {
-	q, reads, _ := j.narrow(ctx, q)
-	if !reads {
-		return false
+// anyMarked reports whether a queue has an unfinished job whose sender has asked for order.
+func (j topicJobs) anyMarked(ctx context.Context, q queueadmin.Queue) (bool, error) {
+	q.Ordered = true
+	found, err := j.listsMark(ctx, queueadmin.ListWaiting, q, j.search.searched)
+	if j.image().AllHave(release.OrderedJobs) {
+		return found, err
 	}
-	asksOrder := func(h queueadmin.Header) bool {
-		return h.Key == share.HeaderAsks && share.ParseMark(h.Value, string(q.Name)).Ordered
+	for _, op := range []queueadmin.Op{queueadmin.ListRunning, queueadmin.ListRetrying} {
+		if found || err != nil {
+			break
+		}
+		found, err = j.listsMark(ctx, op, q, map[queuePartition]searchedTo{})
 	}
-	for _, op := range []queueadmin.Op{queueadmin.ListWaiting, queueadmin.ListRunning, queueadmin.ListRetrying} {
+	return found, err
+}
+
+// listsMark reports whether a list has a job with a mark. It begins where searched says, and notes its progress there.
+func (j topicJobs) listsMark(ctx context.Context, op queueadmin.Op, q queueadmin.Queue, searched map[queuePartition]searchedTo) (bool, error) {
+	isMarked := func(m queueadmin.Message) bool {
+		return slices.ContainsFunc(m.Headers, func(h queueadmin.Header) bool {
+			return h.Key == share.HeaderAsks && share.ParseMark(h.Value, string(q.Name)).Ordered
+		})
+	}
+	q.From = queueadmin.ByPartition[int64]{}
+	for at, to := range searched {
+		if at.queue == q.Name {
+			q.From.Set(j.topic, at.index, to.offset)
+		}
+	}
+
+	for pages, more := 0, true; more; pages++ {
 		r, err := j.ask(ctx, op, q)
-		if err != nil {
-			return false
+		if err != nil && pages > 0 { // most likely the time is up
+			return false, fmt.Errorf("%w: %w", errLongBacklog, err)
 		}
-		for i := range r.Parts {
-			if slices.ContainsFunc(r.Parts[i].Messages, func(m queueadmin.Message) bool { return slices.ContainsFunc(m.Headers, asksOrder) }) {
-				return true
+		if err != nil {
+			return false, err
+		}
+
+		more = false
+		for _, part := range r.Parts {
+			if slices.ContainsFunc(part.Messages, isMarked) {
+				return true, nil
 			}
+			at, from, next := queuePartition{q.Name, part.Index}, q.From[j.topic][part.Index], part.Cursor
+			switch {
+			case from < 0: // the partition's list has ended with an earlier page
+			case from > 0 && searched[at].epoch != part.Epoch:
+				delete(searched, at)
+				next = 0
+			case next >= 0:
+				searched[at] = searchedTo{next, part.Epoch}
+			case part.End != nil: // a later request must search the jobs that arrive until then
+				searched[at] = searchedTo{*part.End, part.Epoch}
+			}
+			q.From.Set(j.topic, part.Index, next)
+			more = more || next >= 0
 		}
 	}
-	return false
+	return false, nil
 }
