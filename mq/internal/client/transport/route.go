@@ -183,6 +183,11 @@ func (c *Cluster) crossCheck() {
 	if !usesTopics {
 		return
 	}
+	if c.pool.cfg.MaxAgeIsGiven && c.pool.OnApache() { // it has no digest, so the periodic refresh serves as the check
+		c.rotateNext.Store(true)
+		return
+	}
+
 	refresh := func() {
 		c.rotateNext.Store(true) // the next refresh uses rotatedCandidates
 		c.checkAllTopicsSoon()
