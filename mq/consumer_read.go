@@ -64,11 +64,12 @@ func (c *Client) read(ctx context.Context, topic string, from, to Bound, yield f
 // lacks is read from its start in logs. yield gets no errors.
 func (c *Client) readOffsets(ctx context.Context, topic string, logs logBounds, starts, ends map[int32]int64, yield func(*Record, error) bool) error {
 	cfg := ConsumerConfig{Partitions: map[TopicPartition]int64{}, AutoOffsetReset: ResetNone, DisableHooks: true, expectsDeletion: true}
-	unread := consume.Range{TopicID: logs.topicID, Ends: map[int32]int64{}}
+	unread := consume.Range{TopicID: logs.topicID, Ends: map[int32]int64{}, Epochs: map[int32]int32{}}
 	for index, end := range ends {
 		if start := max(starts[index], logs.starts[index].Offset); start < end {
 			cfg.Partitions[TopicPartition{topic, index}] = start
 			unread.Ends[index] = end
+			unread.Epochs[index] = logs.highWatermarks[index].LeaderEpoch
 		}
 	}
 	if len(unread.Ends) == 0 {

@@ -51,6 +51,9 @@ func init() {
 	queueseam.IsSuccessor = func(m any) bool { return m.(*Message).isSuccessor }
 	queueseam.MarkReadsCopies = func(cfg any) { cfg.(*ConsumerConfig).readsCopies = true }
 	queueseam.MarkBoundReadsCopies = func(from any) { from.(*Bound).readsCopies = true }
+	queueseam.BeginReset = func(ctx context.Context, client any, group, topic string, to any) (queueseam.Reset, error) {
+		return client.(*Client).beginReset(ctx, group, topic, to.(Bound))
+	}
 }
 
 func (cfg QueueConfig) isJobQueue() bool { return cfg.DeleteFinished && !cfg.bare }

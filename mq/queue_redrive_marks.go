@@ -10,9 +10,6 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
-	"github.com/vivarium-go/vivarium/mq/internal/client/kafka"
-	"github.com/vivarium-go/vivarium/mq/internal/client/mqerr"
-	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
@@ -163,7 +160,7 @@ func (d *redriver) findCut(ctx context.Context, stored wire.OptionalEpoch) error
 	if stored == wire.UnknownEpoch || d.epoch == wire.UnknownEpoch || stored == d.epoch {
 		return nil
 	}
-	end, err := d.epochEnd(ctx, stored, max(stored, d.epoch))
+	end, err := d.q.c.epochEnd(ctx, d.tp, stored, max(stored, d.epoch))
 	if err != nil {
 		return err
 	}
@@ -187,7 +184,7 @@ func (d *redriver) mergeMarks(ctx context.Context) (queueadmin.Result, error) {
 		// Whichever marks are older get cut.
 		if storedEpoch := stored[d.tp].Epoch; storedEpoch > d.epoch {
 			epoch = storedEpoch
-			end, err = d.epochEnd(ctx, d.epoch, storedEpoch)
+			end, err = d.q.c.epochEnd(ctx, d.tp, d.epoch, storedEpoch)
 		} else {
 			epoch = d.epoch
 			err = d.findCut(ctx, storedEpoch)
@@ -210,47 +207,6 @@ func (d *redriver) sendMarks(ctx context.Context, epoch wire.OptionalEpoch, end 
 	return d.q.atCoordinator(ctx, what, name+share.RedriveSuffix, queueadmin.MarkLetters, queueadmin.Queue{
 		Name: queueadmin.Name(name), DeadLetters: d.tp.Topic, Redriven: map[int32]queueadmin.Position{d.tp.Partition: added},
 	})
-}
-
-// epochEnd returns where an epoch ends in the log of a leader whose own epoch is at least least.
-func (d *redriver) epochEnd(ctx context.Context, epoch, least wire.OptionalEpoch) (end int64, _ error) {
-	c := d.q.c
-	var failingSince time.Time
-	err := c.kafka.Retry(ctx, func() (err error) {
-		end, err = d.requestEpochEnd(ctx, epoch, least)
-		if err != nil && c.kafka.LastsFor(&failingSince, c.cfg.RequestTimeout) {
-			return kafka.Final(err)
-		}
-		return err
-	})
-	if err != nil {
-		return 0, fmt.Errorf("finding the end of leader epoch %d in %s: %w", epoch.Epoch(), d.tp, err)
-	}
-	return end, nil
-}
-
-func (d *redriver) requestEpochEnd(ctx context.Context, epoch, least wire.OptionalEpoch) (int64, error) {
-	c := d.q.c
-	info, err := c.kafka.DescribePartitions(ctx, d.tp.Topic, []int32{d.tp.Partition})
-	if err != nil {
-		return 0, err
-	}
-	p := info.Partitions[0]
-	if _, known := c.cluster.View().Brokers[p.Leader]; !known {
-		c.cluster.RefreshSoon()
-		return 0, ErrLeaderNotAvailable
-	}
-
-	req := wire.EpochEndRequest(d.tp.Topic, d.tp.Partition, max(p.LeaderEpoch, least.Epoch()), epoch.Epoch())
-	resp, err := c.cluster.Request(ctx, p.Leader, transport.QuickClass, req, 0)
-	if err != nil {
-		return 0, err
-	}
-	end, code := wire.EpochEndIn(resp)
-	if code == 0 && end < 0 {
-		return 0, ErrUnknownLeaderEpoch
-	}
-	return end, mqerr.Code(int16(code))
 }
 
 // A job queue's dead letters have no retention, so the queue itself deletes those that it has redriven or dropped.

@@ -280,7 +280,7 @@ func (be *backend) serveReset(w http.ResponseWriter, r *http.Request) error {
 	case in.Confirmed != nil && in.Confirmed.Members > 0 && !g.isShareGroup():
 		err = be.resetRunning(client, g, in.Topic, moves)
 	default:
-		err = applyMoves(ctx, client, g, in.Topic, moves)
+		err = be.resetStopped(ctx, client, g, in.Topic, moves)
 	}
 	if err != nil {
 		return err
@@ -322,7 +322,8 @@ func (confirmed *resetMoves) within(present []move) ([]move, error) {
 	return confirmed.Moves, nil
 }
 
-func applyMoves(ctx context.Context, client *mq.Client, g *group, topic string, moves []move) (err error) {
+// resetStopped applies moves to a group without members.
+func (be *backend) resetStopped(ctx context.Context, client *mq.Client, g *group, topic string, moves []move) (err error) {
 	commits := map[mq.TopicPartition]mq.CommittedOffset{}
 	states := map[mq.TopicPartition]mq.ShareState{}
 	for _, m := range moves {
@@ -340,10 +341,18 @@ func applyMoves(ctx context.Context, client *mq.Client, g *group, topic string, 
 	if errors.Is(err, mq.ErrNonEmptyGroup) {
 		return statusError(http.StatusConflict, "the group has members: stop them first")
 	}
-	if errors.Is(err, mq.ErrUnknownMemberID) {
+	if !errors.Is(err, mq.ErrUnknownMemberID) {
+		return err
+	}
+
+	info, err := client.DescribeGroup(ctx, g.id)
+	if err != nil {
+		return err
+	}
+	if len(info.Members) > 0 {
 		return statusError(http.StatusConflict, "the group has members now: reset the group again")
 	}
-	return err
+	return be.resetRunning(client, g, topic, moves) // the group pauses after an earlier reset
 }
 
 // moves returns what the reset will do to the group.

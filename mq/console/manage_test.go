@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -207,6 +208,13 @@ func TestCreatingSettingAndResetting(t *testing.T) {
 		b.call("reset", fmt.Sprintf(running, `"confirmed":`+preview), http.StatusOK)
 		require.GreaterOrEqual(b, time.Since(began), 10*time.Second, "the response follows the pause")
 		require.EqualValues(b, 4, must(b.client.GroupLag(b.Context(), "g", "t"))[0])
+
+		b.watch("group&name=g").until("group", `'Stable'`)
+		short, cancel := context.WithTimeout(b.Context(), 3*time.Second)
+		defer cancel()
+		require.ErrorContains(b, b.client.ResetGroup(short, "g", "t", mq.AtEnd()), "the reset holds")
+		b.call("reset", fmt.Sprintf(running, `"confirmed":`+strings.Replace(preview, `"members":1`, `"members":0`, 1)), http.StatusOK)
+		require.EqualValues(b, 4, must(b.client.GroupLag(b.Context(), "g", "t"))[0], "a reset in the pause corrects the first")
 		b.call("reset", `{"group":"nobody","topic":"t","to":"earliest"}`, http.StatusNotFound)
 	})
 }

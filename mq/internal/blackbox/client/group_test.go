@@ -77,6 +77,8 @@ func TestAwaitGroupNeedsNoCommitOfMarkersOrDeletedRecords(t *testing.T) {
 		err := await(2 * time.Second)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.ErrorContains(t, err, "events/0 has a lag of 1")
+		commitAt(ctx, t, c, 0, 99)
+		require.ErrorIs(t, await(time.Second), context.DeadlineExceeded, "the commit is beyond the end")
 		commitAt(ctx, t, c, 0, 2)
 		require.NoError(t, await(time.Second))
 
@@ -134,6 +136,11 @@ func TestGroupCallsRefuseMistakes(t *testing.T) {
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.ErrorContains(t, err, "the reset holds")
 		require.Equal(t, map[int32]int64{0: 0, 1: 0}, harness.Must(c.GroupLag(ctx, "g", "events")))
+
+		require.NoError(t, consumer.Close())
+		require.NoError(t, c.ResetGroup(ctx, "g", "events", mq.AtStart()))
+		commitAt(ctx, t, c, 0, 3) // the group is open
+		require.Equal(t, map[int32]int64{0: 7, 1: 10}, harness.Must(c.GroupLag(ctx, "g", "events")))
 	})
 }
 
@@ -183,13 +190,15 @@ func TestResetOfARunningGroupOutlivesItsCoordinator(t *testing.T) {
 			})
 			testwait.Sleep(3 * time.Second)
 			offsets := harness.Must(c.DescribeTopic(ctx, "__consumer_offsets")).Partitions
+			killedAt := time.Now().Add(300 * time.Millisecond)
 			background.Go(func() {
-				testwait.Sleep(300 * time.Millisecond)
+				testwait.Sleep(time.Until(killedAt))
 				assert.NoError(t, cluster.Kill(offsets[classicgroup.PartitionFor("g", int32(len(offsets)))].Leader))
 			})
 			resetAt := time.Now()
 			require.NoError(t, c.ResetGroup(ctx, "g", "events", mq.AtTime(since)))
 			require.GreaterOrEqual(t, time.Since(resetAt), 25*time.Second)
+			returnedAt := time.Now()
 			background.Wait()
 			require.NoError(t, c.AwaitGroup(ctx, "g", "events"))
 
@@ -198,6 +207,7 @@ func TestResetOfARunningGroupOutlivesItsCoordinator(t *testing.T) {
 			require.ElementsMatch(t, []string{"0 to 3", "1 to 3", "2 to 3", "3 to 3"}, jumps)
 			require.Equal(t, [partitions]int64{33, 33, 33, 33}, next)
 			require.GreaterOrEqual(t, replayBegan.Sub(resetAt), 25*time.Second)
+			require.GreaterOrEqual(t, returnedAt.Sub(killedAt), 25*time.Second, "the next coordinator pauses anew")
 		})
 	}
 }

@@ -210,3 +210,75 @@ func (c marksConn) Write(b []byte) (int, error) {
 	}
 	return c.Conn.Write(b)
 }
+
+// sendRecords writes n records of a size, each in a batch of its own.
+func sendRecords(t *harness.QueueTest, topic string, n, size int) {
+	producer := harness.Must(t.Client.NewProducer(mq.ProducerConfig{}))
+	defer producer.Close()
+	for range n {
+		require.NoError(t, producer.SendSync(t.Ctx, &mq.Record{Topic: topic, Value: harness.Noise(size)}))
+	}
+}
+
+func TestReadFailsIfRecordsAheadOfItAreReplaced(t *testing.T) {
+	withFragileTopic(t, "events", func(t *harness.QueueTest, _ *harness.Lines) {
+		sendRecords(t, "events", 8, 600_000) // more than a consumer fetches ahead
+		require.NoError(t, t.Cluster.Stop(t.Ctx, 2))
+		sendRecords(t, "events", 2, 1)
+
+		var last error
+		for r, err := range t.Client.Read(t.Ctx, "events", mq.AtStart(), mq.AtEnd()) {
+			last = err
+			if err != nil {
+				break
+			}
+			require.Less(t, r.Offset, int64(8), "the record is newer than the read")
+			if r.Offset == 0 {
+				electStaleReplica(t, "events")
+				sendRecords(t, "events", 3, 1)
+			}
+		}
+		require.ErrorIs(t, last, mq.ErrOffsetOutOfRange)
+	})
+}
+
+func TestAwaitGroupAfterALostTail(t *testing.T) {
+	withFragileTopic(t, "events", func(t *harness.QueueTest, _ *harness.Lines) {
+		patient, _ := t.Watched(mq.ClientConfig{RequestTimeout: time.Minute}) // it outlasts the election
+		await := func(group string, limit time.Duration) error {
+			ctx, cancel := context.WithTimeout(t.Ctx, limit)
+			defer cancel()
+			return patient.Client.AwaitGroup(ctx, group, "events")
+		}
+		take := func(group string, n int) {
+			consumer := harness.Must(t.Client.NewConsumer(mq.ConsumerConfig{Group: group, Topics: []string{"events"}}))
+			defer consumer.Close()
+			for r, err := range consumer.Records(t.Ctx) {
+				require.NoError(t, err)
+				require.NoError(t, consumer.CommitRecords(t.Ctx, r))
+				n--
+				if n == 0 {
+					break
+				}
+			}
+		}
+		sendRecords(t, "events", 3, 1)
+		take("behind", 3)
+		awaited := make(chan error, 1)
+		loseTail(t, "events", func() {
+			sendRecords(t, "events", 4, 1)
+			take("ahead", 7)
+			go func() { awaited <- await("behind", time.Minute) }()
+			t.Pass(time.Second)
+		})
+		require.NoError(t, <-awaited, "lost records need no commit")
+		require.NoError(t, await("ahead", 10*time.Second), "the group has all that is left")
+
+		sendRecords(t, "events", 2, 1)
+		require.ErrorContains(t, await("ahead", 2*time.Second), "events/0 has a lag of 2", "the commit is beyond the end")
+		sendRecords(t, "events", 2, 1)
+		require.ErrorContains(t, await("ahead", 2*time.Second), "events/0 has a lag of 4", "the log is filled up to the commit")
+		take("ahead", 4)
+		require.NoError(t, await("ahead", 2*time.Second))
+	})
+}

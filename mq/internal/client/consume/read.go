@@ -9,6 +9,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/client/kafka"
 	"github.com/vivarium-go/vivarium/mq/internal/client/mqerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
@@ -25,6 +26,8 @@ var ErrTopicReplaced = fmt.Errorf("the topic was deleted and created again meanw
 type Range struct {
 	TopicID [16]byte
 	Ends    map[int32]int64
+	// Epochs has the epoch of the leader that has listed each end, or a negative number if it is unknown.
+	Epochs map[int32]int32
 	// Check returns an error if the topic no longer has these ends.
 	Check func(ctx context.Context, ends map[int32]int64) error
 }
@@ -92,10 +95,27 @@ func (c *Consumer) nextChunkOf(ctx context.Context, r Range, ends map[int32]int6
 			return nil, err
 		case DifferentTopics(c.YieldingTopicID, r.TopicID):
 			return nil, ErrTopicReplaced
-		case chunk.seekCount > 0: // the consumer has gone back by itself
+		case chunk.seekCount > 0, r.isRewritten(chunk): // after a seek, the consumer has gone back by itself
 			return nil, fmt.Errorf("%s has lost records during the read: %w", chunk.pp.tp, mqerr.Code(kerr.OffsetOutOfRange))
 		default:
 			return chunk, nil
 		}
 	}
+}
+
+// isRewritten reports whether a later leader has written one of the chunk's batches inside the range. The log has then
+// lost the records that were there (R36). The consumer itself notices only a loss of what it has fetched.
+func (r Range) isRewritten(chunk *fetchedChunk) bool {
+	index := chunk.pp.tp.Partition
+	for rest := chunk.bytes; len(rest) > 0 && r.Epochs[index] >= 0; {
+		h, _, after, err := batch.Cut(rest)
+		if err != nil || h.BaseOffset >= r.Ends[index] {
+			return false
+		}
+		if h.LeaderEpoch > r.Epochs[index] {
+			return true
+		}
+		rest = after
+	}
+	return false
 }

@@ -57,7 +57,7 @@ func (g *Groups) Reset(now int64, token fsm.Token, c classicgroup.Commit) (pause
 		cl = &closure{}
 		g.closures[c.Group] = cl
 	}
-	pause = max(pause, cl.left(now))
+	pause = max(pause, cl.left(now), 1) // 0 would tell the caller that the group is open
 	cl.writes++
 	value := binary.BigEndian.AppendUint32(make([]byte, 2), uint32(pause))
 	g.CommitWith(now, token, c, fsm.Record{Key: closureKey(c.Group), Value: value}, func(code kerr.Code) {
