@@ -215,7 +215,7 @@ func TestCommitRecordsRefuses(t *testing.T) {
 		require.Zero(t, t.committed())
 
 		require.ErrorContains(t, t.open(mq.ConsumerConfig{Topics: []string{"t"}}).CommitRecords(t.ctx, good), "no Group")
-		err := member.Handle(t.ctx, mq.HandleConfig{}, func(ctx context.Context, r *mq.Record) error {
+		err := member.Handle(t.ctx, mq.HandleConfig{DeliveriesMax: 1}, func(ctx context.Context, r *mq.Record) error {
 			return mq.Reject(member.CommitRecords(ctx, r))
 		})
 		require.ErrorContains(t, err, "Handle runs")

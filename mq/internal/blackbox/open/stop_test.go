@@ -176,7 +176,7 @@ func TestShutdownWhenIdleLeavesWhatIsNotItsWork(t *testing.T) {
 
 func TestShutdownWhenIdleReportsAFailedLoop(t *testing.T) {
 	handle := func(t *idleTest, c *mq.Consumer) error {
-		return c.Handle(t.ctx, mq.HandleConfig{}, func(context.Context, *mq.Record) error { return mq.Reject(errFailed) })
+		return c.Handle(t.ctx, mq.HandleConfig{DeliveriesMax: 1}, func(context.Context, *mq.Record) error { return mq.Reject(errFailed) })
 	}
 	process := func(t *idleTest, c *mq.Consumer) error {
 		return harness.TxnProducer(t.T, t.client).Process(t.ctx, c, func(*mq.Transaction, *mq.Record) error { return errFailed })

@@ -207,7 +207,7 @@ func TestSyncErrors(t *testing.T) {
 		go own.Handle(t.ctx, mq.HandleConfig{DeliveriesMax: -1}, func(ctx context.Context, _ *mq.Record) error { return own.Sync(ctx) })
 		err := t.within(10*time.Second, own.Sync)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.ErrorContains(t, err, "(orders/0 is at offset 1 of 3, where a record has failed)")
+		require.ErrorContains(t, err, `(orders/0 is at offset 1 of 3, where a record has failed, after the failure "mq: sync`)
 		time.AfterFunc(time.Second, func() { _ = own.Close() })
 		require.ErrorIs(t, own.Sync(t.ctx), mq.ErrClosed)
 

@@ -40,10 +40,16 @@ func take(s *harness.Secured, c *mq.Consumer, n int) error {
 	ctx, cancel := context.WithTimeout(s.Ctx, time.Minute)
 	defer cancel()
 	for _, err := range c.Records(ctx) {
-		n--
-		if err != nil || n == 0 {
+		if err != nil {
 			return err
 		}
+		n--
+		if n == 0 {
+			cancel() // a return would not finish a group's record
+		}
+	}
+	if n == 0 {
+		return nil
 	}
 	return ctx.Err()
 }
