@@ -66,3 +66,27 @@ func TestOtherRulesForTheZoneNeitherRepeatNorSkipATick(t *testing.T) {
 		})
 	}
 }
+
+// A process takes over a minute after a tick. The offsets are in hours.
+func TestOtherOffsetShiftsNeitherADenseScheduleNorAnotherZone(t *testing.T) {
+	for _, test := range []struct {
+		cron          string
+		before, after int
+		through       time.Duration // since midnight in UTC
+	}{
+		{"*/5 8-18 * * *", 0, 1, 10 * time.Hour},
+		{"*/5 8-18 * * *", 1, 0, 10 * time.Hour},
+		{"*/5 8-18 * * *", 0, 1, 10*time.Hour + 2*time.Minute}, // the schedule has only begun
+		{"*/30 8-18 * * *", 0, 1, 18 * time.Hour},              // the day's ticks are over here
+		{"0 8-18 * * *", 0, 1, 10 * time.Hour},
+		{"0 8-18 * * *", 1, 0, 10 * time.Hour},
+		{"0 9 * * *", 8, -8, time.Hour},
+		{"0 9 * * *", -8, 8, 17 * time.Hour},
+	} {
+		s, err := newSchedule(&Config{Cron: test.cron, Location: time.FixedZone("Local", test.after*3600)})
+		require.NoError(t, err)
+		through := time.Now().Truncate(24 * time.Hour).Add(test.through)
+		stored := &state{Through: through, Schedule: s.text, Offset: new(time.Duration(test.before) * time.Hour)}
+		require.Equal(t, through, (&runner{schedule: s}).resumeAfter(stored), test)
+	}
+}

@@ -247,10 +247,10 @@ func (r *runner) resumeAfter(stored *state) time.Time {
 		return now.Add(-lateMax / 2) // a tick this recent is still on time
 	}
 
-	// 2. The writer has other rules for the time zone. The ticks go on from the same local time.
+	// 2. The writer has other rules for the time zone. Sparse ticks go on from the same local time.
 	if stored.Schedule == r.schedule.text {
 		if stored.Offset != nil {
-			r.zoneShift = *stored.Offset - r.schedule.Offset(stored.Through)
+			r.zoneShift = r.schedule.shiftFrom(stored.Through, *stored.Offset)
 		}
 		return stored.Through.Add(r.zoneShift)
 	}

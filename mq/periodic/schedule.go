@@ -19,6 +19,8 @@ const (
 	lateMax = time.Minute
 	// ticksMax bounds the ticks of one transaction.
 	ticksMax = 100
+	// zoneShiftMax is by how much two machines' rules for one zone may differ. Beyond that it is another zone.
+	zoneShiftMax = 2 * time.Hour
 )
 
 // schedule is a sequence of ticks.
@@ -63,6 +65,22 @@ func parseStored(text string, own *time.Location) (*schedule, error) {
 	}
 	ticks, err := calendar.LenientCron(expression, zone)
 	return &schedule{ticks, text}, err
+}
+
+// shiftFrom returns what to add to a time that was stored under another offset of the zone, to go on from the same
+// local time. It is 0 if several ticks lie between the two times: both calendars then tick at much the same moments,
+// and a shift would repeat or skip those.
+func (s *schedule) shiftFrom(through time.Time, offset time.Duration) time.Duration {
+	shift := offset - s.Offset(through)
+	if shift == 0 || shift.Abs() > zoneShiftMax {
+		return 0
+	}
+	from, to := through.Add(min(shift, 0)), through.Add(max(shift, 0))
+	first := s.Next(from.Add(-time.Nanosecond))
+	if calendar.IsDueBy(first, to) && calendar.IsDueBy(s.Next(first), to) {
+		return 0
+	}
+	return shift
 }
 
 // due returns the ticks after last that must be sent now. Once they are, every tick up to through has been sent or
