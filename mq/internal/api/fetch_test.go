@@ -124,6 +124,25 @@ func TestFetchesThatWait(t *testing.T) {
 			f.ask(1, 0, 1)
 			f.gets(batch.HeaderLen, 0)
 		},
+		"another leftover comes at once": func(f *tailing) {
+			for _, at := range []struct{ partition, base int32 }{{0, 0}, {0, 5}, {1, 5}} {
+				f.logs[at.partition].leftover = ofFive(int64(at.base), 0)
+				for _, millis := range []time.Duration{0, 1, 2} {
+					f.ask(1, at.partition, at.partition+1)
+					f.gets(batch.HeaderLen, millis*time.Millisecond)
+				}
+			}
+		},
+		"a pause shortens the wait for a leftover": func(f *tailing) {
+			f.logs[0].leftover = ofFive(0, 0)
+			for _, waits := range [][]time.Duration{{0, 1, 2, 4}, {1, 2}} {
+				for _, millis := range waits {
+					f.ask(1, 0, 1)
+					f.gets(batch.HeaderLen, millis*time.Millisecond)
+				}
+				<-time.After(time.Second)
+			}
+		},
 		"a record between the look and the wait": func(f *tailing) {
 			for range 2 { // with a new watch, and with one that was kept
 				f.logs[0].sly = true
@@ -286,6 +305,7 @@ func TestKafkaGoGetsNoLoneEmptyBatch(t *testing.T) {
 type thinnedLog struct {
 	fakePartition
 	batches [][]byte
+	aborted map[int][]batch.AbortedTxn // what the read of a batch lists, by its index
 }
 
 func (p *thinnedLog) Read(dst []byte, r *backend.Read) ([]byte, backend.ReadResult) {
@@ -294,7 +314,11 @@ func (p *thinnedLog) Read(dst []byte, r *backend.Read) ([]byte, backend.ReadResu
 	if i < 0 {
 		return dst, res
 	}
-	res.Regions = []backend.FileRegion{{At: len(dst) + batch.HeaderLen, Len: 1}}
+	if r.Committed {
+		res.Aborted = p.aborted[i]
+	} else {
+		res.Regions = []backend.FileRegion{{At: len(dst) + batch.HeaderLen, Len: 1}}
+	}
 	return append(dst, p.batches[i]...), res
 }
 
@@ -315,5 +339,23 @@ func TestConsumerThatRepeatsGetsTheBatchBehindALeftover(t *testing.T) {
 		require.Equal(t, slices.Concat(log.batches[:test.batches]...), w.b[len(w.b)-n:], test)
 		require.Len(t, w.res.Regions, test.batches, test)
 		require.Equal(t, test.leftover, w.leftoverBytes, test)
+	}
+}
+
+// Compaction may remove the transaction's marker between the two reads.
+func TestLeftoverOfAnAbortedTransactionStaysAborted(t *testing.T) {
+	own, other := batch.AbortedTxn{Producer: 7}, batch.AbortedTxn{Producer: 8, First: 5}
+	for _, test := range []struct {
+		second, want []batch.AbortedTxn
+		batches      int
+	}{
+		{[]batch.AbortedTxn{own, other}, []batch.AbortedTxn{own, other}, 2},
+		{[]batch.AbortedTxn{other}, []batch.AbortedTxn{own}, 1},
+	} {
+		log := &thinnedLog{batches: [][]byte{ofFive(0, 2), ofFive(5, 5)}, aborted: map[int][]batch.AbortedTxn{0: {own}, 1: test.second}}
+		w := fetchWriter{version: 10, repeats: true}
+		n, _ := w.partition(&fetchPart{p: log, read: backend.Read{Follower: -1, Offset: 2, Committed: true}}, 1<<20, true)
+		require.Equal(t, test.want, w.res.Aborted)
+		require.Equal(t, slices.Concat(log.batches[:test.batches]...), w.b[len(w.b)-n:])
 	}
 }
