@@ -152,6 +152,9 @@ func (n *Names) PositionOf(r *batch.Record, calendar Calendar, now int64) Positi
 	if followsLast && last.text == crc32.ChecksumIEEE(RepeatOf(r)) && calendar.After(last.next-1) != last.next {
 		p.Next = last.next
 	}
+	if last.isSkippedBy(r) {
+		p.Next = last.next
+	}
 	p.followOwnRules(calendar)
 	return p
 }
@@ -262,16 +265,27 @@ func (n *Names) IsOutdatedTick(l *Leaving) bool {
 	return n.ticking[key] || tick < n.lastTicks[key].at
 }
 
-// lastTick is the Position in a name's latest copy that has a HeaderLast.
+// lastTick is the Position in a name's latest copy that has a HeaderLast, or else in its first schedule.
 type lastTick struct {
 	at, next int64
 	text     uint32 // the checksum of that copy's HeaderRepeat
 }
 
+// isSkippedBy reports whether r is the same schedule, sent again shortly before the planned tick, to a leader by whose
+// rules for the zone that tick has passed.
+func (l lastTick) isSkippedBy(r *batch.Record) bool {
+	isImminent := r.Timestamp < l.next && l.next <= r.Timestamp+zoneShiftMax
+	return isImminent && l.next+zoneShiftMax < NextTick(r) && l.text == crc32.ChecksumIEEE(RepeatOf(r))
+}
+
 // noteLastTick takes the next message of a name.
 func (n *Names) noteLastTick(key name, r *batch.Record) {
+	if RepeatOf(r) == nil {
+		return
+	}
 	text := r.Headers.Last(HeaderLast)
-	if text == nil || RepeatOf(r) == nil {
+	if last, known := n.lastTicks[key]; known && text == nil {
+		n.mustMove = n.mustMove || last.isSkippedBy(r)
 		return
 	}
 	if n.lastTicks == nil {

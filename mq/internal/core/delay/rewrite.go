@@ -55,8 +55,10 @@ func (s *Schedule) WholeMoveBytes() int64 {
 // WholeMoveBytes.
 func (s *Schedule) MoveInSlices(isTight bool) { s.rewrite.isTight = isTight }
 
-// movesAllAtOnce reports whether the next round moves all waiting messages to free space.
-func (s *Schedule) movesAllAtOnce() bool { return s.mostlyDelivered() && !s.rewrite.isTight }
+// movesAllAtOnce reports whether the next round moves all waiting messages, to free space or for Names.mustMove.
+func (s *Schedule) movesAllAtOnce() bool {
+	return (s.mostlyDelivered() || s.Names.mustMove) && !s.rewrite.isTight
+}
 
 // nextSliceAt is RewriteAt, unless the rewrite is held.
 func (s *Schedule) nextSliceAt() int64 {

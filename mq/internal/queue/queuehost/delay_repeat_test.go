@@ -194,3 +194,33 @@ func TestScheduleIsEditedWhileItMoves(t *testing.T) {
 		})
 	}
 }
+
+// An earlier leader's rules for the zone have put the tick at 9:00. By this leader's it has passed at 8:00.
+func TestScheduleThatIsSentAgainKeepsTheTickOfOtherZoneRules(t *testing.T) {
+	for text, want := range map[string]string{"0 8 * * *": "again", "0 8 * * 0-6": ""} {
+		for _, hasTicked := range []bool{false, true} {
+			withCluster(t, self, func(t *fakeCluster) {
+				elapse(7 * time.Hour)
+				planned := t.schedule("old", "0 8 * * *", 2*time.Hour)
+				if hasTicked {
+					planned.add(delay.HeaderFirst, "0")
+					planned.add(delay.HeaderLast, fmt.Sprint(time.Now().Add(-22*time.Hour).UnixMilli()))
+				}
+				t.store(planned)
+				elapse(90 * time.Minute)
+				t.storeSchedule("new", text, 23*time.Hour+30*time.Minute)
+				elapse(10 * time.Minute)
+				t.storeSchedule("again", text, 23*time.Hour+20*time.Minute)
+				elapse(19 * time.Minute)
+				require.Empty(t, t.valuesIn("jobs"))
+
+				t.reelect(delay.Topic)
+				elapse(2 * time.Minute)
+				require.Equal(t, want, t.valuesIn("jobs"), text)
+				elapse(25 * time.Hour)
+				require.Equal(t, strings.TrimSpace(want+" again"), t.valuesIn("jobs"), text)
+				require.EqualValues(t, 1, t.counts(queueadmin.CountDelayed).Schedules)
+			})
+		}
+	}
+}
