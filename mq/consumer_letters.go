@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -21,18 +22,36 @@ type deadLetterWriter struct {
 	group        string   // of the consumer
 	ofTable      bool     // the group is that of Table.Process
 	topicCreated onceOK
+	listingDue   atomic.Pointer[time.Time] // when a dead letter is to call listForMetrics, or nil
+}
+
+// prepare comes before each dead letter of a source topic.
+func (w *deadLetterWriter) prepare(ctx context.Context, source string) error {
+	if err := w.topicCreated.do(func() error { return w.createTopic(ctx, source) }); err != nil {
+		return err
+	}
+
+	due := w.listingDue.Load()
+	if due == nil || time.Now().Before(*due) || !w.listingDue.CompareAndSwap(due, nil) {
+		return nil
+	}
+	if settled := w.listForMetrics(ctx); !settled {
+		w.listingDue.Store(new(time.Now().Add(listingPause)))
+	}
+	return nil
 }
 
 // write writes the dead letter of r, and waits for its acknowledgement. failure is the handler's last error.
 func (w *deadLetterWriter) write(ctx context.Context, r *Record, deliveries int, failure error) error {
-	if err := w.topicCreated.do(func() error { return w.createTopic(ctx, r.Topic) }); err != nil {
+	if err := w.prepare(ctx, r.Topic); err != nil {
 		return err
 	}
 
 	letter := w.letterOf(r, deliveries, failure)
 	err := w.producer.sendAnySize(ctx, letter)
 	if errors.Is(err, ErrUnknownTopicOrPartition) { // the topic has been deleted since it was created
-		if err := w.createTopic(ctx, r.Topic); err != nil {
+		w.topicCreated.reset()
+		if err := w.prepare(ctx, r.Topic); err != nil {
 			return err
 		}
 		err = w.producer.sendAnySize(ctx, letter)
@@ -67,23 +86,30 @@ func (w *deadLetterWriter) createTopic(ctx context.Context, source string) error
 	}
 	w.addSources(ctx)
 	if !w.ofTable && w.group != "" {
-		w.listForMetrics(ctx)
+		w.listingDue.Store(new(time.Now()))
 	}
 	return nil
 }
 
-// listingTimeout bounds for how long a first dead letter waits for listForMetrics.
-const listingTimeout = 10 * time.Second
+const (
+	// listingTimeout bounds for how long a dead letter waits for listForMetrics.
+	listingTimeout = 10 * time.Second
+	// listingPause is the least time between two calls of it.
+	listingPause = time.Minute
+)
 
-// listForMetrics adds the dead-letter topic to the group's share.KeyConsumerLetters. A failure is only logged.
-func (w *deadLetterWriter) listForMetrics(ctx context.Context) {
+// listForMetrics adds the dead-letter topic to the group's share.KeyConsumerLetters. A failure is only logged. It
+// returns false if a later call may succeed, as after an outage or an upgrade of the brokers.
+func (w *deadLetterWriter) listForMetrics(ctx context.Context) (settled bool) {
 	client := w.producer.c
 	bounded, cancel := context.WithTimeout(ctx, listingTimeout)
 	defer cancel()
 
+	supported := false
 	err := client.kafka.Retry(bounded, func() error {
 		entries, err := client.DescribeGroupConfigs(bounded, w.group)
 		listed, known := byName(entries)[share.KeyConsumerLetters] // release 17 lacks the key
+		supported = known
 		if !known || share.HasSource(listed.Value, w.topic) {
 			return err
 		}
@@ -94,6 +120,7 @@ func (w *deadLetterWriter) listForMetrics(ctx context.Context) {
 	if err != nil && ctx.Err() == nil {
 		w.warnOfUncounted(err)
 	}
+	return (err == nil && supported) || isDenial(err)
 }
 
 func (w *deadLetterWriter) warnOfUncounted(err error) {

@@ -5,13 +5,20 @@ package security_test
 import (
 	"context"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/blackbox/harness"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
 // rejectAll dead-letters all records of some topics.
@@ -63,5 +70,39 @@ func TestMetricsCountTheDeadLettersOfConsumerGroups(t *testing.T) {
 		require.Equal(t, 2, harness.Must(audit.Redrive(ctx)))
 		require.NoError(t, s.Admin.DeleteTopics(ctx, "own"))
 		require.Equal(t, []string{`dead{queue="audit"} 0`, `dead{queue="billing"} 3`}, queueSeries())
+
+		require.NoError(t, s.Admin.AlterGroupConfigs(ctx, "expired", mq.ConfigChange{Name: share.KeyConsumerLetters, Value: "shared"}))
+		require.NoError(t, s.Admin.DeleteGroups(ctx, "billing"))
+		require.NoError(t, s.Admin.DeleteGroups(ctx, "expired"))
+		require.ErrorIs(t, s.Admin.DeleteGroups(ctx, "expired"), mq.ErrGroupIDNotFound)
+		synctest.Wait()
+		require.Equal(t, []string{`dead{queue="audit"} 0`}, queueSeries())
 	})
+}
+
+func TestLaterDeadLetterListsItsTopicUnlessThatWasDenied(t *testing.T) {
+	for refusal, want := range map[mq.Error]string{mq.ErrInvalidConfig: "letters", mq.ErrGroupAuthorizationFailed: ""} {
+		synctest.Test(t, func(t *testing.T) {
+			c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+			c.CreateTopic("orders", 1)
+			client := c.Connect()
+			altersGroup := func(r *mqtest.Request) bool {
+				return r.Body.(*kmsg.IncrementalAlterConfigsRequest).Resources[0].ResourceName == "billing"
+			}
+			c.Inject(kmsg.IncrementalAlterConfigs, mqtest.Fault{When: altersGroup, Err: refusal})
+			consumer := harness.Must(client.NewConsumer(mq.ConsumerConfig{Group: "billing", Topics: []string{"orders"}}))
+			client.Go(func(ctx context.Context) error {
+				return consumer.Handle(ctx, mq.HandleConfig{DeadLetters: "letters"}, func(context.Context, *mq.Record) error { return mq.Reject(nil) })
+			})
+
+			for i, want := range []string{"", "", want} { // the second letter comes too soon
+				c.Produce("orders", "bad")
+				c.WaitRecords("letters", i+1)
+				testwait.Sleep(40 * time.Second)
+				entries := harness.Must(client.DescribeGroupConfigs(t.Context(), "billing"))
+				at := slices.IndexFunc(entries, func(e mq.ConfigEntry) bool { return e.Name == share.KeyConsumerLetters })
+				require.Equal(t, want, entries[at].Value, "letter %d after %v", i, refusal)
+			}
+		})
+	}
 }
