@@ -440,3 +440,35 @@ func TestCancellationAwaitsAWorkerWhoseConnectionHasEnded(t *testing.T) {
 		})
 	}
 }
+
+func TestCancellationAwaitsTheFirstWorkerOfARedeliveredJob(t *testing.T) {
+	for name, call := range cancellingCalls {
+		t.Run(name, func(t *testing.T) {
+			withRemoteClients(t, mq.JobQueue("orders"), func(r *remoteTest) {
+				next := &mq.Message{ID: "A", Key: []byte("A"), Delay: time.Second}
+				r.work(func(ctx context.Context, _ *mq.Message) error {
+					r.Pass(12 * time.Second)
+					return r.worker.Send(ctx, next)
+				})
+				require.NoError(r, r.service.Send(r.Ctx, next))
+				r.Elapse(2 * time.Second)
+				r.network.Partition("worker", "mq-1")
+				time.AfterFunc(20*time.Second, r.network.Heal)
+				r.RestartBroker()
+
+				redelivered := make(chan struct{}, 100)
+				r.Client.Go(func(ctx context.Context) error {
+					return r.service.Receive(ctx, func(_ context.Context, m *mq.Message) error {
+						redelivered <- struct{}{}
+						return untilInterrupted(m)
+					})
+				})
+				<-redelivered
+				harness.Must(call(r.service, r.Ctx, "A"))
+				before := r.starts.Load() + int64(len(redelivered))
+				r.Elapse(2 * time.Minute)
+				require.Equal(r, before, r.starts.Load()+int64(len(redelivered)))
+			})
+		})
+	}
+}

@@ -375,6 +375,7 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *share.Record, head
 	e.retry = e.phase == retryable
 	p.retries.hadTurn = e.retry // with InTurn, the other kind of record comes next
 
+	p.noteLostLock(now, e, p.claimantOf(f))
 	if p.rotation != nil {
 		p.startTurn(now, e)
 	}

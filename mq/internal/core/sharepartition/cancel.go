@@ -14,7 +14,8 @@ import (
 //
 //   - A member holds its lock. The lock stays, and the record is finished however the delivery ends. Responses tell the
 //     member of the cancellation (cancelledLocks), until the member confirms it in a renewal of the lock.
-//   - A member may still run it under a lock from an earlier leader (mayBeRunning). It is finished when that is over.
+//   - A member may still run it under a lock from an earlier leader or session (mayBeRunning, lostLockEnd). It is
+//     finished when that is over.
 //   - No member has it. It is finished now or, if it waits behind its key, when its turn comes (setFateWhenFree).
 
 // Capacity returns how many more unfinished records the group can keep track of.
@@ -33,15 +34,15 @@ func (p *Partition) Cancel(now int64, targets []Target) (cancelled, change int64
 		}
 
 		cancelled++
-		wasOrdinary := !p.waitsOutLock(e)
+		lostLockEnd := p.lostLockEnd(e)
 		e.cancelled = true
 		p.alsoToSave = append(p.alsoToSave, e.offset)
 		if e.phase == locked {
 			p.noteCancelledLock(e)
+		} else if lostLockEnd > now {
+			p.reserveUntil(now, e, lostLockEnd)
 		} else if !p.mayBeRunning(now, e) {
 			p.setFateWhenFree(e, share.Done)
-		} else if wasOrdinary {
-			p.prolongReservation(now, e)
 		}
 	}
 	p.unlistFinished(targets)
@@ -112,6 +113,9 @@ func (p *Partition) noteCancelledLock(e *entry) {
 // MayStillStart reports whether a member may hold a cancelled record, and has yet to learn of the cancellation. Members
 // of other client libraries (the mode Plain) are never told, so they do not count.
 func (p *Partition) MayStillStart(offset int64) bool {
+	if p.hasLostLock(offset) {
+		return true
+	}
 	e := p.findEntry(offset)
 	if e == nil || !e.cancelled {
 		return false

@@ -82,7 +82,7 @@ func (p *Partition) CancelKey(now int64, k *KeyRecords, spared []int64) (c KeyCa
 		case e.fate == share.Open && !e.cancelled:
 			targets = append(targets, Target{Offset: e.offset, key: k.hash, taken: true})
 		}
-		if e.phase == locked || e.claimant != 0 {
+		if e.phase == locked || e.claimant != 0 || p.hasLostLock(e.offset) {
 			c.Held = append(c.Held, e.offset)
 		}
 	}

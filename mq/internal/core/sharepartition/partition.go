@@ -133,6 +133,7 @@ type Partition struct {
 	batchIDChange        int64              // the change that saves the last batch id
 	reasons              map[int64]string   // the members' reasons for dying records
 	cancelledLocks       map[int64]int64    // by offset, the change that saves a cancellation, until its holder confirms
+	lostLocks            map[int64]int64    // by offset, the steady time at which a replaced claimant's lock ends; not saved
 	outran               []int64            // the last cancelled records that have succeeded before their holders knew; not saved
 	lastOfKey            map[uint64]int64   // by key, the offset of its last entry
 	versions             map[int64]versions // by name
@@ -475,6 +476,7 @@ func (p *Partition) Tick(now int64) {
 	p.nextScanAt = now - p.clockLevel + int64((len(p.entries)-p.goneCount)/entriesPerMilli)
 	// The records that the last leader may have handed out are reserved. End that if it is due, or set wakeAt for it.
 	p.reserveWindow(now, p.window.reservedUntil)
+	p.endLostLocks(now)
 
 	for i := range p.entries {
 		switch e := &p.entries[i]; {

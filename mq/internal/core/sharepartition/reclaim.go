@@ -47,18 +47,57 @@ func (p *Partition) waitsOutLock(e *entry) bool {
 	hasKey := e.key != 0 && e.key != share.Keyless
 	keyIsLimited := e.link == share.UntilFinished || p.settings.KeyConcurrency > 0
 	runsApart := e.name != noName || (hasKey && keyIsLimited)
-	isAwaited := e.cancelled && e.claimant != share.AnyClaimant
-	return (runsApart || isAwaited) && !p.settings.OwnNetwork
+	return (runsApart || e.cancelled) && !p.settings.OwnNetwork
 }
 
-// prolongReservation is for an entry that has just been cancelled, and was reserved as an ordinary one until then.
-func (p *Partition) prolongReservation(now int64, e *entry) {
-	if !e.reserved() || !p.waitsOutLock(e) || p.settings.DurableLocks {
-		return
+// lostLockEnd returns until when a claimant that is cut off may believe in its lock, for an entry whose reservation
+// ends before that. Otherwise it returns 0. The saved end of the reservation tells, so the result outlasts a leader.
+func (p *Partition) lostLockEnd(e *entry) int64 {
+	wasReserved := e.claimant != 0 && e.phase != locked && e.due > noDue+1 // see suspectInWindow
+	if !wasReserved || p.waitsOutLock(e) || p.settings.DurableLocks || p.settings.OwnNetwork {
+		return 0
 	}
-	e.due = now + p.longestReservation()
+	return p.dueOf(e) - p.ordinaryReservation() + p.longestReservation()
+}
+
+// reserveUntil reserves an entry that has just been cancelled, even if its ordinary reservation is over.
+func (p *Partition) reserveUntil(now int64, e *entry, end int64) {
+	e.due = end
 	e.since = p.clockLevel
 	e.asOf = p.Date.AsOf()
+	if e.phase == free || e.phase == queued {
+		p.enterPhase(now, e)
+	}
+}
+
+// noteLostLock is for an entry that is about to be delivered again. A cancellation must still wait for its claimant.
+func (p *Partition) noteLostLock(now int64, e *entry, next share.Claimant) {
+	end := p.lostLockEnd(e)
+	if end <= now || e.claimant == next {
+		return
+	}
+	if p.lostLocks == nil {
+		p.lostLocks = map[int64]int64{}
+	}
+	p.lostLocks[e.offset] = p.steady(end)
+	p.wakeForWait(end)
+}
+
+// endLostLocks forgets the lost locks that have ended, and schedules a Tick for the others.
+func (p *Partition) endLostLocks(now int64) {
+	for offset, end := range p.lostLocks {
+		if end <= p.steady(now) {
+			delete(p.lostLocks, offset)
+		} else {
+			p.wakeForWait(end + p.clockLevel)
+		}
+	}
+}
+
+// hasLostLock reports whether a record was delivered again, and an earlier member may still believe in its lock.
+func (p *Partition) hasLostLock(offset int64) bool {
+	_, has := p.lostLocks[offset]
+	return has
 }
 
 // ordinaryReservation returns for how long a record is reserved, unless it waits out its lock.

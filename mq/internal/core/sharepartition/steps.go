@@ -28,6 +28,9 @@ func (p *Partition) Step(by int64) {
 	p.stepWindow(by)             // moves the time until which members may reclaim an earlier leader's locks
 	p.recentIDs.step(by, p.Date) // the message ids that detect duplicates have dates too
 	p.reviewGraceDates()
+	for _, end := range p.lostLocks {
+		p.wakeForWait(end + p.clockLevel)
+	}
 
 	for i := range p.entries {
 		e := &p.entries[i]                          // the state of one record
