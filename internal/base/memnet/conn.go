@@ -22,6 +22,7 @@ type conn struct {
 
 	closing sync.Mutex
 	closed  bool
+	aborts  bool // see SetLinger
 }
 
 var (
@@ -63,12 +64,24 @@ func (c *conn) Close() error {
 		return opError("close", "tcp", c.remote, net.ErrClosed)
 	}
 	c.closed = true
+	aborts := c.aborts
 	c.closing.Unlock()
+	if aborts {
+		c.out.reset(syscall.ECONNRESET)
+	}
 	c.out.closeWriter()
 	c.in.closeReader()
 	if c.peer.isClosed() {
 		c.net.forget(c)
 	}
+	return nil
+}
+
+// SetLinger with 0 makes Close discard what the peer has not read, and reset the stream, as it does in TCP.
+func (c *conn) SetLinger(seconds int) error {
+	c.closing.Lock()
+	defer c.closing.Unlock()
+	c.aborts = seconds == 0
 	return nil
 }
 

@@ -312,14 +312,11 @@ func TestCancellationAwaitsAWorkerThatIsCutOff(t *testing.T) {
 				cfg.DurableLocks = c.durable
 				withRemoteClients(t, cfg, func(r *remoteTest) {
 					next := &mq.Message{ID: "A", Key: []byte("A"), Delay: time.Second}
-					r.work(func(ctx context.Context, m *mq.Message) error {
-						if c.outage > 10*time.Second {
-							return untilInterrupted(m)
-						}
+					r.work(func(ctx context.Context, _ *mq.Message) error {
 						r.Pass(2 * time.Second)
 						return r.worker.Send(ctx, next)
 					})
-					require.NoError(r, r.service.Send(r.Ctx, next))
+					require.NoError(r, r.worker.Send(r.Ctx, next)) // so its next Send reaches the producer's buffer
 					r.Elapse(2 * time.Second)
 					r.network.Partition("worker", "mq-1")
 					time.AfterFunc(c.outage, r.network.Heal)
@@ -329,11 +326,15 @@ func TestCancellationAwaitsAWorkerThatIsCutOff(t *testing.T) {
 					require.ErrorIs(r, err, c.want)
 					require.Positive(r, n)
 					require.Less(r, time.Since(began), 46*time.Second)
-					if c.want != nil {
+					wantStarts := int64(1)
+					if c.want != nil { // the worker keeps its lock, so its successor runs until the next call
 						require.ErrorContains(r, err, "orders:0-0")
+						r.Elapse(30 * time.Second)
+						harness.Must(call(r.service, r.Ctx, "A"))
+						wantStarts = r.starts.Load()
 					}
 					r.Elapse(2 * time.Minute)
-					require.EqualValues(r, 1, r.starts.Load())
+					require.Equal(r, wantStarts, r.starts.Load())
 				})
 			})
 		}
@@ -450,7 +451,7 @@ func TestCancellationAwaitsTheFirstWorkerOfARedeliveredJob(t *testing.T) {
 					r.Pass(12 * time.Second)
 					return r.worker.Send(ctx, next)
 				})
-				require.NoError(r, r.service.Send(r.Ctx, next))
+				require.NoError(r, r.worker.Send(r.Ctx, next))
 				r.Elapse(2 * time.Second)
 				r.network.Partition("worker", "mq-1")
 				time.AfterFunc(20*time.Second, r.network.Heal)
@@ -468,6 +469,51 @@ func TestCancellationAwaitsTheFirstWorkerOfARedeliveredJob(t *testing.T) {
 				before := r.starts.Load() + int64(len(redelivered))
 				r.Elapse(2 * time.Minute)
 				require.Equal(r, before, r.starts.Load()+int64(len(redelivered)))
+			})
+		})
+	}
+}
+
+// Other callers' messages share the batches and the sequence with the successor of a handler that loses its lock.
+func TestLostLockWithdrawsOnlyItsHandlersMessages(t *testing.T) {
+	for _, c := range []struct {
+		name               string
+		successorAt, other time.Duration // since the job's start; the worker is cut off at 1 s
+		want               []string
+	}{
+		{"both are in doubt", 2 * time.Second, 3 * time.Second, []string{"job", "successor", "other", "later"}},
+		{"the other is first", 3 * time.Second, 2 * time.Second, []string{"job", "other", "later"}},
+		{"neither is sent", 25 * time.Second, 24 * time.Second, []string{"job", "other", "later"}},
+		{"the other comes late", 2 * time.Second, 55 * time.Second, []string{"job", "other", "later"}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			withRemoteClients(t, mq.JobQueue("orders"), func(r *remoteTest) {
+				var mu sync.Mutex
+				var ran []string
+				r.work(func(ctx context.Context, m *mq.Message) error {
+					mu.Lock()
+					if m.ID != "job" || len(ran) == 0 {
+						ran = append(ran, m.ID)
+					}
+					mu.Unlock()
+					if r.starts.Load() > 1 {
+						return nil
+					}
+					r.Pass(c.successorAt)
+					return r.worker.Send(ctx, &mq.Message{ID: "successor"})
+				})
+				require.NoError(r, r.worker.Send(r.Ctx, &mq.Message{ID: "job"}))
+				r.Pass(time.Second)
+				r.network.Partition("worker", "mq-1")
+				time.AfterFunc(time.Minute, r.network.Heal)
+				r.Pass(c.other - time.Second)
+				require.NoError(r, r.worker.Send(r.Ctx, &mq.Message{ID: "other"}))
+				require.NoError(r, r.worker.Send(r.Ctx, &mq.Message{ID: "later"}))
+				r.Elapse(time.Minute)
+
+				mu.Lock()
+				defer mu.Unlock()
+				require.ElementsMatch(r, c.want, ran)
 			})
 		})
 	}

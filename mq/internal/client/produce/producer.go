@@ -172,7 +172,10 @@ func (p *Producer) NewWait(n int) *Wait {
 }
 
 // Recycle takes back a wait that has ended.
-func (p *Producer) Recycle(w *Wait) { p.waitPool.Put(w) }
+func (p *Producer) Recycle(w *Wait) {
+	w.Withdrawn = nil
+	p.waitPool.Put(w)
+}
 
 // Callbacks returns the runner of the records' callbacks.
 func (p *Producer) Callbacks() *callback.Runner { return &p.finisher.callback }
