@@ -48,7 +48,7 @@ const defaultDeliveriesMax = 150
 func init() {
 	queueseam.MarkBare = func(cfg any) { cfg.(*QueueConfig).bare = true }
 	queueseam.AwaitOutputs = awaitOutputs
-	queueseam.IsSuccessor = func(m any) bool { return m.(*Message).isSuccessor }
+	queueseam.IsRequested = func(m any) bool { return m.(*Message).isRequested }
 	queueseam.MarkReadsCopies = func(cfg any) { cfg.(*ConsumerConfig).readsCopies = true }
 	queueseam.MarkBoundReadsCopies = func(from any) { from.(*Bound).readsCopies = true }
 	queueseam.BeginReset = func(ctx context.Context, client any, group, topic string, to any) (queueseam.Reset, error) {

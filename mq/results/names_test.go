@@ -16,6 +16,9 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/mq/periodic"
 	"github.com/vivarium-go/vivarium/mq/table"
@@ -368,5 +371,81 @@ func TestTickAfterTheClockWasSetBackStoresItsResult(t *testing.T) {
 			require.NoError(t, p.Handler(echo)(t.Context(), m))
 		}
 		require.Equal(t, done("1"), p.get("17"))
+	})
+}
+
+// The previous version is due, but has not reached its topic yet.
+func TestWaitPassesOverAVersionThatIsAboutToArrive(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start().work(echo)
+		p.send(named("previous", 0), named("edit", 5*time.Second))
+		require.Equal(t, done("edit"), p.wait("17"))
+	})
+}
+
+// Release 17 resumes and erases only the row under that key.
+func TestOnlyJobOfAnIDSavesWhereRelease17Looks(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start().work(func(ctx context.Context, j *job) (string, error) {
+			return "", mq.RetryAfter(time.Hour, errors.Join(j.Save(ctx, 1), j.Save(ctx, 2), errors.New("later")))
+		})
+		p.send(&mq.Message{ID: "17"})
+		testwait.Sleep(5 * time.Second)
+		records := c.Records("results.exports")
+		require.Len(t, records, 2)
+		for _, r := range records {
+			require.Equal(t, `progress/"17"`, string(r.Key))
+		}
+	})
+}
+
+func TestJobsOfAnIDThatSaveAtOnceKeepTheirProgress(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start()
+		handle := p.Handler(func(ctx context.Context, j *job) (string, error) {
+			if j.Message.Deliveries > 1 {
+				assert.EqualValues(t, j.Message.Offset, j.Progress)
+				return "ok", nil
+			}
+			testwait.Sleep(time.Second)
+			return "", errors.Join(j.Save(ctx, int(j.Message.Offset)), errors.New("later"))
+		})
+		deliver := func(offset int64, deliveries int) error {
+			return handle(t.Context(), &mq.Message{ID: "17", Topic: "exports", Offset: offset + 1, Deliveries: deliveries})
+		}
+
+		c.Inject(kmsg.Produce, mqtest.Fault{Topic: "results.exports", Delay: time.Second}) // none sees another's row
+		var first sync.WaitGroup
+		for offset := range int64(3) {
+			first.Go(func() { assert.EqualError(t, deliver(offset, 1), "later") })
+		}
+		first.Wait()
+		for offset := range int64(3) {
+			require.NoError(t, deliver(offset, 2))
+		}
+	})
+}
+
+// Release 17 writes the same headers for a successor as for any other version.
+func TestSuccessorOfRelease17LeavesTheResult(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		p := c.start().work(echo)
+		p.send(named("first", 0))
+		p.wait("17")
+
+		partitions := len(must(p.client.DescribeTopic(t.Context(), delay.Topic)).Partitions)
+		partition := batch.PartitionOfKey([]byte("17"), int32(partitions))
+		producer := must(p.client.NewProducer(mq.ProducerConfig{Partitioner: func(*mq.Record, int32, int32) int32 { return partition }}))
+		successor := &mq.Record{Topic: delay.Topic}
+		for key, value := range map[string]string{
+			share.HeaderID: "17", share.HeaderReplace: "1",
+			delay.HeaderTopic: "exports", delay.HeaderPartition: "0", delay.HeaderNamedWait: "86400000",
+		} {
+			successor.Headers = append(successor.Headers, mq.Header{Key: key, Value: []byte(value)})
+		}
+		require.NoError(t, producer.SendSync(t.Context(), successor))
+		require.EqualValues(t, 1, must(p.queue.Info(t.Context())).Delayed)
+		require.Equal(t, done("first"), p.get("17"))
+		require.Equal(t, done("first"), p.wait("17"))
 	})
 }
