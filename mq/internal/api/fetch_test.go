@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
@@ -140,7 +141,7 @@ func TestFetchesThatWait(t *testing.T) {
 					f.ask(1, 0, 1)
 					f.gets(batch.HeaderLen, millis*time.Millisecond)
 				}
-				<-time.After(time.Second)
+				testwait.Sleep(time.Second)
 			}
 		},
 		"a record between the look and the wait": func(f *tailing) {
