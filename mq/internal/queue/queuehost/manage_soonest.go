@@ -61,11 +61,21 @@ func soonestRetries(n int, from int64, all []sharepartition.Attempt) []sharepart
 	})
 }
 
-// dueTimes yields the delayed messages that a queue wants.
-func (x *delayIndex) dueTimes(l *ledPartition, q *managedQueue) iter.Seq[dueTime] {
+// soonestDelayed is soonest for a queue's schedules and for its other delayed messages. It picks from each kind
+// separately, so that neither crowds the other out.
+func (x *delayIndex) soonestDelayed(l *ledPartition, q *managedQueue) (offsets []int64) {
+	for _, repeats := range []bool{false, true} {
+		offsets = append(offsets, soonest(q.Soonest, q.Cursor[l.Index], x.dueTimes(l, q, repeats))...)
+	}
+	slices.Sort(offsets)
+	return offsets
+}
+
+// dueTimes yields the delayed messages that a queue wants: the schedules, or the others.
+func (x *delayIndex) dueTimes(l *ledPartition, q *managedQueue, repeats bool) iter.Seq[dueTime] {
 	return func(yield func(dueTime) bool) {
 		for e := range x.waiting(l, q, 0) {
-			if e.wanted && !yield(dueTime{e.Offset, e.Due}) {
+			if e.wanted && e.repeats == repeats && !yield(dueTime{e.Offset, e.Due}) {
 				return
 			}
 		}
