@@ -61,7 +61,7 @@ func TestQueuePageListsASchedule(t *testing.T) {
 
 		v := b.watch("queue&name=q")
 		page := decoded[queuePage](v.until("detail", `'schedules':1.*'repeat':'0 0 1 7 \* in Asia/Tokyo'`))
-		cancel := fmt.Sprintf(`{"queue":"q","action":"cancel","refs":[%q]}`, page.Delayed.Messages[0].Ref)
+		cancel := fmt.Sprintf(`{"queue":"q","action":"cancel","refs":[%q]}`, page.Schedules.Messages[0].Ref)
 		require.JSONEq(b, `{"count":1}`, b.call("queue", cancel, http.StatusOK))
 	})
 }

@@ -21,6 +21,7 @@ type queueOutcome struct {
 // queueAction is a viewer's request for an action on a queue.
 type queueAction struct {
 	Queue, Action, ID, Key string
+	Hex                    bool     // ID or Key is in hex digits
 	Refs                   []string // the selected messages, by mq.ListedMessage.Ref
 }
 
@@ -74,6 +75,12 @@ func (be *backend) serveQueue(w http.ResponseWriter, r *http.Request) error {
 }
 
 func applyQueueAction(ctx context.Context, q *mq.Queue, in queueAction) (out queueOutcome, err error) {
+	id, badID := parseSought(in.ID, in.Hex)
+	key, badKey := parseSought(in.Key, in.Hex)
+	if err := cmp.Or(badID, badKey); err != nil {
+		return out, err
+	}
+
 	count := 0
 	switch in.Action {
 	case "pause":
@@ -97,9 +104,9 @@ func applyQueueAction(ctx context.Context, q *mq.Queue, in queueAction) (out que
 	case "cancelListed":
 		count, err = q.CancelListed(ctx, in.Refs...)
 	case "cancelID":
-		count, err = q.Cancel(ctx, in.ID)
+		count, err = q.Cancel(ctx, id)
 	case "cancelKey":
-		count, err = q.CancelKey(ctx, in.Key)
+		count, err = q.CancelKey(ctx, key)
 	case "redrive":
 		count, err = q.RedriveLetters(ctx, in.Refs...)
 	case "redriveAll":

@@ -1,8 +1,11 @@
 package console
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"net/http"
+	"net/url"
 	"strings"
 	"time"
 
@@ -12,65 +15,106 @@ import (
 // findWait is how long a search for a message's ID or key may take.
 const findWait = 30 * time.Second
 
-// findResult has the messages with an ID or a key.
+// findResult has one page of the messages with an ID or a key, in the order of earliestFirst.
 type findResult struct {
+	// ID or Key is the text that was searched for, as the viewer would type it.
 	ID  string `json:"id,omitempty"`
 	Key string `json:"key,omitempty"`
-	// Counts has the numbers of all messages with the key, of which only the first are listed.
+	// Counts has the numbers of all messages with the ID or key, on any page and in any state.
 	Counts map[mq.MessageState]int `json:"counts,omitempty"`
+	// Earlier counts the messages on earlier pages.
+	Earlier int `json:"earlier,omitempty"`
 	messageList
+}
+
+// findQuery is a viewer's search for a queue's messages.
+type findQuery struct {
+	byKey bool
+	typed string
+	isHex bool
+	state mq.MessageState // empty: any
+	after *listedRow      // the Time, Ref and State of the previous page's last row; nil for the first page
+}
+
+func parseFindQuery(in url.Values) (findQuery, error) {
+	id, key := in.Get("id"), in.Get("key")
+	if (id == "") == (key == "") {
+		return findQuery{}, badRequest("a search needs either an ID or a key")
+	}
+	query := findQuery{byKey: key != "", typed: cmp.Or(id, key), isHex: in.Get("hex") == "true", state: mq.MessageState(in.Get("state"))}
+	if after := in.Get("after"); after != "" {
+		if err := json.Unmarshal([]byte(after), &query.after); err != nil {
+			return findQuery{}, badRequest("the cursor %.40q is not a row", after)
+		}
+	}
+	return query, nil
+}
+
+// parseSought returns the ID or key that a viewer has typed. Hex digits may have the label with which lists show them.
+func parseSought(typed string, isHex bool) (string, error) {
+	if !isHex {
+		return typed, nil
+	}
+	digits := strings.TrimPrefix(strings.TrimSpace(typed), "hex")
+	sought, err := (&blob{Hex: digits}).bytes("ID or key")
+	return string(sought), err
 }
 
 // serveFind lists a queue's messages with an ID or a key. If there are none, it tries the text without the blanks
 // around it, which are easily pasted with it.
 func (be *backend) serveFind(w http.ResponseWriter, r *http.Request) error {
-	query := r.URL.Query()
-	id, key := query.Get("id"), query.Get("key")
-	if (id == "") == (key == "") {
-		return badRequest("a search needs either an ID or a key")
+	query, err := parseFindQuery(r.URL.Query())
+	if err != nil {
+		return err
+	}
+	sought, err := parseSought(query.typed, query.isHex)
+	if err != nil {
+		return err
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), findWait)
 	defer cancel()
 
-	row, q, err := be.requireQueue(ctx, query.Get("queue"))
+	row, q, err := be.requireQueue(ctx, r.URL.Query().Get("queue"))
 	if err != nil {
 		return err
 	}
 	defer q.Close()
 
-	typed, find := id, findID
-	if key != "" {
-		typed, find = key, findKey
+	find := q.Find
+	if query.byKey {
+		find = q.FindKey
 	}
-	result := find(ctx, row, q, typed)
-	foundNothing := len(result.Messages) == 0 && result.Problem == ""
-	if trimmed := strings.TrimSpace(typed); foundNothing && trimmed != typed && trimmed != "" {
-		result = find(ctx, row, q, trimmed)
+	result := query.page(row.explained(find(ctx, sought)))
+	foundNothing := len(result.Counts) == 0 && result.Problem == ""
+	trimmed := strings.TrimSpace(sought)
+	if foundNothing && !query.isHex && trimmed != sought && trimmed != "" {
+		query.typed = trimmed
+		result = query.page(row.explained(find(ctx, trimmed)))
 	}
 	replyJSON(w, result)
 	return nil
 }
 
-func findID(ctx context.Context, row *queueRow, q *mq.Queue, id string) findResult {
-	return findResult{ID: id, messageList: collect(row.explained(q.Find(ctx, id)), nil)}
-}
-
-func findKey(ctx context.Context, row *queueRow, q *mq.Queue, key string) findResult {
-	result := findResult{Key: key, Counts: map[mq.MessageState]int{}}
-	var failure error
-	result.messageList = collect(func(yield func(*mq.ListedMessage, error) bool) {
-		hasRoom := true
-		for m, err := range row.explained(q.FindKey(ctx, key)) {
-			if err != nil {
-				failure = err
-				return
-			}
-			result.Counts[m.State]++
-			hasRoom = hasRoom && yield(m, nil)
-		}
-	}, nil)
-	if failure != nil {
-		result.Problem = errorText(failure)
+// page counts all found messages, and lists those that the query asks for.
+func (query findQuery) page(found messages) findResult {
+	result := findResult{Counts: map[mq.MessageState]int{}}
+	if query.byKey {
+		result.Key = query.typed
+	} else {
+		result.ID = query.typed
 	}
+
+	result.messageList = collect(filtered(found, func(m *mq.ListedMessage) bool {
+		place := listedRow{Time: timeOf(m), Ref: m.Ref, State: stateOf(m)}
+		result.Counts[place.State]++
+		if query.state != "" && place.State != query.state {
+			return false
+		}
+		if query.after != nil && earliestFirst(place, *query.after) <= 0 {
+			result.Earlier++
+			return false
+		}
+		return true
+	}), earliestFirst)
 	return result
 }

@@ -43,14 +43,16 @@ type listedRow struct {
 type messageList struct {
 	Messages []listedRow `json:"messages,omitempty"`
 	Problem  string      `json:"problem,omitempty"`
+	Full     bool        `json:"full,omitempty"` // it has listedMax messages, and more may follow them
 }
 
 type queueLists struct {
-	Waiting  messageList `json:"waiting"`
-	Running  messageList `json:"running"`
-	Retrying messageList `json:"retrying"`
-	Delayed  messageList `json:"delayed"`
-	Dead     messageList `json:"dead"`
+	Waiting   messageList `json:"waiting"`
+	Running   messageList `json:"running"`
+	Retrying  messageList `json:"retrying"`
+	Delayed   messageList `json:"delayed"`
+	Schedules messageList `json:"schedules"`
+	Dead      messageList `json:"dead"`
 }
 
 // messages is a list such as that of mq.Queue.Running.
@@ -121,13 +123,36 @@ func (p *listPoller) readAll(q *mq.Queue, row *queueRow) {
 	read(&lists.Waiting, counts.Ready+counts.Blocked, firstWaiting(ctx, q), nil)
 	read(&lists.Running, counts.Locked, q.Running(ctx), nil)
 	read(&lists.Retrying, counts.Retrying, queueseam.SoonestRetrying(ctx, q, listedMax).(messages), earliestFirst)
-	read(&lists.Delayed, counts.Delayed+counts.Schedules, queueseam.SoonestDelayed(ctx, q, listedMax).(messages), earliestFirst)
+	read(&lists.Delayed, counts.Delayed, soonestDelayed(ctx, q, mq.StateDelayed), earliestFirst)
+	read(&lists.Schedules, counts.Schedules, soonestDelayed(ctx, q, stateSchedule), earliestFirst)
 	read(&lists.Dead, counts.Dead, queueseam.NewestLetters(ctx, q, listedMax).(messages), latestFirst)
 }
 
-// earliestFirst orders rows by their times, and then by the offsets in their refs.
+// soonestDelayed yields the delayed messages or the schedules that are due first.
+func soonestDelayed(ctx context.Context, q *mq.Queue, state mq.MessageState) messages {
+	all := queueseam.SoonestDelayed(ctx, q, listedMax).(messages)
+	return filtered(all, func(m *mq.ListedMessage) bool { return stateOf(m) == state })
+}
+
+// filtered yields the wanted messages of a list, and its error.
+func filtered(list messages, wanted func(*mq.ListedMessage) bool) messages {
+	return func(yield func(*mq.ListedMessage, error) bool) {
+		for m, err := range list {
+			if err == nil && !wanted(m) {
+				continue
+			}
+			if !yield(m, err) {
+				return
+			}
+		}
+	}
+}
+
+// earliestFirst orders rows by their times, and then by the offsets in their refs. Rows in different states may have
+// the same ref.
 func earliestFirst(a, b listedRow) int {
-	return cmp.Or(cmp.Compare(a.Time, b.Time), cmp.Compare(len(a.Ref), len(b.Ref)), cmp.Compare(a.Ref, b.Ref))
+	return cmp.Or(cmp.Compare(a.Time, b.Time), cmp.Compare(len(a.Ref), len(b.Ref)), cmp.Compare(a.Ref, b.Ref),
+		cmp.Compare(a.State, b.State))
 }
 
 func latestFirst(a, b listedRow) int { return earliestFirst(b, a) }
@@ -155,13 +180,9 @@ func collect(list messages, order func(a, b listedRow) int) (out messageList) {
 			out.Problem = errorText(err)
 			break
 		}
-		at := m.DeliverAt
-		if m.State == mq.StateDead {
-			at = m.Timestamp
-		}
 		out.Messages = append(out.Messages, listedRow{
 			Ref:        m.Ref,
-			Time:       jsonInt64(at.UnixMilli()),
+			Time:       timeOf(m),
 			Stored:     jsonInt64(m.Timestamp.UnixMilli()),
 			Deliveries: m.Deliveries,
 			Reason:     textBlob(readable(cmp.Or(m.Reason, m.Cause)), 4*listedBytesMax),
@@ -169,7 +190,7 @@ func collect(list messages, order func(a, b listedRow) int) (out messageList) {
 			Subject:    textBlob(m.Subject, listedBytesMax),
 			Key:        newBlob(m.Key, listedBytesMax),
 			Value:      newBlob(m.Value, listedBytesMax),
-			State:      m.State,
+			State:      stateOf(m),
 			Repeat:     repeatOf(m),
 		})
 		if order == nil && len(out.Messages) == listedMax {
@@ -183,7 +204,26 @@ func collect(list messages, order func(a, b listedRow) int) (out messageList) {
 	if order != nil {
 		out.keepFirst(order)
 	}
+	out.Full = len(out.Messages) == listedMax
 	return out
+}
+
+// stateSchedule is the state in which the page shows a message with Repeat. For package mq that message is delayed.
+const stateSchedule mq.MessageState = "schedule"
+
+func stateOf(m *mq.ListedMessage) mq.MessageState {
+	if m.Repeat != nil {
+		return stateSchedule
+	}
+	return m.State
+}
+
+// timeOf returns a message's listedRow.Time.
+func timeOf(m *mq.ListedMessage) jsonInt64 {
+	if m.State == mq.StateDead {
+		return jsonInt64(m.Timestamp.UnixMilli())
+	}
+	return jsonInt64(m.DeliverAt.UnixMilli())
 }
 
 // keepFirst sorts the list, and cuts it to listedMax messages.
@@ -213,10 +253,12 @@ func textBlob(text string, bytesMax int) *blob {
 	return newBlob([]byte(text), bytesMax)
 }
 
-// repeatOf returns the text of a schedule, and "" for any other message.
+// repeatOf returns the text of a schedule, with the zone of its expression, and "" for any other message.
 func repeatOf(m *mq.ListedMessage) string {
 	if m.Repeat == nil {
 		return ""
 	}
-	return m.Repeat.String()
+	schedule := *m.Repeat
+	schedule.Zone = cmp.Or(schedule.Zone, "UTC")
+	return schedule.String()
 }

@@ -95,6 +95,71 @@ func TestTheMessagesThatAreDueNextAreListed(t *testing.T) {
 	}
 }
 
+func TestSchedulesAndDelayedMessagesHaveTheirOwnLists(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		q := must(b.client.NewQueue(mq.JobQueue("q")))
+		delayed := jobs(2000) // more than a list in each partition
+		for _, m := range delayed {
+			m.Delay = time.Hour
+		}
+		require.NoError(b, q.Send(b.Context(), delayed...))
+		require.NoError(b, q.Send(b.Context(), &mq.Message{ID: "report", Repeat: &mq.Schedule{Cron: "0 9 1 6 *"}}))
+
+		page := decoded[queuePage](b.watch("queue&name=q").until("detail", `'delayed':2000,'schedules':1`))
+		require.Len(b, page.Delayed.ids(), listedMax)
+		require.Len(b, page.Schedules.Messages, 1)
+		require.Equal(b, "0 9 1 6 * in UTC", page.Schedules.Messages[0].Repeat)
+	})
+}
+
+// The page knows a ticked schedule by these fields.
+func TestAScheduleKeepsItsRefWhenItFires(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		q := must(b.client.NewQueue(mq.JobQueue("q")))
+		require.NoError(b, q.Send(b.Context(), &mq.Message{ID: "a", Repeat: &mq.Schedule{Every: time.Minute}}))
+		find := func() listedRow {
+			return decoded[findResult](b.call("find?queue=q&id=a&state=schedule", "", http.StatusOK)).Messages[0]
+		}
+		before := find()
+		testwait.Sleep(90 * time.Second)
+		after := find()
+		require.Greater(b, after.Time, before.Time)
+		require.Equal(b, []any{before.Ref, before.Repeat, before.ID}, []any{after.Ref, after.Repeat, after.ID})
+	})
+}
+
+func TestFindPagesAndTakesHex(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		q := must(b.client.NewQueue(mq.JobQueue("q")))
+		all := jobs(listedMax + 1)
+		for _, m := range all {
+			m.Key = []byte{0xff, ' '}
+		}
+		require.NoError(b, q.Send(b.Context(), all...))
+
+		const search = "find?queue=q&hex=true&key=hex+ff20"
+		first := decoded[findResult](b.call(search, "", http.StatusOK))
+		after := url.QueryEscape(string(encodeJSON(first.Messages[listedMax-1])))
+		second := decoded[findResult](b.call(search+"&after="+after, "", http.StatusOK))
+		require.Equal(b, listedMax, second.Earlier)
+		require.Equal(b, []int{listedMax}, second.ids())
+		require.Empty(b, decoded[findResult](b.call(search+"&state=dead", "", http.StatusOK)).Messages)
+
+		require.Contains(b, b.call(search+"f", "", http.StatusBadRequest), "not pairs of hex digits")
+		require.Contains(b, b.call(search+"&after=x", "", http.StatusBadRequest), "cursor")
+		require.JSONEq(b, `{"count":201}`, b.call("queue", `{"queue":"q","action":"cancelKey","key":"ff20","hex":true}`, http.StatusOK))
+	})
+}
+
+func TestDurationsLoseLittleByRounding(t *testing.T) {
+	for want, d := range map[string]time.Duration{
+		"119 s": 119 * time.Second, "2 min 59 s": 179 * time.Second, "119 min": 119 * time.Minute, "2 h": 2 * time.Hour,
+		"2 h 59 min": 179 * time.Minute, "2 days 23 h": 71 * time.Hour,
+	} {
+		require.Equal(t, want, formatDuration(d))
+	}
+}
+
 func TestListsArriveFromSlowBrokers(t *testing.T) {
 	onCluster(t, 3, func(b *bench) {
 		q := must(b.client.NewQueue(mq.JobQueue("q")))
@@ -179,9 +244,9 @@ func TestWaitingJobsShowTheirCause(t *testing.T) {
 		require.NoError(b, q.Declare(b.Context()))
 		require.NoError(b, q.Send(b.Context(), &mq.Message{Key: []byte("acme"), TTL: 5 * time.Hour}))
 		v := b.watch("queue&name=q")
-		v.until("detail", `'the queue has no receiver; expires in 4 h'`)
+		v.until("detail", `'the queue has no receiver; expires in 4 h 59 min'`)
 		require.NoError(b, q.Pause(b.Context()))
-		v.until("detail", `'the queue is paused; expires in 4 h'`)
+		v.until("detail", `'the queue is paused; expires in 4 h 59 min'`)
 	})
 
 	onCluster(t, 1, func(b *bench) {

@@ -309,15 +309,26 @@ func (p *position) queueStall(stuckFor time.Duration) *stall {
 	return nil
 }
 
-// formatDuration writes a duration in one unit.
+// formatDuration writes a duration as the function age in assets/format.js does. It rounds down.
 func formatDuration(d time.Duration) string {
+	const day = 24 * time.Hour
 	switch {
 	case d < 2*time.Minute:
 		return fmt.Sprintf("%d s", max(d, 0)/time.Second)
+	case d < 5*time.Minute:
+		return inTwoUnits(d, time.Minute, "min", time.Second, "s")
 	case d < 2*time.Hour:
 		return fmt.Sprintf("%d min", d/time.Minute)
-	case d < 48*time.Hour:
-		return fmt.Sprintf("%d h", d/time.Hour)
+	case d < 2*day:
+		return inTwoUnits(d, time.Hour, "h", time.Minute, "min")
 	}
-	return fmt.Sprintf("%d days", d/(24*time.Hour))
+	return inTwoUnits(d, day, "days", time.Hour, "h")
+}
+
+func inTwoUnits(d, large time.Duration, largeName string, small time.Duration, smallName string) string {
+	text := fmt.Sprintf("%d %s", d/large, largeName)
+	if rest := d % large / small; rest > 0 {
+		text += fmt.Sprintf(" %d %s", rest, smallName)
+	}
+	return text
 }

@@ -328,6 +328,7 @@ func (s *consoleStage) testFaults(t *testing.T) {
 	s.sees("h1", "Ensemble")
 	for _, button := range []string{"Slow", "Heal", "Kill", "Restart"} {
 		s.use("[aria-label='Server 1'] button", button)
+		s.eval(`new Promise(requestAnimationFrame)`) // until then the next button looks enabled
 	}
 	s.sees("[aria-label='Server 1'].good")
 

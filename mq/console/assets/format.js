@@ -16,13 +16,18 @@ export function size(bytes) {
   return `${(bytes / 1024 ** power).toFixed(power ? 1 : 0)} ${units[power]}`;
 }
 
-/** A duration in one unit. */
+const inTwoUnits = (n, perLarge, large, small) => `${count(Math.floor(n / perLarge))} ${large}${n % perLarge ? ` ${n % perLarge} ${small}` : ''}`;
+
+/** A duration in one or two units, rounded down. */
 export function age(millis) {
   const seconds = Math.floor(millis / 1000);
+  const minutes = Math.floor(seconds / 60);
+  const hours = Math.floor(minutes / 60);
   if (!millis) return '–';
-  if (seconds < 120) return `${seconds} s`;
-  if (seconds < 7200) return `${Math.floor(seconds / 60)} min`;
-  return seconds < 172_800 ? `${Math.floor(seconds / 3600)} h` : `${count(Math.floor(seconds / 86_400))} days`;
+  if (minutes < 2) return `${seconds} s`;
+  if (minutes < 5) return inTwoUnits(seconds, 60, 'min', 's');
+  if (hours < 2) return `${minutes} min`;
+  return hours < 48 ? inTwoUnits(minutes, 60, 'h', 'min') : inTwoUnits(hours, 24, 'days', 'h');
 }
 
 const durationUnits = [[86_400_000, 'day'], [3_600_000, 'hour'], [60_000, 'minute'], [1000, 'second'], [1, 'millisecond']];
@@ -43,11 +48,20 @@ export function settingValue(name, value) {
 
 export const clock = date => [date.getHours(), date.getMinutes(), date.getSeconds()].map(n => pad(n)).join(':');
 
+const dayOf = date => `${date.getFullYear()}-${pad(date.getMonth() + 1)}-${pad(date.getDate())}`;
+const zones = new Intl.DateTimeFormat('en', { timeZoneName: 'shortOffset' });
+
+/** Local time with its zone, for a schedule's tick. The schedule may have another zone than the viewer. */
+export function zonedTime(millis) {
+  const date = new Date(Number(millis));
+  if (Number.isNaN(date.getTime())) return String(millis);
+  return `${dayOf(date)} ${clock(date)} ${zones.formatToParts(date).find(part => part.type === 'timeZoneName').value}`;
+}
+
 /** Local time. With brief, today's date is left out. */
 export function time(millis, brief = false) {
   const date = new Date(Number(millis));
   if (millis <= 0 || Number.isNaN(date.getTime())) return String(millis);
-  const day = `${date.getFullYear()}-${pad(date.getMonth() + 1)}-${pad(date.getDate())}`;
   const exact = `${clock(date)}.${pad(date.getMilliseconds(), 3)}`;
-  return brief && date.toDateString() === new Date().toDateString() ? exact : `${day} ${exact}`;
+  return brief && date.toDateString() === new Date().toDateString() ? exact : `${dayOf(date)} ${exact}`;
 }

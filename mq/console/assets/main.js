@@ -1,8 +1,9 @@
 // The frame of the page: which view the address names, the bar above it, and the keys.
 
 import { drawWith, h, redraw, render } from './dom.js';
+import { heldNote, holdForTouch, holdWhileAiming } from './hold.js';
 import { noteChanges } from './journal.js';
-import { connection, holdRowsUnderPointer, isHeld, offers, row } from './store.js';
+import { connection, heldSince, isOutdated, offers, row } from './store.js';
 import { themeButton } from './theme.js';
 import { amqp } from './view-amqp.js';
 import { brokers } from './view-brokers.js';
@@ -50,8 +51,8 @@ function navigate() {
 }
 
 function freshness() {
-  if (connection.problem || row('status')?.problem) return badge('out of date', 'bad');
-  if (isHeld()) return badge('held');
+  if (isOutdated()) return badge('out of date', 'bad');
+  if (heldSince()) return badge('held');
   return row('status')?.groupsProblem ? badge('incomplete', 'warn') : row('console') && badge('live', 'good');
 }
 
@@ -71,6 +72,7 @@ function draw() {
   if (row('console') && !offers(current.section.needs)) location.replace(home(offered()[0]));
   const status = row('status');
   const ready = connection.current && (status || current.section.needs !== 'kafka');
+  const outdated = current.section.needs === 'kafka' ? isOutdated() : connection.problem;
   noteChanges();
   render(document.getElementById('app'), [
     bar(),
@@ -80,8 +82,10 @@ function draw() {
         status?.problem && notice(`The brokers do not respond, so their figures are the last ones known: ${status.problem}`, 'bad'),
         !status?.problem && status?.groupsProblem && ['Topics', 'Groups'].includes(current.section.title)
           && notice(`Some groups cannot be read now: ${status.groupsProblem}`)),
-      ready ? h('div.view', { key: current.key }, current.draw()) : loading()),
+      ready ? h('div.view', { key: current.key, class: outdated && 'outdated' }, current.draw()) : loading()),
+    heldNote(),
   ]);
+  holdForTouch();
 }
 
 function onKey(event) {
@@ -98,7 +102,7 @@ function start() {
   drawWith(draw);
   addEventListener('hashchange', navigate);
   addEventListener('keydown', onKey);
-  holdRowsUnderPointer();
+  holdWhileAiming();
   navigate();
 }
 

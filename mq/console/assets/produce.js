@@ -2,9 +2,7 @@
 
 import { Action } from './action.js';
 import { h } from './dom.js';
-import { field, verbatim } from './widgets.js';
-
-const encodings = (name, label, ...options) => h('select', { name, 'aria-label': label }, options.map(option => h('option', option)));
+import { encodings, field, verbatim } from './widgets.js';
 
 function parseHeaders(text) {
   return text.split(/\r?\n/).filter(line => line.trim()).map(line => {

@@ -5,10 +5,16 @@ import { count, plural } from './format.js';
 const namedMax = 12;
 const nameLengthMax = 60;
 
+function quoted({ text, hex, clipped }) {
+  const characters = [...text ?? hex];
+  const beginning = characters.slice(0, nameLengthMax).join('');
+  const isCut = clipped || characters.length > nameLengthMax;
+  return `${hex ? `hex ${beginning}` : JSON.stringify(beginning)}${isCut ? '…' : ''}`;
+}
+
 function nameOf(m) {
   const parts = [['ID', m.id], ['key', m.key], ['value', m.value]].filter(([, blob]) => blob?.size > 0);
-  const shown = parts.map(([label, blob]) => `${label} ${JSON.stringify((blob.text ?? blob.hex ?? '').slice(0, nameLengthMax))}`);
-  return [m.ref, ...shown].join(', ');
+  return [m.ref, ...parts.map(([label, blob]) => `${label} ${quoted(blob)}`)].join(', ');
 }
 
 function names(messages) {
@@ -33,9 +39,11 @@ export function buttons(queue, outcome, onSuccess = () => {}) {
   });
 }
 
+export const cancelled = answer => `Cancelled ${plural(answer.count, 'message')}.`;
 export const sentBack = answer => `Sent ${plural(answer.count, 'message')} back.`;
 
-export const redriveButton = (button, text, chosen) => button(text, 'redrive', sentBack, null, chosen);
+export const redriveButton = (button, text, chosen) =>
+  button(text, 'redrive', sentBack, `Send ${plural(chosen.length, 'dead letter')} back to the queue?`, chosen);
 
 export const dropButton = (button, text, chosen) =>
   button(text, 'drop', answer => `Dropped ${plural(answer.count, 'dead letter')}.`, `Drop ${plural(chosen.length, 'dead letter')}?`, chosen);

@@ -6,14 +6,15 @@ import { redraw } from './dom.js';
 const rows = new Map();
 let unconfirmed = new Set(); // the keys of the rows that only an earlier connection has sent
 let watching;
-let held; // a copy of the rows, which the page shows while the pointer is on a list with boxes to tick
+let held; // {rows, since}: a copy of the rows, which the page shows while the viewer may aim at a box (hold.js)
 
 /** problem says why the rows are out of date; current says that they are of this view. */
 export const connection = { problem: '', current: false };
 
-export const isHeld = () => Boolean(held);
-export const row = key => (key === 'status' ? rows : held ?? rows).get(key);
-export const all = kind => [...held ?? rows].filter(([key]) => key.startsWith(`${kind}/`)).map(([, value]) => value);
+export const isOutdated = () => Boolean(connection.problem || row('status')?.problem);
+export const heldSince = () => held?.since;
+export const row = key => (key === 'status' ? rows : held?.rows ?? rows).get(key);
+export const all = kind => [...held?.rows ?? rows].filter(([key]) => key.startsWith(`${kind}/`)).map(([, value]) => value);
 
 /** Says whether the console has 'kafka' or 'zookeeper', or allows 'writes' or 'faults'. */
 export const offers = feature => Boolean(row('console')?.[feature]);
@@ -24,17 +25,10 @@ export function unlessUnread(text, ...problems) {
   return status?.problem || problems.some(name => status?.[name]) ? 'This cannot be read now.' : text;
 }
 
-function hold(wanted) {
-  if (wanted === isHeld()) return;
-  held = wanted ? new Map(rows) : null;
+export function hold(wanted) {
+  if (wanted === Boolean(held)) return;
+  held = wanted ? { rows: new Map(rows), since: new Date() } : null;
   redraw();
-}
-
-/** Keeps the page still while the viewer aims at a box, so that a click cannot hit the neighbour. */
-export function holdRowsUnderPointer() {
-  addEventListener('pointermove', event => hold(Boolean(event.target.closest?.('table:has(input)'))));
-  addEventListener('pointerout', event => event.relatedTarget || hold(false));
-  addEventListener('keydown', () => hold(false));
 }
 
 /** Replaces the stream. With refine the view stays the same, and keeps its detail until the new one comes. */

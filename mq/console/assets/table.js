@@ -4,8 +4,6 @@ import { h, redraw } from './dom.js';
 import { byText, count } from './format.js';
 import { empty } from './widgets.js';
 
-const pageRows = 50;
-
 export class Table {
   #page = 0;
   #filter = '';
@@ -15,9 +13,10 @@ export class Table {
    * A column has a title, cell(item), and may have order(a, b) and classes: 'number', 'wide' if a narrow window leaves it out, and 'medium' if only a phone does.
    * The first column's order is the default, and breaks ties; it ascends unless the column has descends.
    * text(item) is what the filter looks at; below(item) gives further rows; none is the text for an empty table, or returns it.
+   * pageRows is the length of a page.
    */
-  constructor({ columns, key, text = key, below = () => [], none }) {
-    Object.assign(this, { columns, key, text, below, none });
+  constructor({ columns, key, text = key, below = () => [], none, pageRows = 50 }) {
+    Object.assign(this, { columns, key, text, below, none, pageRows });
     this.#sorted = columns[0];
   }
 
@@ -32,24 +31,19 @@ export class Table {
   #found(items) {
     const found = items.filter(item => !this.#filter || this.text(item).toLowerCase().includes(this.#filter));
     found.sort((a, b) => this.#sorted.order?.(a, b) || this.columns[0].order?.(a, b) || 0);
-    if (found.length > 0) this.#page = Math.min(this.#page, Math.ceil(found.length / pageRows) - 1);
+    if (found.length > 0) this.#page = Math.min(this.#page, Math.ceil(found.length / this.pageRows) - 1);
     return found;
-  }
-
-  /** The items on the current page. */
-  visible(items) {
-    return this.#found(items).slice(this.#page * pageRows, (this.#page + 1) * pageRows);
   }
 
   draw(items) {
     const found = this.#found(items);
     if (found.length === 0) return empty(items.length ? 'Nothing matches the filter.' : this.#noneText());
-    const first = this.#page * pageRows;
-    const bodies = found.slice(first, first + pageRows).map(item =>
+    const first = this.#page * this.pageRows;
+    const bodies = found.slice(first, first + this.pageRows).map(item =>
       h('tbody', { key: this.key(item) }, this.row(this.columns.map(column => column.cell(item))), this.below(item)));
     return [
       h('div.scroll', h('table', h('thead', h('tr', this.columns.map(column => this.#head(column)))), bodies)),
-      found.length > pageRows && this.#pager(first, found.length),
+      found.length > this.pageRows && pager(first, bodies.length, found.length, step => this.#turnTo(this.#page + step)),
     ];
   }
 
@@ -62,7 +56,7 @@ export class Table {
   }
 
   #turnTo(page) {
-    this.#page = Math.max(page, 0);
+    this.#page = page;
     redraw();
   }
 
@@ -75,13 +69,14 @@ export class Table {
     return h('th', { scope: 'col', class: column.classes, 'aria-sort': column.order && column === this.#sorted && direction },
       column.order ? h('button', { onclick }, column.title) : column.title);
   }
+}
 
-  #pager(first, total) {
-    const last = Math.min(first + pageRows, total);
-    const button = (text, step, atEnd) => h('button', { 'aria-disabled': String(atEnd), onclick: () => this.#turnTo(this.#page + step) }, text);
-    return h('footer', h('span', `${count(first + 1)}–${count(last)} of ${count(total)}`),
-      button('Previous', -1, first === 0), button('Next', 1, last === total));
-  }
+/** The footer of a page that shows some rows, from the index first on. turn gets -1 or 1. */
+export function pager(first, shown, total, turn) {
+  const last = first + shown;
+  const button = (text, step, atEnd) => h('button', { 'aria-disabled': String(atEnd), onclick: () => atEnd || turn(step) }, text);
+  return h('footer', h('span', `${count(first + 1)}–${count(last)} of ${count(total)}`),
+    button('Previous', -1, first === 0), button('Next', 1, last === total));
 }
 
 /** A column with one field of text. */

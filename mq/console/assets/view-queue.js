@@ -3,8 +3,8 @@
 import { Action } from './action.js';
 import { inline } from './bytes.js';
 import { h, redraw } from './dom.js';
-import { age, byText, count, plural, time } from './format.js';
-import { buttons, dropButton, redriveButton, sentBack } from './queue-buttons.js';
+import { age, byText, count, plural, time, zonedTime } from './format.js';
+import { buttons, cancelled, dropButton, redriveButton, sentBack } from './queue-buttons.js';
 import { findCard, labelColumn } from './queue-find.js';
 import { QueueHistory } from './queue-history.js';
 import { offers, row, watch } from './store.js';
@@ -13,17 +13,28 @@ import { figure, queueState } from './view-queues.js';
 import { badge, card, empty, heading, link, loading, notice, tile } from './widgets.js';
 
 const earliestFirst = (a, b) => a.time - b.time || byText(a.ref, b.ref);
+const latestFirst = (a, b) => earliestFirst(b, a);
 
-// A new cluster or topic uses the same refs again.
-const identity = m => `${m.ref} ${m.stored}`;
+// A new cluster or topic uses the same refs again. Brokers store a schedule anew at each tick, and a delayed message when they move it.
+function identity(m) {
+  if (m.state === 'schedule') return `${m.ref} ${m.repeat} ${m.id?.text ?? m.id?.hex}`;
+  return `${m.ref} ${m.state === 'delayed' ? m.time : m.stored}`;
+}
+
+/** Returns the ticked messages that a list may have left out, because it ends before them. */
+function beyondEnd(messages, ticked, order) {
+  const last = messages.toSorted(order).at(-1);
+  return ticked.filter(m => !messages.some(listed => listed.ref === m.ref) && (!last || order(last, m) < 0));
+}
 
 /** A list of messages. tools(button, messages) gives the buttons for those that are chosen. */
 function messageCard(queue, title, none, columns, tools, { descends = false } = {}) {
-  let chosen = new Set();
+  const order = descends ? latestFirst : earliestFirst;
+  let chosen = new Map(); // the ticked messages, by identity
   const outcome = new Action();
   const box = m => {
     const onchange = event => {
-      if (event.target.checked) chosen.add(identity(m));
+      if (event.target.checked) chosen.set(identity(m), m);
       else chosen.delete(identity(m));
       redraw();
     };
@@ -34,7 +45,7 @@ function messageCard(queue, title, none, columns, tools, { descends = false } = 
     key: m => m.ref,
     none,
     columns: [
-      { title: 'Ref', cell: box, descends, order: descends ? (a, b) => earliestFirst(b, a) : earliestFirst },
+      { title: 'Ref', cell: box, descends, order },
       { ...labelColumn('ID', 'id'), classes: null },
       labelColumn('Subject', 'subject'),
       ...columns,
@@ -44,18 +55,20 @@ function messageCard(queue, title, none, columns, tools, { descends = false } = 
   });
   const button = buttons(queue, outcome, () => chosen.clear());
   return (list, total = 0) => {
-    const { messages = [], problem } = total > 0 ? list : {}; // a list may be older than its count
+    const { messages = [], problem, full } = total > 0 ? list : {}; // a list may be older than its count
     const isUnread = total === 0 && row('detail').queue.problem; // an incomplete count of 0 proves nothing
     const missing = messages.length === 0 && total > 0;
-    const ticked = messages.filter(m => chosen.has(identity(m))); // also on other pages
-    chosen = new Set(ticked.map(identity));
+    const isPartial = full || problem || isUnread || total > messages.length;
+    const rows = [...messages, ...isPartial ? beyondEnd(messages, [...chosen.values()], order) : []];
+    const ticked = rows.filter(m => chosen.has(identity(m))); // also on other pages
+    chosen = new Map(ticked.map(m => [identity(m), m]));
     return card(title,
       offers('writes') && h('span.buttons', tools(button, ticked)),
       h('div.outcomes', notice(problem), outcome.draw()),
       isUnread && empty('This cannot be read now.'),
       missing && !problem && loading(),
-      !isUnread && !missing && h('div.messages', table.draw(messages)),
-      messages.length > 0 && total > messages.length && h('footer', `${count(messages.length)} of ${count(total)}. The command vivarium queues lists all.`));
+      !isUnread && !missing && h('div.messages', table.draw(rows)),
+      messages.length > 0 && total > rows.length && h('footer', `${count(rows.length)} of ${count(total)}. The command vivarium queues lists all.`));
   };
 }
 
@@ -67,8 +80,7 @@ const attemptColumns = [
   { title: 'Reason', classes: 'name', cell: m => (m.reason ? inline(m.reason) : '–') },
 ];
 
-const cancelButton = (button, chosen) => button('Cancel these', 'cancelListed', answer => `Cancelled ${plural(answer.count, 'message')}.`,
-  `Cancel ${plural(chosen.length, 'message')}?`, chosen);
+const cancelButton = (button, chosen) => button('Cancel these', 'cancelListed', cancelled, `Cancel ${plural(chosen.length, 'message')}?`, chosen);
 
 const waitingCard = queue => messageCard(queue, 'Waiting', 'No message is ready or blocked.',
   [{ title: 'State', classes: 'whole', cell: m => badge(m.state) }, ...attemptColumns], cancelButton);
@@ -84,9 +96,13 @@ const retryingCard = queue => messageCard(queue, 'Retrying', 'No message waits f
   });
 
 const delayedCard = queue => messageCard(queue, 'Delayed messages', 'No message is delayed.',
-  [{ title: 'Due', classes: 'whole', cell: m => time(m.time, true) }, { title: 'Repeat', classes: 'name', cell: m => m.repeat ?? '–' }],
-  (button, chosen) => button('Cancel chosen', 'cancel', answer => `Cancelled ${plural(answer.count, 'message')}.`,
-    `Cancel ${plural(chosen.length, 'message')}, for all readers of the topic?`, chosen));
+  [{ title: 'Due', classes: 'whole', cell: m => time(m.time, true) }],
+  (button, chosen) => button('Cancel chosen', 'cancel', cancelled, `Cancel ${plural(chosen.length, 'message')}, for all readers of the topic?`, chosen));
+
+const schedulesCard = queue => messageCard(queue, 'Schedules', 'The queue has no schedule.',
+  [{ title: 'Repeat', classes: 'name', cell: m => m.repeat }, { title: 'Next tick', cell: m => zonedTime(m.time) }],
+  (button, chosen) => button('End chosen', 'cancel', answer => `Ended ${plural(answer.count, 'schedule')}.`,
+    `End ${plural(chosen.length, 'schedule')}, for all readers of the topic?`, chosen));
 
 const lettersCard = queue => messageCard(queue, 'Dead letters', 'The queue has no dead letters.', [
   { title: 'Dead-lettered', classes: 'wide whole', cell: m => time(m.time, true) },
@@ -124,7 +140,7 @@ const tiles = q => h('div.tiles',
   countTile('Blocked', figure(q, 'blocked'), 'Waiting'),
   countTile('Delayed', figure(q, 'delayed'), 'Delayed messages'),
   q.deadLetters ? countTile('Dead', figure(q, 'dead'), 'Dead letters') : tile('Dead', figure(q, 'dead')),
-  q.schedules > 0 && countTile('Schedules', count(q.schedules), 'Delayed messages'),
+  q.schedules > 0 && countTile('Schedules', count(q.schedules)),
   tile('Oldest', age(q.oldestMs)));
 
 const receivers = q => `${figure(q, 'receivers')} ${q.receivers === 1 ? 'receiver' : 'receivers'}`;
@@ -147,13 +163,16 @@ export function queue(query, signal) {
   const running = runningCard(name);
   const retrying = retryingCard(name);
   const delayed = delayedCard(name);
+  const schedules = schedulesCard(name);
   const letters = lettersCard(name);
+  let hadSchedules = false; // their card stays after the last has ended, with the outcome
   watch({ view: 'queue', name });
   return () => {
     const page = row('detail');
     const shown = page?.queue;
     const isQueue = shown && !shown.ofTable; // the group of a table has only dead letters and timers
     if (shown) history.add(page.at, shown);
+    hadSchedules ||= shown?.schedules > 0;
     return [
       heading(name, shown && [badge(isQueue ? receivers(shown) : 'of a table'), shown.priorities > 1 && badge(`${shown.priorities} priorities`), queueState(shown)]),
       notice(row('problem') || shown?.problem),
@@ -165,7 +184,8 @@ export function queue(query, signal) {
         isQueue && [tiles(shown), history.draw()],
         find(isQueue),
         isQueue && retrying(page.retrying, shown.retrying),
-        delayed(page.delayed, (shown.delayed ?? 0) + (shown.schedules ?? 0)),
+        delayed(page.delayed, shown.delayed),
+        hadSchedules && schedules(page.schedules, shown.schedules),
         shown.deadLetters && letters(page.dead, shown.dead),
         // These are last, since their heights change all the time.
         isQueue && waiting(page.waiting, (shown.ready ?? 0) + (shown.blocked ?? 0)),

@@ -29,7 +29,7 @@ const table = new Table({
   columns: [
     { title: 'Queue', cell: q => [h('b', link('queue', q.name)), ' ', queueState(q)], order: (a, b) => byText(a.name, b.name) },
     column('Ready', 'ready', 'number'), column('Running', 'locked'), column('Retrying', 'retrying'), column('Blocked', 'blocked'),
-    column('Delayed', 'delayed'), column('Dead', 'dead', 'number'),
+    column('Delayed', 'delayed'), column('Dead', 'dead', 'number'), column('Schedules', 'schedules'),
     { title: 'Oldest', classes: 'number wide', cell: q => age(q.oldestMs), order: most(q => q.oldestMs) },
     column('Receivers', 'receivers'),
   ],
@@ -44,7 +44,7 @@ export function queues() {
       heading('Queues'),
       notice(row('problem') || list?.problem),
       offers('writes') && declare(),
-      list ? (list.queues || !list.problem) && card('Messages by queue', table.filterBox('Filter queues'), table.draw(list.queues ?? [])) : !row('problem') && loading(),
+      list ? (list.queues || !list.problem) && card('Messages by queue', table.filterBox('Filter queues'), h('div.counts', table.draw(list.queues ?? []))) : !row('problem') && loading(),
     ];
   };
 }

@@ -2,6 +2,7 @@
 
 import { h } from './dom.js';
 import { byText, count, plural, settingValue } from './format.js';
+import { isOutdated } from './store.js';
 
 export const href = (view, query) => `#${view}${query ? `?${new URLSearchParams(query)}` : ''}`;
 export const link = (view, name, text = name) => h('a.name', { href: href(view, { name }) }, text || '(no name)');
@@ -13,6 +14,7 @@ export const empty = text => h('p.empty', text);
 export const loading = () => empty('Asking the cluster…');
 export const verbatim = { autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' };
 export const field = (label, control) => h('label.field', h('span', label), control);
+export const encodings = (name, label, ...options) => h('select', { name, 'aria-label': label }, options.map(option => h('option', option)));
 export const heading = (title, ...rest) => h('div.heading', h('h1.name', title), rest);
 export const card = (title, tools, ...body) => h('section.card', { 'aria-label': title }, h('header', h('h2', title), tools), body);
 export const facts = pairs => h('dl.facts', pairs.map(([name, value]) => [h('dt', name), h('dd', value)]));
@@ -50,6 +52,7 @@ export const groupLink = reader => [link('group', reader.name), reader.type === 
 
 /** How a group does, or why it stands still. */
 export function progress(reader) {
+  if (isOutdated()) return badge('not known');
   if (reader.stall) return stall(reader.stall);
   if (reader.members === 0) return badge(reader.lag > 0 ? 'no member' : 'idle');
   if (reader.lag < 0) return h('div.state', badge('no commits'), h('span.why', plural(reader.members, 'member')));
