@@ -48,7 +48,10 @@ func (f *recordSeen) replay(m *model) {
 
 	candidates := m.candidates(f)
 	isHiddenBy := func(c, other candidate) bool {
-		return other.exists == surely && m.hides(other, c)
+		// A plain job with the ID may have replaced the later tick's result before a redriven tick has run.
+		liesBetween := func(job candidate) bool { return !job.record.isTick && m.hides(job, other) && m.hides(c, job) }
+		forgotten := c.record.isTick && other.record.isTick && slices.ContainsFunc(candidates, liesBetween)
+		return other.exists == surely && m.hides(other, c) && !forgotten
 	}
 	for _, c := range candidates {
 		matches := c.state == state && (state != results.StateDone || c.record.number == f.result)
