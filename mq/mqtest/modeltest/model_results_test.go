@@ -48,10 +48,8 @@ func (f *recordSeen) replay(m *model) {
 
 	candidates := m.candidates(f)
 	isHiddenBy := func(c, other candidate) bool {
-		// A plain job with the ID may have replaced the later tick's result before a redriven tick has run.
-		liesBetween := func(job candidate) bool { return !job.record.isTick && m.hides(job, other) && m.hides(c, job) }
-		forgotten := c.record.isTick && other.record.isTick && slices.ContainsFunc(candidates, liesBetween)
-		return other.exists == surely && m.hides(other, c) && !forgotten
+		completesCycle := func(third candidate) bool { return m.formCycle(other, c, third) }
+		return other.exists == surely && m.hides(other, c) && !slices.ContainsFunc(candidates, completesCycle)
 	}
 	for _, c := range candidates {
 		matches := c.state == state && (state != results.StateDone || c.record.number == f.result)
@@ -106,4 +104,11 @@ func (m *model) hides(newer, older candidate) bool {
 		return a.arrives.Sub(b.arrives) > 3*time.Second
 	}
 	return a.sentIn > b.sentIn
+}
+
+// formCycle reports whether the result of third may replace that of newer, and be replaced by that of older. Two ticks go
+// by their times, and a plain job by its place in the log, so a redriven tick can make the order of the three a cycle.
+func (m *model) formCycle(newer, older, third candidate) bool {
+	ticks := only([]candidate{newer, older, third}, func(c candidate) bool { return c.record.isTick })
+	return len(ticks) == 2 && !m.hides(newer, third) && !m.hides(third, older)
 }

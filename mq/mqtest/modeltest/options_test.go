@@ -69,6 +69,8 @@ const (
 	gaveUpPercentMax = 2
 	// sequencesForCoverage is the least number of sequences that coverage judges. A handful of seeds proves no rate.
 	sequencesForCoverage = 50
+	// fixedSeedMax is the last seed that coverage counts. Later seeds differ from run to run, and could fail it by chance.
+	fixedSeedMax = 1_000_000
 )
 
 // coverage counts what the sequences of a test have checked. It is safe for concurrent use.

@@ -28,7 +28,10 @@ func TestSequences(t *testing.T) {
 			for _, seed := range sim.Seeds(t, p.wholeSeeds, p.sampleSeeds) {
 				t.Run(fmt.Sprint(seed), func(t *testing.T) {
 					steps := generate(seed, p)
-					covered.add(steps, verify(t, p, steps))
+					m := verify(t, p, steps)
+					if seed <= fixedSeedMax {
+						covered.add(steps, m)
+					}
 				})
 			}
 		})
