@@ -23,6 +23,7 @@ type queueAction struct {
 	Queue, Action, ID, Key string
 	Hex                    bool     // ID or Key is in hex digits
 	Refs                   []string // the selected messages, by mq.ListedMessage.Ref
+	TopicIDs               string   // of the list that Refs are from; see backend.topicIDs
 }
 
 // requireQueue opens the queue with the display name shown, or returns an HTTP error. It returns the queue's counts,
@@ -52,6 +53,9 @@ func (be *backend) serveQueue(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	defer q.Close()
+	if in.TopicIDs != "" && in.TopicIDs != be.topicIDs(ctx, row) {
+		return statusError(http.StatusConflict, "nothing was done, because the topics of %s may have been created anew since this list was read: update it, and choose again", row.Name)
+	}
 	if in.Action == "redrive" || in.Action == "redriveAll" {
 		if len(row.Topics) > 1 {
 			return statusError(http.StatusConflict, "%s reads both %s and %s, and a redrive sends dead letters back to one topic", row.Name, row.Topics[0], row.Topics[1])
@@ -63,7 +67,7 @@ func (be *backend) serveQueue(w http.ResponseWriter, r *http.Request) error {
 	}
 
 	out, err := applyQueueAction(ctx, q, in)
-	be.settingChanges.Add(1) // a pause is a setting, so the cached settings must be read again
+	be.settingChanges.Add(1) // for queueLists.Writes, and because a pause is one of the cached settings
 	if err != nil && out.Count > 0 {
 		return statusError(http.StatusBadGateway, "after %d messages: %s", out.Count, errorText(err))
 	}

@@ -3,7 +3,7 @@ package console
 import (
 	"cmp"
 	"context"
-	"encoding/json"
+	"fmt"
 	"net/http"
 	"net/url"
 	"strings"
@@ -15,7 +15,7 @@ import (
 // findWait is how long a search for a message's ID or key may take.
 const findWait = 30 * time.Second
 
-// findResult has one page of the messages with an ID or a key, in the order of earliestFirst.
+// findResult has one page of the messages with an ID or a key, in the order of placeOf.
 type findResult struct {
 	// ID or Key is the text that was searched for, as the viewer would type it.
 	ID  string `json:"id,omitempty"`
@@ -24,6 +24,9 @@ type findResult struct {
 	Counts map[mq.MessageState]int `json:"counts,omitempty"`
 	// Earlier counts the messages on earlier pages.
 	Earlier int `json:"earlier,omitempty"`
+	// Next is the findQuery.after of the next page.
+	Next     string `json:"next,omitempty"`
+	TopicIDs string `json:"topicIDs"` // see backend.topicIDs
 	messageList
 }
 
@@ -33,7 +36,7 @@ type findQuery struct {
 	typed string
 	isHex bool
 	state mq.MessageState // empty: any
-	after *listedRow      // the Time, Ref and State of the previous page's last row; nil for the first page
+	after string          // the place of the previous page's last row; empty for the first page
 }
 
 func parseFindQuery(in url.Values) (findQuery, error) {
@@ -41,13 +44,10 @@ func parseFindQuery(in url.Values) (findQuery, error) {
 	if (id == "") == (key == "") {
 		return findQuery{}, badRequest("a search needs either an ID or a key")
 	}
-	query := findQuery{byKey: key != "", typed: cmp.Or(id, key), isHex: in.Get("hex") == "true", state: mq.MessageState(in.Get("state"))}
-	if after := in.Get("after"); after != "" {
-		if err := json.Unmarshal([]byte(after), &query.after); err != nil {
-			return findQuery{}, badRequest("the cursor %.40q is not a row", after)
-		}
-	}
-	return query, nil
+	return findQuery{
+		byKey: key != "", typed: cmp.Or(id, key), isHex: in.Get("hex") == "true",
+		state: mq.MessageState(in.Get("state")), after: in.Get("after"),
+	}, nil
 }
 
 // parseSought returns the ID or key that a viewer has typed. Hex digits may have the label with which lists show them.
@@ -80,6 +80,7 @@ func (be *backend) serveFind(w http.ResponseWriter, r *http.Request) error {
 	}
 	defer q.Close()
 
+	topicIDs := be.topicIDs(ctx, row)
 	find := q.Find
 	if query.byKey {
 		find = q.FindKey
@@ -91,6 +92,7 @@ func (be *backend) serveFind(w http.ResponseWriter, r *http.Request) error {
 		query.typed = trimmed
 		result = query.page(row.explained(find(ctx, trimmed)))
 	}
+	result.TopicIDs = topicIDs
 	replyJSON(w, result)
 	return nil
 }
@@ -105,16 +107,34 @@ func (query findQuery) page(found messages) findResult {
 	}
 
 	result.messageList = collect(filtered(found, func(m *mq.ListedMessage) bool {
-		place := listedRow{Time: timeOf(m), Ref: m.Ref, State: stateOf(m)}
-		result.Counts[place.State]++
-		if query.state != "" && place.State != query.state {
+		result.Counts[stateOf(m)]++
+		if query.state != "" && stateOf(m) != query.state {
 			return false
 		}
-		if query.after != nil && earliestFirst(place, *query.after) <= 0 {
+		if placeOf(m) <= query.after {
 			result.Earlier++
 			return false
 		}
 		return true
-	}), earliestFirst)
+	}), byPlace)
+	if n := len(result.Messages); n > 0 {
+		result.Next = result.Messages[n-1].place
+	}
 	return result
 }
+
+// placeOf returns a text that sorts a message by its topic, partition and offset. These stay the same while it runs,
+// fails and is dead-lettered, so that the pages of a search neither skip nor repeat it. A delayed message has no offset
+// yet. It sorts before all others, and so may be listed again once it is due, but is not skipped.
+func placeOf(m *mq.ListedMessage) string {
+	if m.State == mq.StateDelayed {
+		return fmt.Sprintf("0 %30s", m.Ref)
+	}
+	letter := "~" // after any ref, so that the last row of a page does not come again as a dead letter
+	if m.State == mq.StateDead {
+		letter = m.Ref // several dead letters may name one offset
+	}
+	return fmt.Sprintf("1 %q %10d %19d %s", m.Topic, m.Partition, m.Offset, letter)
+}
+
+func byPlace(a, b listedRow) int { return cmp.Compare(a.place, b.place) }

@@ -38,15 +38,22 @@ type listedRow struct {
 	Value      *blob           `json:"value"`
 	State      mq.MessageState `json:"state"`
 	Repeat     string          `json:"repeat,omitempty"`
+
+	place string // see placeOf
 }
 
 type messageList struct {
 	Messages []listedRow `json:"messages,omitempty"`
 	Problem  string      `json:"problem,omitempty"`
 	Full     bool        `json:"full,omitempty"` // it has listedMax messages, and more may follow them
+	Read     bool        `json:"read,omitempty"` // the brokers were asked for it, and have responded or failed
 }
 
 type queueLists struct {
+	TopicIDs string `json:"topicIDs"` // see backend.topicIDs
+	// Writes is backend.settingChanges from before the last complete round. When it changes, the lists show a write.
+	Writes int64 `json:"writes"`
+
 	Waiting   messageList `json:"waiting"`
 	Running   messageList `json:"running"`
 	Retrying  messageList `json:"retrying"`
@@ -72,7 +79,7 @@ type listPoller struct {
 
 // poll starts a round of reading unless one is running, waits for it for listingWait, and returns the latest lists. It
 // takes over q, and closes it.
-func (p *listPoller) poll(ctx context.Context, q *mq.Queue, row *queueRow) queueLists {
+func (p *listPoller) poll(ctx context.Context, be *backend, q *mq.Queue, row *queueRow, writes int64) queueLists {
 	select {
 	case <-p.round:
 		p.round = nil
@@ -84,7 +91,10 @@ func (p *listPoller) poll(ctx context.Context, q *mq.Queue, row *queueRow) queue
 		p.running.Go(func() {
 			defer close(round)
 			defer q.Close()
-			p.readAll(q, row)
+			p.readAll(be, q, row)
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			p.mu.lists.Writes = writes
 		})
 	} else {
 		_ = q.Close()
@@ -101,37 +111,45 @@ func (p *listPoller) poll(ctx context.Context, q *mq.Queue, row *queueRow) queue
 	return p.mu.lists
 }
 
-func (p *listPoller) readAll(q *mq.Queue, row *queueRow) {
+func (p *listPoller) readAll(be *backend, q *mq.Queue, row *queueRow) {
 	ctx, cancel := context.WithTimeout(p.streaming, listingTimeout)
 	defer cancel()
+	lists := &p.mu.lists
+	topicIDs := be.topicIDs(ctx, row)
+	p.mu.Lock()
+	if lists.TopicIDs != topicIDs {
+		*lists = queueLists{TopicIDs: topicIDs, Writes: lists.Writes}
+	}
+	p.mu.Unlock()
+
 	var reading sync.WaitGroup
 	defer reading.Wait()
-
-	read := func(into *messageList, count int64, list messages, order func(a, b listedRow) int) {
+	store := func(into *messageList, result messageList) {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		*into = result
+	}
+	read := func(into *messageList, count int64, list messages, order rowOrder) {
 		reading.Go(func() {
 			var result messageList
 			if count > 0 {
 				result = collect(row.explained(list), order)
 			}
-			p.mu.Lock()
-			defer p.mu.Unlock()
-			*into = result
+			store(into, result)
 		})
 	}
-	lists := &p.mu.lists
 	counts := row.Counts
 	read(&lists.Waiting, counts.Ready+counts.Blocked, firstWaiting(ctx, q), nil)
 	read(&lists.Running, counts.Locked, q.Running(ctx), nil)
 	read(&lists.Retrying, counts.Retrying, queueseam.SoonestRetrying(ctx, q, listedMax).(messages), earliestFirst)
-	read(&lists.Delayed, counts.Delayed, soonestDelayed(ctx, q, mq.StateDelayed), earliestFirst)
-	read(&lists.Schedules, counts.Schedules, soonestDelayed(ctx, q, stateSchedule), earliestFirst)
 	read(&lists.Dead, counts.Dead, queueseam.NewestLetters(ctx, q, listedMax).(messages), latestFirst)
-}
 
-// soonestDelayed yields the delayed messages or the schedules that are due first.
-func soonestDelayed(ctx context.Context, q *mq.Queue, state mq.MessageState) messages {
-	all := queueseam.SoonestDelayed(ctx, q, listedMax).(messages)
-	return filtered(all, func(m *mq.ListedMessage) bool { return stateOf(m) == state })
+	var delayed, schedules messageList
+	if counts.Delayed+counts.Schedules > 0 {
+		delayed, schedules = collectDelayed(queueseam.SoonestDelayed(ctx, q, listedMax).(messages))
+	}
+	store(&lists.Delayed, delayed)
+	store(&lists.Schedules, schedules)
 }
 
 // filtered yields the wanted messages of a list, and its error.
@@ -148,11 +166,12 @@ func filtered(list messages, wanted func(*mq.ListedMessage) bool) messages {
 	}
 }
 
-// earliestFirst orders rows by their times, and then by the offsets in their refs. Rows in different states may have
-// the same ref.
+// rowOrder compares two rows, for sorting.
+type rowOrder func(a, b listedRow) int
+
+// earliestFirst orders rows by their times, and then by the offsets in their refs.
 func earliestFirst(a, b listedRow) int {
-	return cmp.Or(cmp.Compare(a.Time, b.Time), cmp.Compare(len(a.Ref), len(b.Ref)), cmp.Compare(a.Ref, b.Ref),
-		cmp.Compare(a.State, b.State))
+	return cmp.Or(cmp.Compare(a.Time, b.Time), cmp.Compare(len(a.Ref), len(b.Ref)), cmp.Compare(a.Ref, b.Ref))
 }
 
 func latestFirst(a, b listedRow) int { return earliestFirst(b, a) }
@@ -174,38 +193,66 @@ func firstWaiting(ctx context.Context, q *mq.Queue) messages {
 }
 
 // collect returns the first listedMax messages of a list. With an order it reads the whole list, and sorts it first.
-func collect(list messages, order func(a, b listedRow) int) (out messageList) {
+func collect(list messages, order rowOrder) (out messageList) {
 	for m, err := range list {
 		if err != nil {
 			out.Problem = errorText(err)
 			break
 		}
-		out.Messages = append(out.Messages, listedRow{
-			Ref:        m.Ref,
-			Time:       timeOf(m),
-			Stored:     jsonInt64(m.Timestamp.UnixMilli()),
-			Deliveries: m.Deliveries,
-			Reason:     textBlob(readable(cmp.Or(m.Reason, m.Cause)), 4*listedBytesMax),
-			ID:         textBlob(m.ID, listedBytesMax),
-			Subject:    textBlob(m.Subject, listedBytesMax),
-			Key:        newBlob(m.Key, listedBytesMax),
-			Value:      newBlob(m.Value, listedBytesMax),
-			State:      stateOf(m),
-			Repeat:     repeatOf(m),
-		})
+		out.add(m, order)
 		if order == nil && len(out.Messages) == listedMax {
 			break
 		}
-		if len(out.Messages) == 2*listedMax { // the whole list may not fit into memory
-			out.keepFirst(order)
+	}
+	out.finish(order)
+	return out
+}
+
+// collectDelayed splits a list into the delayed messages and the schedules that are due first.
+func collectDelayed(list messages) (delayed, schedules messageList) {
+	for m, err := range list {
+		switch {
+		case err != nil:
+			delayed.Problem = errorText(err)
+			schedules.Problem = delayed.Problem
+		case stateOf(m) == stateSchedule:
+			schedules.add(m, earliestFirst)
+		default:
+			delayed.add(m, earliestFirst)
 		}
 	}
+	delayed.finish(earliestFirst)
+	schedules.finish(earliestFirst)
+	return delayed, schedules
+}
 
-	if order != nil {
-		out.keepFirst(order)
+func (l *messageList) add(m *mq.ListedMessage, order rowOrder) {
+	l.Messages = append(l.Messages, listedRow{
+		Ref:        m.Ref,
+		Time:       timeOf(m),
+		Stored:     jsonInt64(m.Timestamp.UnixMilli()),
+		Deliveries: m.Deliveries,
+		Reason:     textBlob(readable(cmp.Or(m.Reason, m.Cause)), 4*listedBytesMax),
+		ID:         textBlob(m.ID, listedBytesMax),
+		Subject:    textBlob(m.Subject, listedBytesMax),
+		Key:        newBlob(m.Key, listedBytesMax),
+		Value:      newBlob(m.Value, listedBytesMax),
+		State:      stateOf(m),
+		Repeat:     repeatOf(m),
+		place:      placeOf(m),
+	})
+	if len(l.Messages) == 2*listedMax { // the whole list may not fit into memory
+		l.keepFirst(order)
 	}
-	out.Full = len(out.Messages) == listedMax
-	return out
+}
+
+// finish follows the last call of add.
+func (l *messageList) finish(order rowOrder) {
+	if order != nil {
+		l.keepFirst(order)
+	}
+	l.Full = len(l.Messages) == listedMax
+	l.Read = true
 }
 
 // stateSchedule is the state in which the page shows a message with Repeat. For package mq that message is delayed.
@@ -227,7 +274,7 @@ func timeOf(m *mq.ListedMessage) jsonInt64 {
 }
 
 // keepFirst sorts the list, and cuts it to listedMax messages.
-func (l *messageList) keepFirst(order func(a, b listedRow) int) {
+func (l *messageList) keepFirst(order rowOrder) {
 	slices.SortFunc(l.Messages, order)
 	l.Messages = firstN(l.Messages, listedMax)
 }

@@ -139,16 +139,74 @@ func TestFindPagesAndTakesHex(t *testing.T) {
 
 		const search = "find?queue=q&hex=true&key=hex+ff20"
 		first := decoded[findResult](b.call(search, "", http.StatusOK))
-		after := url.QueryEscape(string(encodeJSON(first.Messages[listedMax-1])))
+		after := url.QueryEscape(first.Next)
 		second := decoded[findResult](b.call(search+"&after="+after, "", http.StatusOK))
 		require.Equal(b, listedMax, second.Earlier)
 		require.Equal(b, []int{listedMax}, second.ids())
 		require.Empty(b, decoded[findResult](b.call(search+"&state=dead", "", http.StatusOK)).Messages)
 
 		require.Contains(b, b.call(search+"f", "", http.StatusBadRequest), "not pairs of hex digits")
-		require.Contains(b, b.call(search+"&after=x", "", http.StatusBadRequest), "cursor")
 		require.JSONEq(b, `{"count":201}`, b.call("queue", `{"queue":"q","action":"cancelKey","key":"ff20","hex":true}`, http.StatusOK))
 	})
+}
+
+func TestFindPagesNeitherSkipNorRepeatWhenStatesChange(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		const n = listedMax + 50
+		q := must(b.client.NewQueue(mq.JobQueue("q")))
+		all := jobs(n)
+		for _, m := range all {
+			m.Key = []byte("acme")
+		}
+		require.NoError(b, q.Send(b.Context(), all...))
+
+		const search = "find?queue=q&key=acme"
+		first := decoded[findResult](b.call(search, "", http.StatusOK))
+		settle(b, q, n, func(id int) error {
+			if id%2 == 1 {
+				return reject(id)
+			}
+			return mq.RetryAfter(time.Duration(n-id)*time.Hour, errors.New("busy"))
+		})
+		b.watch("queue&name=q").until("detail", `'dead':125`)
+		second := decoded[findResult](b.call(search+"&after="+url.QueryEscape(first.Next), "", http.StatusOK))
+		found := slices.Concat(first.ids(), second.ids())
+		require.Len(b, found, n)
+		for i, id := range found {
+			require.Equal(b, i, id)
+		}
+	})
+}
+
+func TestARefOfADeletedTopicNamesNothing(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		deadLetter := func() findResult {
+			q := must(b.client.NewQueue(mq.JobQueue("q")))
+			defer q.Close()
+			require.NoError(b, q.Send(b.Context(), &mq.Message{ID: "0", Key: []byte("k")}))
+			settle(b, q, 1, reject)
+			b.watch("queue&name=q").until("detail", `'dead':1`)
+			return decoded[findResult](b.call("find?queue=q&id=0", "", http.StatusOK))
+		}
+		drop := func(found findResult, status int) string {
+			return b.call("queue", fmt.Sprintf(`{"queue":"q","action":"drop","refs":[%q],"topicIDs":%q}`, found.Messages[0].Ref, found.TopicIDs), status)
+		}
+
+		old := deadLetter()
+		b.call("queue", `{"queue":"q","action":"delete"}`, http.StatusOK)
+		current := deadLetter()
+		require.Equal(b, old.Messages[0].Ref, current.Messages[0].Ref)
+		require.Contains(b, drop(old, http.StatusConflict), "created anew")
+		require.JSONEq(b, `{"count":1}`, drop(current, http.StatusOK))
+	})
+}
+
+func TestAnEmptyHalfOfTheDelayedListCountsAsRead(t *testing.T) {
+	delayed, schedules := collectDelayed(func(yield func(*mq.ListedMessage, error) bool) {
+		yield(&mq.ListedMessage{State: mq.StateDelayed}, nil)
+	})
+	require.Len(t, delayed.Messages, 1)
+	require.Equal(t, messageList{Read: true}, schedules)
 }
 
 func TestDurationsLoseLittleByRounding(t *testing.T) {

@@ -141,6 +141,7 @@ func (s *consoleStage) testHiddenTicks(t *testing.T) {
 	s.sees(retries, "1–50 of 60")
 	s.tick(retries, "job 0.")
 	s.use("button", "Retry chosen now")
+	require.Equal(t, "Retry 1 message now?\nticks:0-0, ID \"job 0.\"", s.asked())
 	s.sees(retries+" .good", "Made 1 message ready")
 	s.sees(retries, "of 59")
 	fail(1, 5*time.Hour)

@@ -26,6 +26,7 @@ func TestConsoleReachesEveryMessage(t *testing.T) {
 	s.run(t, "a schedule behind delayed jobs", s.url, s.testScheduleBehindDelayedJobs)
 	s.run(t, "a key with many jobs", s.url, s.testKeyWithManyJobs)
 	s.run(t, "a tick beyond the list", s.url, s.testTickBeyondTheList)
+	s.run(t, "a tick of a deleted queue", s.url, s.testTickOfADeletedQueue)
 	s.run(t, "a touch screen", s.url, s.testTouchScreen)
 }
 
@@ -168,6 +169,28 @@ func (s *consoleStage) testTickBeyondTheList(t *testing.T) {
 	s.use("button", "Drop chosen (1)")
 	require.Contains(t, s.asked(), `ID "ticked"`)
 	s.sees(lettersCard, "Dropped 1 dead letter", "200 of 210")
+
+	// An action in the card for searches may remove a ticked message.
+	s.tick(lettersCard, "later 209.")
+	s.submit("Find by ID", "Find", map[string]string{"message": "later 0."})
+	s.use(findCard+" button", "Drop (1)")
+	s.sees(findCard, "Dropped 1 dead letter")
+	require.Empty(t, s.eval(`all('button', 'Drop chosen (').length`))
+}
+
+func (s *consoleStage) testTickOfADeletedQueue(t *testing.T) {
+	q := s.declare(mq.JobQueue("renewed"))
+	s.deadLetter(q, &mq.Message{ID: "ticked"})
+	s.visit("queue", "renewed")
+	s.tick(lettersCard, "ticked")
+
+	s.hide(true)
+	_, err := q.Delete(t.Context())
+	require.NoError(t, err)
+	s.deadLetter(s.declare(mq.JobQueue("renewed")), numbered(210, mq.Message{ID: "later"})...)
+	s.hide(false)
+	s.sees(lettersCard, "later 209.", "of 210")
+	require.Empty(t, s.eval(`all('button', 'Drop chosen (').length`))
 }
 
 func (c *chromium) tap(at []any) {
@@ -207,9 +230,16 @@ func (s *consoleStage) testTouchScreen(t *testing.T) {
 
 	s.tap(s.middleOf(".held button", "Update"))
 	s.sees(lettersCard, "third")
+	s.sees(".held", "Held since")
+	s.eval(`window.liveFrames = 0; const look = () => { liveFrames += all('.held').length === 0; requestAnimationFrame(look) }; look()`)
 	s.tap(s.middleOf("button", "Redrive chosen (1)"))
 	require.Equal(t, "Send 1 dead letter back to the queue?\n0-0, ID \"first\"", s.asked())
 	s.sees(lettersCard, "Sent 1 message back")
+
+	// The page shows the write in one frame, and is held again.
+	s.until(`all(%s, 'first').length === 0`, lettersCard)
+	s.sees(".held", "Held since")
+	require.LessOrEqual(t, s.eval(`liveFrames`), 1.0)
 }
 
 func TestConsoleGreysOutOldFigures(t *testing.T) {

@@ -2,7 +2,6 @@
 
 import { post } from './api.js';
 import { h, redraw } from './dom.js';
-import { showOutcome } from './hold.js';
 import { notice } from './widgets.js';
 
 const doubleClickMillis = 500;
@@ -29,7 +28,7 @@ export class Action {
     redraw();
     try {
       const request = await body();
-      if (request) this.#outcome = notice(success(await post(route, request, { once: true }).finally(showOutcome)), 'good');
+      if (request) this.#outcome = notice(success(await post(route, request, { once: true })), 'good');
     } catch (error) {
       this.#outcome = notice(error.message, 'bad');
       this.#endPress();

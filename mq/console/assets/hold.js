@@ -1,34 +1,22 @@
 // Keeps the page still while the viewer may aim at a box, so that a click or a tap cannot hit the neighbour.
 // A mouse shows its aim. A finger does not, so on a touch screen the page is held while a list with boxes is in view.
 
-import { h, redraw } from './dom.js';
+import { h } from './dom.js';
 import { clock } from './format.js';
-import { heldSince, hold } from './store.js';
+import { heldSince, hold, holdHidesWrite } from './store.js';
 
 const listsWithBoxes = 'table:has(input)';
-const outcomeMillis = 3000; // a write shows in the lists within two polls
 
 let byTouch = matchMedia('(pointer: coarse)').matches;
-let outcomeTimer;
 
 function isInView(element) {
   const { top, bottom } = element.getBoundingClientRect();
   return bottom > 0 && top < innerHeight;
 }
 
-/** Call it whenever a list may have come into view, or left it. */
+/** Call it whenever a list may have come into view, or left it. To show a write it ends the hold for one draw, which then holds again. */
 export function holdForTouch() {
-  if (byTouch) hold(!outcomeTimer && [...document.querySelectorAll(listsWithBoxes)].some(isInView));
-}
-
-/** Lets the page follow the cluster for a moment, so that the viewer sees what a write has changed. */
-export function showOutcome() {
-  clearTimeout(outcomeTimer);
-  outcomeTimer = setTimeout(() => {
-    outcomeTimer = null;
-    redraw();
-  }, outcomeMillis);
-  holdForTouch();
+  if (byTouch) hold(!holdHidesWrite() && [...document.querySelectorAll(listsWithBoxes)].some(isInView));
 }
 
 function onPointer(event) {

@@ -24,16 +24,17 @@ function names(messages) {
 
 /**
  * Returns the function that makes a button for an action on the queue, or on some chosen messages. The button asks a question first
- * if there is one, and names those messages in it.
+ * if there is one, and names those messages in it. topicIDs are those of the list from which the messages are chosen.
  */
-export function buttons(queue, outcome, onSuccess = () => {}) {
+export function buttons(queue, outcome, { topicIDs, onSuccess } = {}) {
   return (text, action, success, question, chosen) => outcome.button(chosen?.length ? `${text} (${count(chosen.length)})` : text, {
     key: text,
     onclick: () => outcome.run('queue', () => {
       if (chosen?.length === 0) throw new Error('Choose at least one message.');
-      return (!question || confirm([question, ...names(chosen ?? [])].join('\n'))) && { queue, action, refs: chosen?.map(m => m.ref) };
+      if (question && !confirm([question, ...names(chosen ?? [])].join('\n'))) return false;
+      return { queue, action, ...chosen && { refs: chosen.map(m => m.ref), topicIDs } };
     }, answer => {
-      onSuccess();
+      onSuccess?.();
       return success(answer);
     }),
   });

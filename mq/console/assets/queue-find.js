@@ -53,10 +53,10 @@ class Search {
   #result;
   #foundAt;
   #state = ''; // of the listed messages; empty for all
-  #cursors = []; // the last row of each earlier page
+  #cursors = []; // the end of each earlier page
 
-  constructor(queue, by, text, hex) {
-    Object.assign(this, { queue, by, text, hex });
+  constructor(queue, by, text, hex, onChange) {
+    Object.assign(this, { queue, by, text, hex, onChange });
     this.#table = foundTable(by);
     this.#load();
     if (by === 'id') repeat(refreshPause, this.#ended.signal, () => this.#refreshes && !this.#loading && this.#load());
@@ -94,8 +94,7 @@ class Search {
   }
 
   #turn(step) {
-    const { time: at, ref, state } = this.#result.messages.at(-1);
-    this.#load(this.#state, step < 0 ? this.#cursors.slice(0, -1) : [...this.#cursors, JSON.stringify({ time: at, ref, state })]);
+    this.#load(this.#state, step < 0 ? this.#cursors.slice(0, -1) : [...this.#cursors, this.#result.next]);
   }
 
   #question({ counts, problem }) {
@@ -112,25 +111,35 @@ class Search {
   async #cancelRequest() {
     const before = this.text;
     const result = await this.#load(); // the question has the present counts
-    if (!result || this.text !== before) return false;
+    if (!result) throw new Error('Nothing was cancelled, because another search has begun.');
+    if (this.text !== before) return false;
     if (!result.counts && !result.problem) throw new Error(`No message has the ${labels[this.by]} any more.`);
     const action = this.by === 'id' ? 'cancelID' : 'cancelKey';
     return confirm(this.#question(result)) && { queue: this.queue, action, [this.by]: this.text, hex: this.hex };
   }
 
   #actions(canCancel) {
-    const { counts = {}, messages = [] } = this.#result;
+    const { counts = {}, messages = [], topicIDs } = this.#result;
     const cancellable = Object.keys(counts).some(state => this.by === 'key' || !beyondCancelling.includes(state));
     const dead = messages.filter(m => m.state === 'dead');
-    const button = buttons(this.queue, this.#outcome, () => this.#load());
-    const onclick = () => this.#outcome.run('queue', () => this.#cancelRequest(), answer => {
+    const onSuccess = () => {
+      this.onChange();
       this.#load();
+    };
+    const button = buttons(this.queue, this.#outcome, { topicIDs, onSuccess });
+    const onclick = () => this.#outcome.run('queue', () => this.#cancelRequest(), answer => {
+      onSuccess();
       return cancelled(answer);
     });
     return [
       canCancel && cancellable && this.#outcome.button(`Cancel by ${labels[this.by]}`, { onclick }),
       dead.length > 0 && [redriveButton(button, 'Redrive', dead), dropButton(button, 'Drop', dead)],
     ];
+  }
+
+  #againButton() {
+    const isBusy = () => this.#outcome.busy || (this.by === 'key' && Boolean(this.#loading));
+    return h('button', { 'aria-disabled': String(isBusy()), onclick: () => isBusy() || this.#load() }, 'Search again');
   }
 
   #stateChooser(counts) {
@@ -149,7 +158,7 @@ class Search {
         h('div.buttons.found-tools',
           h('div.searches',
             h('span.muted', `As of ${clock(this.#foundAt)}`),
-            h('button', { 'aria-disabled': String(this.by === 'key' && Boolean(this.#loading)), onclick: () => this.#load() }, 'Search again'),
+            this.#againButton(),
             (this.#state || Object.keys(counts).length > 1) && this.#stateChooser(counts)),
           offers('writes') && this.#actions(canCancel)),
         notice(problem),
@@ -161,8 +170,8 @@ class Search {
   }
 }
 
-/** Returns the function that draws the card, which takes whether messages can be cancelled. */
-export function findCard(queue, signal) {
+/** Returns the function that draws the card, which takes whether messages can be cancelled. onChange is called after each action. */
+export function findCard(queue, signal, onChange) {
   const drafts = { id: {}, key: {} }; // they own the forms' elements
   let search; // the last one
   signal.addEventListener('abort', () => search?.end());
@@ -172,7 +181,7 @@ export function findCard(queue, signal) {
       const { message, messageAs } = event.target.elements;
       event.preventDefault();
       search?.end();
-      search = new Search(queue, by, message.value, messageAs.value === 'hex');
+      search = new Search(queue, by, message.value, messageAs.value === 'hex', onChange);
     };
     const input = h('span.joined', h('input', { name: 'message', required: true, ...verbatim }), encodings('messageAs', `${title} as`, 'text', 'hex'));
     return h('form', { keep: drafts[by], 'aria-label': `Find by ${labels[by]}`, onsubmit }, h('div.fields', field(title, input), h('button.primary', 'Find')));

@@ -25,6 +25,9 @@ export function unlessUnread(text, ...problems) {
   return status?.problem || problems.some(name => status?.[name]) ? 'This cannot be read now.' : text;
 }
 
+/** Says whether the rows show the outcome of a write, and their held copy does not. */
+export const holdHidesWrite = () => rows.has('detail') && row('detail')?.writes !== rows.get('detail').writes;
+
 export function hold(wanted) {
   if (wanted === Boolean(held)) return;
   held = wanted ? { rows: new Map(rows), since: new Date() } : null;

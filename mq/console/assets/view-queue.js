@@ -15,7 +15,7 @@ import { badge, card, empty, heading, link, loading, notice, tile } from './widg
 const earliestFirst = (a, b) => a.time - b.time || byText(a.ref, b.ref);
 const latestFirst = (a, b) => earliestFirst(b, a);
 
-// A new cluster or topic uses the same refs again. Brokers store a schedule anew at each tick, and a delayed message when they move it.
+// A tick must not pass to another message with the same ref. Brokers store a schedule anew at each tick, and a delayed message when they move it.
 function identity(m) {
   if (m.state === 'schedule') return `${m.ref} ${m.repeat} ${m.id?.text ?? m.id?.hex}`;
   return `${m.ref} ${m.state === 'delayed' ? m.time : m.stored}`;
@@ -27,10 +27,14 @@ function beyondEnd(messages, ticked, order) {
   return ticked.filter(m => !messages.some(listed => listed.ref === m.ref) && (!last || order(last, m) < 0));
 }
 
-/** A list of messages. tools(button, messages) gives the buttons for those that are chosen. */
-function messageCard(queue, title, none, columns, tools, { descends = false } = {}) {
+/**
+ * A list of messages. tools(button, messages) gives the buttons for those that are chosen. unlisted says why messages may be counted
+ * although the list is empty.
+ */
+function messageCard(queue, title, none, columns, tools, { descends = false, unlisted = 'The counted messages have just left this state.' } = {}) {
   const order = descends ? latestFirst : earliestFirst;
   let chosen = new Map(); // the ticked messages, by identity
+  const untick = () => chosen.clear();
   const outcome = new Action();
   const box = m => {
     const onchange = event => {
@@ -53,9 +57,9 @@ function messageCard(queue, title, none, columns, tools, { descends = false } = 
       { title: 'Value', classes: columns.length > 1 ? 'wide name' : 'name', cell: m => inline(m.value) }, // a phone shows the error instead
     ],
   });
-  const button = buttons(queue, outcome, () => chosen.clear());
-  return (list, total = 0) => {
-    const { messages = [], problem, full } = total > 0 ? list : {}; // a list may be older than its count
+  const draw = (list, total = 0) => {
+    const button = buttons(queue, outcome, { topicIDs: row('detail').topicIDs, onSuccess: untick });
+    const { messages = [], problem, full, read } = total > 0 ? list : {}; // a list may be older than its count
     const isUnread = total === 0 && row('detail').queue.problem; // an incomplete count of 0 proves nothing
     const missing = messages.length === 0 && total > 0;
     const isPartial = full || problem || isUnread || total > messages.length;
@@ -66,10 +70,11 @@ function messageCard(queue, title, none, columns, tools, { descends = false } = 
       offers('writes') && h('span.buttons', tools(button, ticked)),
       h('div.outcomes', notice(problem), outcome.draw()),
       isUnread && empty('This cannot be read now.'),
-      missing && !problem && loading(),
+      missing && !problem && (read ? empty(unlisted) : loading()),
       !isUnread && !missing && h('div.messages', table.draw(rows)),
       messages.length > 0 && total > rows.length && h('footer', `${count(rows.length)} of ${count(total)}. The command vivarium queues lists all.`));
   };
+  return { draw, untick };
 }
 
 /** The time between a message's own and that of the counts. The browser's clock may be wrong. */
@@ -92,17 +97,25 @@ const retryingCard = queue => messageCard(queue, 'Retrying', 'No message waits f
   [{ title: 'Next attempt', classes: 'whole', cell: m => ['in ', span(m, 1)] }, ...attemptColumns],
   (button, chosen) => {
     const success = answer => `Made ${plural(answer.count, 'message')} ready.`;
-    return [button('Retry chosen now', 'retry', success, null, chosen), cancelButton(button, chosen), button('Retry all now', 'retryAll', success)];
+    return [
+      button('Retry chosen now', 'retry', success, `Retry ${plural(chosen.length, 'message')} now?`, chosen),
+      cancelButton(button, chosen),
+      button('Retry all now', 'retryAll', success),
+    ];
   });
+
+const crowdedOut = others => `Older brokers list only the ${others} if many are due sooner. The command vivarium queues lists all.`;
 
 const delayedCard = queue => messageCard(queue, 'Delayed messages', 'No message is delayed.',
   [{ title: 'Due', classes: 'whole', cell: m => time(m.time, true) }],
-  (button, chosen) => button('Cancel chosen', 'cancel', cancelled, `Cancel ${plural(chosen.length, 'message')}, for all readers of the topic?`, chosen));
+  (button, chosen) => button('Cancel chosen', 'cancel', cancelled, `Cancel ${plural(chosen.length, 'message')}, for all readers of the topic?`, chosen),
+  { unlisted: `None is listed. A schedule counts as delayed while its tick is due. ${crowdedOut('schedules')}` });
 
 const schedulesCard = queue => messageCard(queue, 'Schedules', 'The queue has no schedule.',
   [{ title: 'Repeat', classes: 'name', cell: m => m.repeat }, { title: 'Next tick', cell: m => zonedTime(m.time) }],
   (button, chosen) => button('End chosen', 'cancel', answer => `Ended ${plural(answer.count, 'schedule')}.`,
-    `End ${plural(chosen.length, 'schedule')}, for all readers of the topic?`, chosen));
+    `End ${plural(chosen.length, 'schedule')}, for all readers of the topic?`, chosen),
+  { unlisted: `None is listed. ${crowdedOut('delayed messages')}` });
 
 const lettersCard = queue => messageCard(queue, 'Dead letters', 'The queue has no dead letters.', [
   { title: 'Dead-lettered', classes: 'wide whole', cell: m => time(m.time, true) },
@@ -158,13 +171,15 @@ export function queue(query, signal) {
   const name = query.get('name') ?? '';
   const outcome = new Action();
   const history = new QueueHistory();
-  const find = findCard(name, signal);
   const waiting = waitingCard(name);
   const running = runningCard(name);
   const retrying = retryingCard(name);
   const delayed = delayedCard(name);
   const schedules = schedulesCard(name);
   const letters = lettersCard(name);
+  const untickAll = () => [waiting, running, retrying, delayed, schedules, letters].forEach(list => list.untick());
+  const find = findCard(name, signal, untickAll);
+  let topicIDs; // new topics use the refs of the ticked messages again
   let hadSchedules = false; // their card stays after the last has ended, with the outcome
   watch({ view: 'queue', name });
   return () => {
@@ -172,6 +187,10 @@ export function queue(query, signal) {
     const shown = page?.queue;
     const isQueue = shown && !shown.ofTable; // the group of a table has only dead letters and timers
     if (shown) history.add(page.at, shown);
+    if (page?.topicIDs && page.topicIDs !== topicIDs) {
+      topicIDs = page.topicIDs;
+      untickAll();
+    }
     hadSchedules ||= shown?.schedules > 0;
     return [
       heading(name, shown && [badge(isQueue ? receivers(shown) : 'of a table'), shown.priorities > 1 && badge(`${shown.priorities} priorities`), queueState(shown)]),
@@ -183,13 +202,13 @@ export function queue(query, signal) {
       shown && [
         isQueue && [tiles(shown), history.draw()],
         find(isQueue),
-        isQueue && retrying(page.retrying, shown.retrying),
-        delayed(page.delayed, shown.delayed),
-        hadSchedules && schedules(page.schedules, shown.schedules),
-        shown.deadLetters && letters(page.dead, shown.dead),
+        isQueue && retrying.draw(page.retrying, shown.retrying),
+        delayed.draw(page.delayed, shown.delayed),
+        hadSchedules && schedules.draw(page.schedules, shown.schedules),
+        shown.deadLetters && letters.draw(page.dead, shown.dead),
         // These are last, since their heights change all the time.
-        isQueue && waiting(page.waiting, (shown.ready ?? 0) + (shown.blocked ?? 0)),
-        isQueue && running(page.running, shown.locked),
+        isQueue && waiting.draw(page.waiting, (shown.ready ?? 0) + (shown.blocked ?? 0)),
+        isQueue && running.draw(page.running, shown.locked),
       ],
       page ? !shown && empty('There is no such queue.') : !row('problem') && loading(),
     ];
