@@ -217,3 +217,76 @@ func ExampleMessage_replace() {
 	}
 	// Output: delayed: next week
 }
+
+// One Queue both sends and handles jobs.
+func ExampleJobQueue() {
+	ctx := context.Background()
+	client, err := mq.Open(ctx, "mem:")
+	check(err)
+	sendMail := func(_ context.Context, job *mq.Message) error {
+		fmt.Printf("mail to %s\n", job.Value)
+		return nil
+	}
+
+	cfg := mq.JobQueue("mail")
+	cfg.Concurrency = 8              // the default is one job at a time
+	cfg.HandlerTimeout = time.Minute // the default is no limit
+	jobs, err := client.NewQueue(cfg)
+	check(err)
+	client.Go(func(ctx context.Context) error { return jobs.Receive(ctx, sendMail) })
+
+	check(jobs.Send(ctx, &mq.Message{Value: []byte("ann@example.com")}))
+	check(client.RunUntilIdle(ctx, nil))
+	// Output: mail to ann@example.com
+}
+
+// Tenants take turns, and each has limits.
+func ExampleJobQueue_tenants() {
+	ctx := context.Background()
+	client, err := mq.Open(ctx, "mem:")
+	check(err)
+	tenant, contact := "acme", []byte("ann")
+
+	cfg := mq.JobQueue("sync")
+	cfg.Concurrency = 32
+	cfg.TurnsByKey = true
+	cfg.KeyConcurrency = 4                   // running jobs of one tenant, in all processes together
+	cfg.KeyInterval = 500 * time.Millisecond // between the starts of one tenant's jobs
+	jobs, err := client.NewQueue(cfg)
+	check(err)
+	check(jobs.Send(ctx, &mq.Message{Key: []byte(tenant), Value: contact}))
+
+	client.Go(func(ctx context.Context) error {
+		return jobs.Receive(ctx, func(_ context.Context, job *mq.Message) error {
+			fmt.Printf("%s syncs %s\n", job.Key, job.Value)
+			return nil
+		})
+	})
+	check(client.RunUntilIdle(ctx, nil))
+	// Output: acme syncs ann
+}
+
+// A job queue responds to requests.
+func ExampleMessage_Reply() {
+	ctx := context.Background()
+	client, err := mq.Open(ctx, "mem:")
+	check(err)
+	defer client.Close()
+	priceOf := func(item []byte) []byte { return fmt.Appendf(nil, "%s costs 3", item) }
+
+	prices, err := client.NewQueue(mq.JobQueue("prices"))
+	check(err)
+	client.Go(func(ctx context.Context) error {
+		return prices.Receive(ctx, func(ctx context.Context, request *mq.Message) error {
+			return request.Reply(ctx, &mq.Message{Value: priceOf(request.Value)})
+		})
+	})
+
+	waiting, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	reply, err := client.Request(waiting, "prices", &mq.Message{Value: []byte("tea")})
+	check(err)
+
+	fmt.Printf("%s\n", reply.Value)
+	// Output: tea costs 3
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
@@ -50,4 +51,32 @@ func ExampleRelay_Request() {
 	// Output:
 	// tea costs 3
 	// true
+}
+
+// Every replica evicts a changed key from its cache, and clears the cache if it may have missed a message.
+func ExampleRelay_Subscribe() {
+	ctx := context.Background()
+	client, err := mq.Open(ctx, "mem:")
+	check(err)
+	var cache sync.Map
+	cache.Store("tea", 3)
+	cache.Store("cake", 4)
+
+	evictions, err := client.OpenRelay(ctx, "evictions")
+	check(err)
+	cfg := mq.SubscriptionConfig{OnError: func(error) { cache.Clear() }} // messages may be missing
+	_, err = evictions.Subscribe(ctx, cfg, func(_ context.Context, m *mq.Message) error {
+		cache.Delete(string(m.Key))
+		return nil
+	})
+	check(err)
+
+	check(evictions.Publish(ctx, &mq.Message{Key: []byte("tea")}))
+
+	check(evictions.Flush(ctx))
+	check(client.Shutdown(ctx)) // the subscription first handles what it has received
+	for item := range cache.Range {
+		fmt.Println(item, "is still cached")
+	}
+	// Output: cake is still cached
 }

@@ -26,11 +26,12 @@ func TestTutorialsRun(t *testing.T) {
 		serves            bool // it runs until it is interrupted
 		onTCP             bool // it runs with the change in its diff block
 	}{
-		{page: "mq/docs/start/job-queue.md", file: "main.go", build: "build", serves: true},
-		{page: "mq/docs/start/first-test.md", file: "billing_test.go", build: "test -c -vet=off"},
+		{page: "mq/docs/start/jobs.md", file: "main.go", build: "build", serves: true},
+		{page: "mq/docs/start/events.md", file: "main.go", build: "build"},
+		{page: "mq/docs/start/test.md", file: "billing_test.go", build: "test -c -vet=off"},
 		{page: "mq/docs/start/cluster-by-hand.md", file: "main.go", build: "build"},
 		{page: "mq/docs/start/cluster-by-hand.md", file: "main.go", build: "build", onTCP: true},
-		{page: "zk/docs/start/leader-election.md", file: "main.go", build: "build"},
+		{page: "zk/docs/start/leader.md", file: "main.go", build: "build"},
 		{page: "zk/docs/guides/service.md", file: "main.go", build: "build", serves: true},
 		{page: "wal/docs/guide.md", file: "account_test.go", build: "test -c -vet=off"},
 	} {

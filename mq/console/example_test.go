@@ -13,22 +13,22 @@ import (
 )
 
 func Example() {
-	cluster, err := mq.StartCluster(context.Background(), mq.ClusterConfig{})
+	client, err := mq.Open(context.Background(), "mem:")
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer cluster.Close()
+	defer client.Close()
 	mux := http.NewServeMux()
 	server := httptest.NewServer(mux) // stands for the program's own server
 	defer server.Close()
 
 	password := rand.Text() // or from the program's configuration
-	page, err := console.New(console.Config{Cluster: cluster, Password: password})
+	page, err := console.New(console.Config{Cluster: client.Embedded(), Password: password})
 	if err != nil {
 		log.Fatal(err)
 	}
+	mux.Handle("/debug/mq/", page) // any path that ends in a slash
 	defer page.Close()
-	mux.Handle("/debug/mq/", page)
 
 	resp, err := http.Get("http://viewer:" + password + "@" + server.Listener.Addr().String() + "/debug/mq/")
 	if err != nil {

@@ -4,8 +4,13 @@ import (
 	"context"
 	"fmt"
 	"log"
+	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/example"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/periodic"
 )
@@ -56,4 +61,38 @@ func ExampleRun() {
 	// Output:
 	// on a whole second: true
 	// <nil>
+}
+
+// A nightly job in a time zone. The example runs in virtual time, which begins on 1 January 2000.
+func ExampleRun_nightly() {
+	example.Test(func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			ctx, stop := context.WithCancel(t.Context())
+			defer stop()
+			client, err := mq.Open(ctx, "mem:")
+			require.NoError(t, err)
+			jobs, err := client.NewQueue(mq.JobQueue("cleanup"))
+			require.NoError(t, err)
+			berlin, err := time.LoadLocation("Europe/Berlin")
+			require.NoError(t, err)
+			cleanUp := func(_ context.Context, m *mq.Message) error {
+				tick, _ := periodic.Tick(m)
+				fmt.Println(tick.In(berlin))
+				stop()
+				return nil
+			}
+
+			nightly := periodic.Config{
+				Name:     "cleanup",
+				Cron:     "30 2 * * *",
+				Location: berlin,
+				Message:  mq.Message{Key: []byte("cleanup"), Coalesce: true},
+			}
+			client.Go(func(ctx context.Context) error { return periodic.Run(ctx, client, jobs, nightly) })
+			client.Go(func(ctx context.Context) error { return jobs.Receive(ctx, cleanUp) })
+
+			require.NoError(t, client.Run(ctx, nil))
+		})
+	})
+	// Output: 2000-01-01 02:30:00 +0100 CET
 }

@@ -57,13 +57,13 @@ type (
 	}
 )
 
-// A header says which event a record is. A queue selects by it, and a consumer chooses its handler by it.
+// The subject says which event a record is. A queue selects by it, and a consumer chooses its handler by it.
 func Example_severalEvents() {
 	ctx := context.Background()
 	client := must(mq.Open(ctx, "mem:"))
 	defer client.Close()
 	cfg := mq.EventQueue("shipping.orders", "orders")
-	cfg.Filter.Headers = map[string]string{"event": "placed"}
+	cfg.Filter.Subjects = []string{"placed"}
 	shipping := must(client.NewQueue(cfg))
 	check(shipping.Declare(ctx))
 
@@ -71,7 +71,7 @@ func Example_severalEvents() {
 	var cancelled typed.Adapter[orderCancelled]
 	producer := must(client.NewProducer(mq.ProducerConfig{}))
 	publish := func(event string, r *mq.Record) {
-		r.Headers = append(r.Headers, mq.Header{Key: "event", Value: []byte(event)})
+		r.Headers = append(r.Headers, mq.Header{Key: "vivarium.subject", Value: []byte(event)})
 		check(producer.SendSync(ctx, r))
 	}
 	publish("placed", must(placed.Record("orders", []byte("1"), orderPlaced{1, "tea"})))
@@ -92,7 +92,7 @@ func Example_severalEvents() {
 	billing := must(client.NewConsumer(mq.ConsumerConfig{Group: "billing", Topics: []string{"orders"}}))
 	client.Go(func(ctx context.Context) error {
 		return billing.Handle(ctx, mq.HandleConfig{}, func(ctx context.Context, r *mq.Record) error {
-			if event, _ := r.Header("event"); string(event) == "cancelled" {
+			if event, _ := r.Header("vivarium.subject"); string(event) == "cancelled" {
 				return refund(ctx, r)
 			}
 			return nil
@@ -104,6 +104,46 @@ func Example_severalEvents() {
 	// ship tea
 	// refund for fraud
 	// 0 dead letters
+}
+
+// The subject says which kind a job is, since a job may wait while its Go type is renamed.
+func Example_severalJobs() {
+	ctx := context.Background()
+	client := must(mq.Open(ctx, "mem:"))
+	jobs := must(client.NewQueue(mq.JobQueue("jobs")))
+	type (
+		mail    struct{ To string }
+		invoice struct{ Customer int }
+	)
+	var mails typed.Adapter[mail]
+	var invoices typed.Adapter[invoice]
+	sendMail := func(_ context.Context, v mail, _ *mq.Message) error {
+		fmt.Println("mail to", v.To)
+		return nil
+	}
+	writeInvoice := func(_ context.Context, v invoice, _ *mq.Message) error {
+		fmt.Println("invoice for", v.Customer)
+		return nil
+	}
+
+	m, err := invoices.Message(invoice{Customer: 17})
+	check(err)
+	m.Subject = "invoice"
+	check(jobs.Send(ctx, m))
+
+	handle := func(ctx context.Context, m *mq.Message) error {
+		switch m.Subject {
+		case "mail":
+			return mails.Handler(sendMail)(ctx, m)
+		case "invoice":
+			return invoices.Handler(writeInvoice)(ctx, m)
+		}
+		return fmt.Errorf("unknown kind %q", m.Subject) // retried, since a newer worker may know it
+	}
+
+	client.Go(func(ctx context.Context) error { return jobs.Receive(ctx, handle) })
+	check(client.RunUntilIdle(ctx, nil))
+	// Output: invoice for 17
 }
 
 // decimal is a Codec for numbers as text.

@@ -119,3 +119,37 @@ func ExampleNewLastingConfigWatch() {
 	// true "*"
 	// true "**"
 }
+
+// Each instance of a service registers itself, and its callers pick one.
+func ExampleNewLastingService() {
+	ctx, stop := context.WithCancel(context.Background())
+	ensemble, err := zk.Open(ctx, "mem:")
+	check(err)
+	defer ensemble.Close()
+	session := recipes.NewSharedSession(ensemble.Connect)
+
+	me := recipes.Instance{Service: "search", ID: "search-1", Address: "10.0.0.1", Port: 8080}
+	registrar := recipes.NewRegistrar(ensemble.Connect, "/services", me)
+	ended := make(chan error, 1)
+	go func() { ended <- registrar.Run(ctx) }() // keeps the instance registered until ctx ends
+
+	search, err := recipes.NewLastingService(ctx, session, "/services", "search")
+	check(err)
+
+	for instances, err := range search.Watch(ctx) {
+		check(err)
+		if len(instances) > 0 {
+			break
+		}
+	}
+
+	instance, err := search.Pick() // for each request
+	check(err)
+
+	fmt.Println(instance.Address, instance.Port)
+	stop()
+	fmt.Println(<-ended)
+	// Output:
+	// 10.0.0.1 8080
+	// context canceled
+}

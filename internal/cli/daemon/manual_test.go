@@ -30,7 +30,7 @@ func TestManualRuns(t *testing.T) {
 	t.Parallel()
 	for page, tools := range map[string][]string{
 		"mq/docs/start/command-line.md":  {"bash"},
-		"zk/docs/start/first-steps.md":   {"bash"},
+		"zk/docs/guides/client.md":       {"bash"},
 		"zk/docs/operations/security.md": {"bash", "openssl"},
 		"mq/docs/guides/mqtt.md":         {"bash", "mosquitto_pub", "mosquitto_sub"},
 		"mq/docs/guides/amqp.md":         {"bash", "amqp-publish"},

@@ -42,6 +42,33 @@ func sandboxWithExamples(t *testing.T, example string) (dir string) {
 	return ""
 }
 
+// afterTheTutorial continues in the tutorial's shell. It changes the secret in three deploys, and then restores a
+// backup after all disks are lost.
+const afterTheTutorial = `
+for n in 1 2 3; do start $n; done
+await_all
+cp bus.secret old.secret
+./vivarium secret new.secret
+cat old.secret new.secret >bus.secret
+deploy accept-new-secret
+cat new.secret old.secret >bus.secret
+deploy use-new-secret
+cat new.secret >bus.secret
+deploy drop-old-secret
+./vivarium topics --list -server $hosts -secret-file old.secret 2>&1 | grep -o 'the secrets differ'
+
+./vivarium backup --file shop.backup -server $hosts -secret-file bus.secret
+kill ${pid[@]}
+wait
+rm -r data1 data2 data3
+./vivarium restore --file shop.backup --data data1
+for n in 1 2 3; do start $n; done
+curl $retry -d '{"id": "5", "item": "tea"}' localhost:8083/orders
+count
+kill ${pid[@]}
+wait
+`
+
 // TestReplicasTutorial runs the page's shell blocks as they stand, and looks for the lines of its text blocks.
 func TestReplicasTutorial(t *testing.T) {
 	dir := sandboxWithExamples(t, "shop")
@@ -58,7 +85,7 @@ func TestReplicasTutorial(t *testing.T) {
 
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "bash", "-exc", blocks["sh"])
+	cmd := exec.CommandContext(ctx, "bash", "-exc", blocks["sh"]+afterTheTutorial)
 	cmd.Dir = dir
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH")}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID} // the shops end with the shell
@@ -68,7 +95,7 @@ func TestReplicasTutorial(t *testing.T) {
 	logs, _ := shellCommand(`cd "$1"; grep -v '^mail' shop?.log`, dir).CombinedOutput()
 	t.Logf("%s", logs)
 	require.NoError(t, err, "%s", &trace)
-	for line := range strings.Lines(blocks["text"]) {
+	for line := range strings.Lines(blocks["text"] + "the secrets differ\norders stored: 17\nmails sent: 17\n") {
 		require.Contains(t, string(output), line)
 	}
 }

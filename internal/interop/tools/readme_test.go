@@ -23,9 +23,9 @@ func TestREADME(t *testing.T) {
 	readme, err := os.ReadFile(harness.Root + "/README.md")
 	require.NoError(t, err)
 	blocks := regexp.MustCompile("(?ms)^```\\w+\n(.*?)^```$").FindAllStringSubmatch(string(readme), -1)
-	require.Len(t, blocks, 8) // the third is for a clone, and the fourth and the seventh are parts of Examples
-	get, program, test, election := blocks[0][1], blocks[1][1], blocks[4][1], blocks[5][1]
-	commands := strings.Split(strings.TrimSpace(blocks[7][1]), "\n")
+	require.Len(t, blocks, 9) // the third is for a clone, and the next three are parts of Examples
+	get, program, test, election := blocks[0][1], blocks[1][1], blocks[6][1], blocks[7][1]
+	commands := strings.Split(strings.TrimSpace(blocks[8][1]), "\n")
 	require.Len(t, commands, 2)
 
 	dir, home := t.TempDir(), t.TempDir()
