@@ -361,15 +361,12 @@ func (c *Client) requestRemoval(ctx context.Context, id int32, attempt int) (*km
 	return resp.(*kmsg.RemoveRaftVoterResponse), nil
 }
 
-// DrainBroker reassigns every replica of a broker, alive or not, to the other live brokers, and returns when it has
-// none left. A replica goes to the rack with the fewest replicas of its partition, and there to the broker with the
-// fewest replicas. If no broker can take a replica that the brokers have added to a topic (see StartBroker), that
-// replica is dropped. If ctx ends first, the reassignments continue.
+// DrainBroker moves every replica of a broker, alive or not, to the other live brokers, and returns when it has none
+// left. Call it before you retire a broker, and drain dead brokers before live ones. It waits for partitions without a
+// leader. If ctx ends first, the moves continue.
 //
-// It waits for partitions without a leader. An in-sync replica is removed only when all others are in sync, so drain
-// dead brokers before live ones. If one of the broker's partitions is being copied to this broker or to a dead one, the
-// copy goes to another broker instead. But if the copy to this broker is in sync while other replicas are not, the call
-// may wait for its move.
+// A replica goes to the rack with the fewest replicas of its partition, and there to the broker with the fewest
+// replicas. If no broker can take a replica that the brokers have added by themselves (see StartBroker), it is dropped.
 //
 // Until a drained vivarium broker restarts, other drains and SpreadPartitions leave it out, and a new topic gets a
 // replica there only if the other live brokers are too few. Reassign may still name it.

@@ -155,10 +155,10 @@ func (cfg QueueConfig) writesAllLetters(group configsByName) bool {
 // The name stores the subscriber's progress, and must not change: a new name starts at the oldest retained record.
 // Give each subscription a name of its own, such as "billing.orders". One name on several topics is one queue.
 //
-// From its declaration on, which Receive includes, the queue holds the records that it has not finished, even beyond
-// the topic's retention.ms. So delete an abandoned one. Finished records stay for that retention, which on a disk is
-// unlimited by default. They are deleted sooner on a topic of jobs. And in memory, if neither the brokers nor the topic
-// were given a retention, a partition frees them all when they reach 2 MiB, or less with over eight such partitions.
+// From the first Declare or Receive on, the topic keeps the records that the queue has not finished, even beyond its
+// retention.ms. So delete a queue that you no longer use. Finished records stay for that retention, which on a disk is
+// unlimited by default. They go sooner on a job queue's topic, and in memory without a retention, where a partition
+// frees them at 2 MiB at most.
 //
 // On Apache Kafka unfinished events expire like any other record, and the queue logs that. A topic that the queue
 // creates there keeps all events, unless the cluster's operator has set a retention.

@@ -68,7 +68,7 @@ func (s TLSStores) Load() (*tls.Config, error) {
 // result is a client's: for ClientConfig.TLS, zk.ClientConfig.TLS, or another Go client. To an Authorizer, every holder
 // of the secret is User:CN=vivarium.
 //
-// [the page on secrets]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/secret.md
+// [the page on secrets]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/secure.md
 func SecretTLS(file string, hosts ...string) (*tls.Config, error) {
 	var names []string
 	for i, entry := range hosts {

@@ -104,8 +104,8 @@ type watcher struct{ fn func(Event) }
 // client. Until it returns, replies that the server sent after its event are held back from other callers, for 100 ms
 // at most, so a callback should not wait for a lock that is held around a call.
 //
-// Quick changes are merged, however fast the reader is. To see every value, use an uncompacted topic of package mq. A
-// nil fn sets no watch, like the zero ReadOption.
+// A watch can miss values that change in quick succession. To see every value, use an uncompacted topic of package mq.
+// A nil fn sets no watch, like the zero ReadOption.
 func Watch(fn func(Event)) ReadOption {
 	if fn == nil {
 		return ReadOption{}

@@ -5,37 +5,25 @@
 // the same exchanges and queues, so a client may reconnect to any of them.
 //
 // An AMQP queue is a topic, which Kafka clients and [mq.Queue] can also read and write; [Gateway.Queue] returns its
-// name. The exception is an exclusive queue, which exists only in the memory of its client's gateway. The manual's page
-// on AMQP describes the records, the permissions, and the differences from RabbitMQ.
-//
-// # Guarantees
-//
-// These guarantees hold for durable queues, even if gateways, brokers or whole processes are killed:
-//
-//   - A confirm means that the message is on all in-sync replicas of every queue that it was routed to. A nack means
-//     that the message may be missing.
-//   - A message that is not acknowledged is redelivered. A message whose acknowledgement was in flight during a failure
-//     may be redelivered too.
-//   - A channel's confirms and returns arrive before its channel.close-ok, and before the connection.close-ok.
-//   - A client that does not read its connection does not delay other clients.
+// name. [The guide] has the guarantees, and the differences from RabbitMQ.
 //
 // # Connections
 //
-// A client must log in with PLAIN or AMQPLAIN within 10 s, using frames of at most 8 KiB. The mechanism ANONYMOUS
-// stands for the user guest, and is accepted only if the gateway accepts any password. After the login, the client may
-// choose a frame size from 4 KiB to 128 KiB. A message's properties must fit into one frame, and tables may be nested
-// 32 levels deep. The gateway acknowledges connection.update-secret, but keeps using the password from the login. It
-// identifies itself as RabbitMQ 4.2.0, because clients choose their behaviour by the server's version.
+// A client must log in with PLAIN or AMQPLAIN within 10 s, using frames of at most 8 KiB. It may then choose a frame
+// size from 4 KiB to 128 KiB. A message's properties must fit into one frame, and tables may be nested 32 levels deep.
+// The gateway acknowledges connection.update-secret, but keeps using the password from the login. A channel's confirms
+// and returns arrive before its channel.close-ok, and before the connection.close-ok.
 //
-// The gateway handles all methods of a connection in order, even across channels. When the cluster accepts no more
-// messages, the gateway stops reading, and sends connection.blocked after a second. It disconnects a client that is
-// silent for two heartbeat intervals, or that reads none of its output for a minute. A gateway that loses its ZooKeeper
-// session closes its connections with the reply code 320, CONNECTION_FORCED.
+// A client that does not read delays no other client, and is disconnected after a minute. So is one that is silent for
+// two heartbeat intervals. A gateway that loses its ZooKeeper session closes its connections with 320,
+// CONNECTION_FORCED.
 //
 // # Security
 //
 // Clients log in as the brokers' users, and those users' ACLs and quotas apply. If the brokers have no logins, the
-// gateway accepts any user and password. Clients on other machines need TLS and brokers with logins, unless
-// [Config.AllowInsecure] is set. Start checks that rule for the address that it listens on, and the gateway checks it
-// again for each connection.
+// gateway accepts any user and password, and the mechanism ANONYMOUS as the user guest. Clients on other machines need
+// TLS and brokers with logins, unless [Config.AllowInsecure] is set. Start checks that rule for its address, and the
+// gateway checks it again for each connection.
+//
+// [The guide]: https://github.com/vivarium-go/vivarium/blob/main/mq/amqp/README.md
 package amqp

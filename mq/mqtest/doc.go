@@ -13,7 +13,8 @@
 // [the page on testing].
 //
 // [Cluster.For] binds a cluster to a subtest, and [StartShared] starts one in TestMain for all tests. [KafkaDefaults]
-// suits tests that were written for Apache Kafka.
+// suits tests that were written for Apache Kafka. A test waits for no heartbeat: the kit tells its clients at once of
+// new partitions, members and cancellations, and Restart does not wait for the killed broker's session.
 //
 // # Faults
 //

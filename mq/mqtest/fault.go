@@ -123,9 +123,10 @@ type Injected struct {
 //
 //	c.Inject(kmsg.Produce, mqtest.Fault{Topic: "orders", Times: 2, Err: mq.ErrNotLeaderOrFollower})
 //
-// It does not affect the requests between brokers, or those of the Cluster's own fixtures and checks. If several faults
-// with an effect match, the oldest applies. The test fails if such a fault was never hit, and shows the requests that
-// came instead. Such a fault for fetches first ends the fetches that are waiting, so that no later record gets past it.
+// It works behind TLS and SASL too. It does not affect the requests between brokers, or those of the Cluster's own
+// fixtures and checks. If several faults with an effect match, the oldest applies. The test fails if such a fault was
+// never hit, and shows the requests that came instead. Such a fault for fetches first ends the fetches that are
+// waiting, so that no later record gets past it.
 func (c *Cluster) Inject(key kmsg.Key, f Fault) *Injected {
 	c.t.Helper()
 	f.Partitions = slices.Clone(f.Partitions)

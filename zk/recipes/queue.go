@@ -8,7 +8,7 @@ import (
 )
 
 // Queue hands each item to one consumer, in the order in which the items were put. Consumers that find no item wait in
-// order of arrival, and each new item wakes one of them.
+// order of arrival, and each new item wakes one of them, but a consumer that has just arrived may get the item first.
 //
 // ZooKeeper is a poor place for much data: an item is a znode, of 1 MiB at most, and a list of items is read whole.
 // Keep queues to thousands of small items; for more, use package mq.
