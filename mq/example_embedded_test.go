@@ -12,7 +12,7 @@ import (
 
 // One process with its broker, as in [the page on embedding]: a message outlasts a deploy.
 //
-// [the page on embedding]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/guides/embedded.md
+// [the page on embedding]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/deploy.md#one-process
 func ExampleCluster_Shutdown() {
 	dir, err := os.MkdirTemp("", "embedded")
 	check(err)

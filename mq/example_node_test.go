@@ -44,7 +44,7 @@ func ExampleStartNode() {
 // A closed node, as in [the page on security]: an application has a Kafka password and its own znodes, and nothing of
 // the brokers'.
 //
-// [the page on security]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/security.md
+// [the page on security]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/logins.md
 func ExampleStartNode_closed() {
 	ctx, network := context.Background(), zk.NewMemoryNetwork()
 	dir, err := os.MkdirTemp("", "certificates")

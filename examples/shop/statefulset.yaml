@@ -1,5 +1,5 @@
 # Three replicas of the shop, each with a node inside. Further replicas are their clients.
-# mq/docs/operations/containers.md says what has been tested, how to update, and how to migrate from file:.
+# mq/docs/operations/deploy.md says what has been tested, how to update, and how to migrate from file:.
 #
 #   vivarium secret | kubectl create secret generic bus --from-file=secret=/dev/stdin
 apiVersion: v1

@@ -11,7 +11,7 @@ import (
 // The manifest runs the image that the manual builds. Without a tag and a pull policy, Kubernetes would pull a public
 // image of that name.
 func TestManifestRunsTheManualsImage(t *testing.T) {
-	manual, err := os.ReadFile("../../mq/docs/operations/containers.md")
+	manual, err := os.ReadFile("../../mq/docs/operations/deploy.md")
 	require.NoError(t, err)
 	manifest, err := os.ReadFile("service/statefulset.yaml")
 	require.NoError(t, err)

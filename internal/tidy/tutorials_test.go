@@ -29,10 +29,9 @@ func TestTutorialsRun(t *testing.T) {
 		{page: "mq/docs/start/jobs.md", file: "main.go", build: "build", serves: true},
 		{page: "mq/docs/start/events.md", file: "main.go", build: "build"},
 		{page: "mq/docs/start/test.md", file: "billing_test.go", build: "test -c -vet=off"},
-		{page: "mq/docs/start/cluster-by-hand.md", file: "main.go", build: "build"},
-		{page: "mq/docs/start/cluster-by-hand.md", file: "main.go", build: "build", onTCP: true},
+		{page: "mq/docs/operations/by-hand.md", file: "main.go", build: "build"},
+		{page: "mq/docs/operations/by-hand.md", file: "main.go", build: "build", onTCP: true},
 		{page: "zk/docs/start/leader.md", file: "main.go", build: "build"},
-		{page: "zk/docs/guides/service.md", file: "main.go", build: "build", serves: true},
 		{page: "wal/docs/guide.md", file: "account_test.go", build: "test -c -vet=off"},
 	} {
 		t.Run(tutorial.page, func(t *testing.T) {

@@ -1,4 +1,4 @@
-# Three nodes on Kubernetes 1.31 or later. mq/docs/operations/containers.md says what has been tested.
+# Three nodes on Kubernetes 1.31 or later. mq/docs/operations/deploy.md says what has been tested.
 # First make the cluster's secret:
 #
 #   vivarium secret | kubectl create secret generic mq --from-file=secret=/dev/stdin
@@ -49,7 +49,7 @@ spec:
             matchLabels: {app: mq}
       containers:
         - name: node
-          image: vivarium:local # built and loaded as containers.md shows; with a registry, name that here
+          image: vivarium:local # built and loaded as deploy.md shows; with a registry, name that here
           imagePullPolicy: IfNotPresent
           resources:
             requests: {cpu: 500m, memory: 1Gi}

@@ -149,7 +149,7 @@ func TestAMQPAndSTOMPFlags(t *testing.T) {
 	require.Regexp(t, "(?s)^1 .*-stomp: .*"+taken.Addr().String(), fmt.Sprint(code, " ", out))
 }
 
-// On nodes that are closed as security.md says, clients log in as the brokers' users and have their rights.
+// On nodes that are closed as logins.md says, clients log in as the brokers' users and have their rights.
 func TestAMQPOnSecuredNodes(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {

@@ -29,11 +29,11 @@ var (
 func TestManualRuns(t *testing.T) {
 	t.Parallel()
 	for page, tools := range map[string][]string{
-		"mq/docs/start/command-line.md":  {"bash"},
-		"zk/docs/guides/client.md":       {"bash"},
-		"zk/docs/operations/security.md": {"bash", "openssl"},
-		"mq/docs/guides/mqtt.md":         {"bash", "mosquitto_pub", "mosquitto_sub"},
-		"mq/docs/guides/amqp.md":         {"bash", "amqp-publish"},
+		"mq/docs/operations/servers.md": {"bash"},
+		"zk/docs/guides/client.md":      {"bash"},
+		"zk/docs/operations/secure.md":  {"bash", "openssl"},
+		"mq/mqtt/README.md":             {"bash", "mosquitto_pub", "mosquitto_sub"},
+		"mq/amqp/README.md":             {"bash", "amqp-publish"},
 	} {
 		t.Run(page, func(t *testing.T) {
 			t.Parallel()

@@ -30,7 +30,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// manual follows the steps of security.md in the working directory. Only the machines' addresses are replaced.
+// manual follows the steps of logins.md in the working directory. Only the machines' addresses are replaced.
 type manual struct {
 	*testing.T
 	ctx   context.Context
@@ -47,7 +47,7 @@ const kafkaPorts, zookeeperPorts, quorumPorts, applicationPorts = 0, 3, 6, 9
 func (m *manual) at(port int) string { return fmt.Sprint("127.0.0.1:", m.ports[port]) }
 
 func openManual(ctx context.Context, t *testing.T) *manual {
-	page, err := os.ReadFile("../../../mq/docs/operations/security.md")
+	page, err := os.ReadFile("../../../mq/docs/operations/logins.md")
 	require.NoError(t, err)
 	exe, err := os.Executable()
 	require.NoError(t, err)
@@ -222,7 +222,7 @@ func (m *manual) produce(shop *mq.Client) (goesOn func(), stop func() int64) {
 // slowMachine matches the warnings about a peer that starts late, and about a slow sync.
 var slowMachine = regexp.MustCompile(`WARN msg="(no leader yet|the server's disk has stalled)`)
 
-// The commands of security.md set up a secured cluster, which keeps serving an application through a certificate
+// The commands of logins.md set up a secured cluster, which keeps serving an application through a certificate
 // renewal and a change of CA.
 func TestSecurityManual(t *testing.T) {
 	if testing.Short() {

@@ -57,7 +57,7 @@ func upgradeClosed(t *testing.T, old, now build) {
 	c.work()
 }
 
-// closedCluster is set up as the manual's page on security says.
+// closedCluster is set up as the manual's page on logins says.
 type closedCluster struct {
 	*testing.T
 	dir   string

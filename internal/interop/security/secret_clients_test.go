@@ -35,7 +35,7 @@ func TestOtherLanguagesWithTheSecretsPEMFiles(t *testing.T) {
 		"-hosts", fmt.Sprintf("%s:%d:%d", broker, ports[1], ports[2]), "-secret-file", filepath.Join(dir, "bus.secret"))
 	require.True(t, node.Serves(t))
 
-	page, err := os.ReadFile(filepath.Join(harness.Root, "mq/docs/operations/secret.md"))
+	page, err := os.ReadFile(filepath.Join(harness.Root, "mq/docs/operations/secure.md"))
 	require.NoError(t, err)
 	blocks := regexp.MustCompile("(?s)```properties\n(.*?)```").FindAllSubmatch(page, -1)
 	require.Len(t, blocks, 2)

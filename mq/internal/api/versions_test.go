@@ -49,7 +49,7 @@ func TestVersionsAreDocumented(t *testing.T) {
 
 // The manual names exactly the requests that are not advertised.
 func TestMissingRequestsAreDocumented(t *testing.T) {
-	missing := section(t, "../../docs/reference/protocol.md", "Requests that are not served")
+	missing := section(t, "../../docs/reference/coming-from.md", "Requests that are not served")
 	missing += section(t, "DESIGN.md", "Requests between servers")
 	for key := range kmsg.Key(kmsg.MaxKey + 1) {
 		if kmsg.RequestForKey(key.Int16()) != nil {

@@ -56,5 +56,5 @@ func TestManualListsMetrics(t *testing.T) {
 		slices.Sort(byKind[kind])
 		fmt.Fprintf(&page, "| %s | `%s` |\n", kind, strings.Join(byKind[kind], "`, `"))
 	}
-	script.CheckPage(t, "../../docs/operations/monitoring.md", "metrics", page.String())
+	script.CheckPage(t, "../../../mq/docs/reference/metrics.md", "zookeeper", page.String())
 }

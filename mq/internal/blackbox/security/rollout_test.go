@@ -19,7 +19,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// An open cluster is secured one broker at a time, by the steps of mq/docs/operations/security.md, and replicates to
+// An open cluster is secured one broker at a time, by the steps of mq/docs/operations/logins.md, and replicates to
 // all three after each restart.
 func TestSecuringARunningCluster(t *testing.T) {
 	ca := testcert.New(t.TempDir())
