@@ -199,7 +199,7 @@ func (f *FileConfig) SharedConfig() (Config, error) {
 // the defaults are those of BrokerConfig. The error names what cannot be translated, and a directory with Apache
 // Kafka's data. [The page on Kafka's files] has the rules.
 //
-// [The page on Kafka's files]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/servers.md#brokers-from-serverproperties
+// [The page on Kafka's files]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/servers.md
 func (f *FileConfig) NodeConfig() (NodeConfig, error) {
 	if f.KRaft() {
 		return f.kraftNode()

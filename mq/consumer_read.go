@@ -15,11 +15,13 @@ import (
 //
 // Read never goes beyond the end that the topic had when the loop began, and waits for the transactions that were open
 // then. Between times it yields the records with from <= Timestamp < to, in whole milliseconds. Timestamps need not
-// rise, so it scans to the topic's end to find them.
+// rise, so it scans to the topic's end to find them. A range that ends before its start is empty. Compaction may remove
+// a record whose newer value lies beyond the range.
 //
 // An error ends the sequence, and a sequence without one is complete. Errors: ctx's; ErrUnknownTopicOrPartition;
-// ErrOffsetOutOfRange if a partition does not have a given offset, or loses records before they are read;
-// ErrUnknownTopicID if the topic is created again meanwhile; an [*UnreadableError]; those of ListOffsets; ErrClosed.
+// ErrLeaderNotAvailable after RequestTimeout without a leader; ErrOffsetOutOfRange if a partition does not have a given
+// offset, or loses records before they are read; ErrUnknownTopicID if the topic is created again meanwhile; an
+// [*UnreadableError]; those of ListOffsets; ErrClosed.
 func (c *Client) Read(ctx context.Context, topic string, from, to Bound) iter.Seq2[*Record, error] {
 	return func(yield func(*Record, error) bool) {
 		if err := c.read(ctx, topic, from, to, yield); err != nil {

@@ -31,7 +31,7 @@ import (
 // Apache Kafka never deletes finished jobs from the queue's topic. Without retry topics (ClientConfig.RetryTopics) it
 // tries a job ten times at most. The queue runs with what the brokers have, and logs once what is missing.
 //
-// [The rules of queues]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/reference/queues.md
+// [The rules of queues]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/reference/guarantees.md#queues
 func JobQueue(name string) QueueConfig {
 	return QueueConfig{
 		Name:            name,

@@ -113,7 +113,7 @@ func (s *Server) WriteSnapshot(ctx context.Context, w io.Writer) (zxid int64, er
 // ephemerals. Restore and EnsembleConfig.Backup take it. A follower may lag: to include all acknowledged writes, call
 // Client.Sync on a client of this server first.
 //
-// [the page on backups]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/backup-and-upgrade.md#back-up
+// [the page on backups]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/backup-and-upgrade.md
 func (s *Server) WriteBackup(ctx context.Context, w io.Writer) error {
 	return s.server.WriteBackup(ctx, w)
 }

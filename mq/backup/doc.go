@@ -18,5 +18,5 @@
 // A backup is not encrypted, and contains all payloads and the password hashes. Later releases can restore the backups
 // of this release. [The page on backups] has the commands and the limits.
 //
-// [The page on backups]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/backup-and-upgrade.md#back-up
+// [The page on backups]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/backup-and-upgrade.md
 package backup

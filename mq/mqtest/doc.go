@@ -8,9 +8,9 @@
 //	invoices := c.WaitRecords("invoices", 2)
 //
 // The brokers and their ZooKeeper ensemble run in this process and in memory, and stop when the test ends. A method
-// that fails stops the test, and reports what it found instead. When a method returns, every healthy broker that can
-// reach ZooKeeper knows the topic, the leader or the restarted broker that the method has created or waited for. See
-// [the page on testing].
+// that fails stops the test, and reports what it found instead. Injected faults and limits on connections do not affect
+// these methods. When a method returns, every healthy broker that can reach ZooKeeper knows the topic, the leader or
+// the restarted broker that the method has created or waited for. See [the page on testing].
 //
 // [Cluster.For] binds a cluster to a subtest, and [StartShared] starts one in TestMain for all tests. [KafkaDefaults]
 // suits tests that were written for Apache Kafka. A test waits for no heartbeat: the kit tells its clients at once of
