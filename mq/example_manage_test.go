@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
@@ -43,13 +44,19 @@ func ExampleQueue_DeadLetters() {
 	ctx := context.Background()
 	client, jobs := openWithQueue(ctx, "mail")
 	defer client.Close()
+	var fixed atomic.Bool
+	client.Go(func(ctx context.Context) error {
+		return jobs.Receive(ctx, func(_ context.Context, job *mq.Message) error {
+			if !fixed.Load() {
+				return mq.Reject(errors.New("no template"))
+			}
+			fmt.Printf("%s: sent\n", job.Value)
+			return nil
+		})
+	})
 	check(jobs.Send(ctx, &mq.Message{Value: []byte("welcome, Ann")}))
-	for m, err := range jobs.Messages(ctx) {
-		check(err)
-		check(m.Settle(ctx, mq.Reject(errors.New("no template"))))
-		check(client.WaitIdle(ctx))
-		break
-	}
+	check(client.WaitIdle(ctx))
+	fixed.Store(true)
 
 	for letter, err := range jobs.DeadLetters(ctx) {
 		check(err)
@@ -58,10 +65,12 @@ func ExampleQueue_DeadLetters() {
 	redriven, err := jobs.Redrive(ctx) // all of them; RedriveLetters takes the Refs of some
 	check(err)
 
-	fmt.Println(take(ctx, jobs, redriven))
+	check(client.WaitIdle(ctx))
+	fmt.Println(redriven, "redriven")
 	// Output:
 	// welcome, Ann: no template
-	// [welcome, Ann]
+	// welcome, Ann: sent
+	// 1 redriven
 }
 
 // A schedule is stored in the cluster, and is changed by sending its ID again.
