@@ -14,9 +14,9 @@
 // The gateway acknowledges connection.update-secret, but keeps using the password from the login. A channel's confirms
 // and returns arrive before its channel.close-ok, and before the connection.close-ok.
 //
-// A client that does not read delays no other client, and is disconnected after a minute. So is one that is silent for
-// two heartbeat intervals. A gateway that loses its ZooKeeper session closes its connections with 320,
-// CONNECTION_FORCED.
+// A client that does not read delays no other client, and is disconnected after a minute. A client that sends nothing
+// is disconnected after two heartbeat intervals. A gateway that loses its ZooKeeper session closes its connections with
+// 320, CONNECTION_FORCED.
 //
 // # Security
 //

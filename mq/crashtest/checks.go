@@ -19,7 +19,8 @@ type Flow struct {
 	// From is the topic of the inputs, and To that of the outputs.
 	From, To string
 	// ID returns what an input and its output have in common. It gets the records of both topics, and returns "" for
-	// one that the checks are to ignore. Inputs with the same id count as one. Nil: the record's value.
+	// one that the checks are to ignore. Inputs with the same id count as one. That could hide a loss, so the checks
+	// fail if an id has more than four inputs on average. Nil: the record's value.
 	ID func(*mq.Record) string
 }
 

@@ -76,7 +76,7 @@ func (p *Process) Listen(ctx context.Context, network, address string) (net.List
 // database should refuse the writes of a process that is not alive, since a real one would never have got them.
 //
 // Some faults crash the process within this call. Such a crash finds a mistake between two writes, however close they
-// are.
+// are. Unlike [Process.Call], Alive never stalls, so a fake may call it with its lock held.
 func (p *Process) Alive() bool { return p.survives("Alive") }
 
 // Call stands for a request to a dependency, such as a database. A fake, or a wrapper of the real one, calls it before

@@ -62,6 +62,9 @@ func (c *Config) check() error {
 // Run calls round once for each seed, in a subtest named like "seed=7", and stops at the first that fails. round starts
 // services, calls Disturb, and checks the outcome. It must create all state that the services use, such as a fake
 // database. Run starts the bubbles itself, so call it outside synctest.Test.
+//
+// If virtual time stands still for about a minute, the round can never finish. Run then ends the test binary, once no
+// other test is running.
 func Run(t *testing.T, cfg Config, round func(t *testing.T, r *Round)) {
 	t.Helper()
 	if err := cfg.check(); err != nil {

@@ -1,8 +1,12 @@
 // Package table keeps a compacted topic as a sorted map in memory: get, put, delete, range and watch.
 //
 // Every [Table] reads the whole topic, so each process has a full copy, and reads need no request to a broker. A
-// record's key is the table's key, and a record without a value deletes that key. Any producer may write to the topic;
-// a table sees only committed records. The package works on vivarium and on Apache Kafka.
+// record's key is the table's key, and a record without a value deletes that key. The package works on vivarium and on
+// Apache Kafka.
+//
+// Any producer may write to the topic, and a table sees only committed records. Make other libraries hash keys by
+// murmur2, as with partitioner=murmur2_random in librdkafka. A table logs one warning if it finds a key in a partition
+// to which it would not write that key.
 //
 // [Table.Process] keeps exactly-once state for each key of a stream, as Kafka Streams does. It does not respond to a
 // caller, recognize a repeated request, or change two keys together, so it does not replace a database. Its example

@@ -36,10 +36,11 @@
 //
 // A callback of the client (a watch, OnState, Go) must not call a method that waits for another client, such as
 // [Mutex.Lock], because the client delivers no event until the callback has returned. It may call
-// [SharedSession.Client], [RateLimiter.Wait] and [Cache.Sync].
+// [SharedSession.Client], [RateLimiter.Wait], [Cache.Sync], [Mutex.TryLock] and [Grant.Release].
 //
 // Recipes warn through [zk.Client.Logger] after a minute's wait for a lock or a permit, after 5 s of waiting for an id
-// that another session holds, and when the program reads a [Cache] or [Service] that has been stale for 5 s.
+// that another session holds, and when the program reads a [Cache] or [Service] that has been stale for 5 s. They log
+// no wait in an election, at a barrier or for an empty queue.
 //
 // [The design] is for maintainers.
 //

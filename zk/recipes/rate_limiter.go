@@ -10,15 +10,17 @@ import (
 
 // RateLimiter lets one call pass in each interval, across all processes that use its path. Unused intervals are not
 // saved up, so there is no burst after a pause. It keeps working through outages and expired sessions, and lets a call
-// pass only in a slot that it has reserved in the ensemble. The processes' clocks need not agree.
+// pass only in a slot that it has reserved in the ensemble. The processes' clocks need not agree, since all timestamps
+// come from the ensemble's leader, but they must run at about the same rate.
 //
 // A program may keep a limiter or make one for each call, since the limiters of one SharedSession share a wait queue
 // for each path. The znode at the path stays when the limiter is no longer used. If you delete it, the next call
 // creates it again, and passes at once.
 //
-// A call costs one write. Below an interval of 100 ms, the callers that wait together in a process share a write. If
-// writes are slower than that, the limiter does not reach its rate, and processes near the leader get most of the
-// slots. A call that returns late can be followed by the next after less than the interval.
+// A call costs one write, and a few reads while other processes compete. Below an interval of 100 ms, the callers that
+// wait together in a process share a write. If writes are slower than that, the limiter does not reach its rate, and
+// processes near the leader get most of the slots. A call that returns late can be followed by the next after less than
+// the interval.
 type RateLimiter struct {
 	// ACL is the ACL of the znodes that the limiter creates. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
