@@ -45,7 +45,7 @@ func integrationSuites(t *testing.T) map[string]bool {
 // One file without the tag makes "go test ./..." link a whole server, and the gate run that file twice.
 func TestHeavySuitesHaveTheIntegrationTag(t *testing.T) {
 	suites := integrationSuites(t)
-	require.True(t, suites["mq/internal/blackbox/queue"])
+	require.True(t, suites["mq/internal/tests/queue"])
 	require.False(t, suites["mq"])
 
 	for _, s := range sources(t) {

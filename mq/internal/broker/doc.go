@@ -15,7 +15,7 @@
 //	peer        connections to other brokers
 //	brokercfg   the configuration
 //
-// Packages localcluster and node start brokers together with ZooKeeper servers. Package clustertest tests the wired
+// Packages localcluster and node start brokers together with ZooKeeper servers. Package tests/cluster tests the wired
 // parts in whole clusters.
 //
 // # Start

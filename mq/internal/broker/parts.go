@@ -13,7 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
-// These methods show the parts of a started broker to its cluster or node, to the metrics, and to package clustertest.
+// These methods show the parts of a started broker to its cluster or node, to the metrics, and to the tests.
 
 // Clock returns the broker's source of time.
 func (b *Broker) Clock() *clock.Clock { return b.cfg.Clock }
