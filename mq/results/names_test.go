@@ -436,13 +436,13 @@ func TestSuccessorOfRelease17LeavesTheResult(t *testing.T) {
 		partitions := len(must(p.client.DescribeTopic(t.Context(), delay.Topic)).Partitions)
 		partition := batch.PartitionOfKey([]byte("17"), int32(partitions))
 		producer := must(p.client.NewProducer(mq.ProducerConfig{Partitioner: func(*mq.Record, int32, int32) int32 { return partition }}))
-		successor := &mq.Record{Topic: delay.Topic}
-		for key, value := range map[string]string{
-			share.HeaderID: "17", share.HeaderReplace: "1",
-			delay.HeaderTopic: "exports", delay.HeaderPartition: "0", delay.HeaderNamedWait: "86400000",
-		} {
-			successor.Headers = append(successor.Headers, mq.Header{Key: key, Value: []byte(value)})
-		}
+		successor := &mq.Record{Topic: delay.Topic, Headers: []mq.Header{
+			{Key: share.HeaderID, Value: []byte("17")},
+			{Key: share.HeaderReplace, Value: []byte("1")},
+			{Key: delay.HeaderTopic, Value: []byte("exports")},
+			{Key: delay.HeaderPartition, Value: []byte("0")},
+			{Key: delay.HeaderNamedWait, Value: []byte("86400000")},
+		}}
 		require.NoError(t, producer.SendSync(t.Context(), successor))
 		require.EqualValues(t, 1, must(p.queue.Info(t.Context())).Delayed)
 		require.Equal(t, done("first"), p.get("17"))
