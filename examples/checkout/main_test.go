@@ -145,8 +145,8 @@ var lives = map[string]string{
 
 // Each seed kills one replica while steps are in flight, and starts it again.
 func TestKillsOfThreeReplicas(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it waits for the sessions of killed replicas")
+	if sim.Sampled() {
+		t.Skip("it waits 20 s for the sessions of killed replicas; set VIVARIUM_WHOLE_SWEEPS=1")
 	}
 	t.Parallel()
 	var hosts, seeds []string

@@ -22,8 +22,8 @@ import (
 )
 
 var gatewaysVersion1 = storedState{
-	populate: func(t *testing.T, c gatewayCluster) { c.gateways.Populate(t) },
-	check:    func(t *testing.T, c gatewayCluster) { c.gateways.Check(t) },
+	populate: func(t *testing.T, c gatewayCluster) { c.gateways().Populate(t) },
+	check:    func(t *testing.T, c gatewayCluster) { c.gateways().Check(t) },
 }
 
 // A queue with more than eight levels of priority and a delayed exchange have znodes of format 2.
@@ -132,11 +132,11 @@ var jobsInEveryState = storedState{
 }
 
 func (c gatewayCluster) connectAMQP(t *testing.T) *testamqp.Client {
-	return testamqp.Connect(t, must(c.Dial("tcp", c.gateways.AMQP))(t), "guest", "guest")
+	return testamqp.Connect(t, must(c.Dial("tcp", c.gateways().AMQP))(t), "guest", "guest")
 }
 
 func (c gatewayCluster) connectMQTT(t *testing.T, id string) *testmqtt.Client {
-	return testmqtt.Connect(t, must(c.Dial("tcp", c.gateways.MQTT))(t), id, "", "")
+	return testmqtt.Connect(t, must(c.Dial("tcp", c.gateways().MQTT))(t), id, "", "")
 }
 
 func amqpArgument(name string, value amqpfield.Value) amqpframe.Table {

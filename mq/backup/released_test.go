@@ -4,8 +4,10 @@ import (
 	"archive/zip"
 	"bytes"
 	"flag"
+	"maps"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -13,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/gatewaystate"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/backup"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
@@ -69,10 +72,21 @@ var archives = map[string][]storedState{
 	},
 }
 
+// triedArchives returns all archives, or the first and the latest of a whole bus if sweeps are sampled.
+func triedArchives() map[string][]storedState {
+	tried := maps.Clone(archives)
+	if sim.Sampled() && *writeArchive == "" {
+		maps.DeleteFunc(tried, func(name string, _ []storedState) bool {
+			return name != "bus-9cc9fadb.zip" && name != "bus-1f4a2d01.zip"
+		})
+	}
+	return tried
+}
+
 var writeArchive = flag.String("write-archive", "", "the name of an archive to write, in a checkout of its release")
 
 func TestDataOfReleases(t *testing.T) {
-	for name, states := range archives {
+	for name, states := range triedArchives() {
 		t.Run(name, func(t *testing.T) {
 			archive := filepath.Join("testdata", name)
 			if name == *writeArchive {
@@ -134,15 +148,17 @@ func checkArchive(t *testing.T, archive string, states []storedState) {
 	}
 }
 
-// gatewayCluster is a cluster with gateways for MQTT and AMQP.
+// gatewayCluster is a cluster whose gateways for MQTT and AMQP start at their first use. They keep it out of idle mode.
 type gatewayCluster struct {
 	*mqtest.Cluster
-	gateways gatewaystate.Gateways
+	gateways func() gatewaystate.Gateways
 }
 
 func startWithGateways(t *testing.T, cfg mq.ClusterConfig) gatewayCluster {
 	c := mqtest.Start(t, cfg)
-	return gatewayCluster{c, gatewaystate.Gateways{MQTT: c.MQTT().Addr(), AMQP: c.AMQP().Addr(), Dial: c.Dial}}
+	return gatewayCluster{c, sync.OnceValue(func() gatewaystate.Gateways {
+		return gatewaystate.Gateways{MQTT: c.MQTT().Addr(), AMQP: c.AMQP().Addr(), Dial: c.Dial}
+	})}
 }
 
 func archiveStates(t *testing.T, archive string, states []storedState) {

@@ -1,6 +1,7 @@
 package topicplan
 
 import (
+	"flag"
 	"fmt"
 	"slices"
 	"strings"
@@ -10,6 +11,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
+
+var full = flag.Bool("full", false, "interleave two clients from every ordinary state, and not from one in seven")
 
 // TestEveryState walks all states that calls, cut off after any step, and operators can reach from the first states.
 func TestEveryState(t *testing.T) {
@@ -26,12 +29,14 @@ func TestEveryState(t *testing.T) {
 			w.checkCall(state, c)
 		}
 		if key := state.withoutPast(); isOrdinary(state) && !interleaved[key] {
+			if *full || len(interleaved)%7 == 0 {
+				w.interleaveAll(state)
+			}
 			interleaved[key] = true
-			w.interleaveAll(state)
 		}
 	}
-	t.Logf("%d states, and two clients interleaved from %d of them", len(w.states), len(interleaved))
-	require.Greater(t, len(interleaved), 10)
+	t.Logf("%d states, of which %d are ordinary", len(w.states), len(interleaved))
+	require.Greater(t, len(interleaved), 70)
 }
 
 // TestMutants plants faults in the table. Without the flag it only checks that they still apply.

@@ -71,7 +71,7 @@ const (
 	gaveUpPercentMax = 2
 	// sequencesForCoverage is the least number of sequences that coverage judges. A handful of seeds proves no rate.
 	sequencesForCoverage = 50
-	// fixedSeedMax is the last seed that coverage counts. Later seeds differ from run to run, and could fail it by chance.
+	// fixedSeedMax is the last seed that coverage counts. Later ones differ from run to run, and could fail by chance.
 	fixedSeedMax = 1_000_000
 )
 
