@@ -30,6 +30,8 @@ type event struct {
 type result struct {
 	output          map[string][]string // of unfinished tests, by name; the package's own is under ""
 	passed, skipped int
+	parallel        map[string]bool    // the tests that have paused, whose time is not in their parents'
+	seconds         map[string]float64 // by the name of a test that has no parent
 }
 
 type reporter struct {
@@ -38,6 +40,8 @@ type reporter struct {
 	each bool   // a package in which no test ran is a failure
 	want string // a test that must run; empty once it has
 	slow time.Duration
+	// times gets a line for each test that has no parent: its seconds, its package and its name.
+	times io.Writer
 
 	running map[string]*result
 	ran     int
@@ -45,11 +49,15 @@ type reporter struct {
 }
 
 func main() {
-	r := reporter{out: os.Stdout}
+	r := reporter{out: os.Stdout, times: io.Discard}
 	flag.StringVar(&r.show, "show", "", "also print the lines of passing tests that contain this `text`")
 	flag.BoolVar(&r.each, "each", false, "fail if no test ran in one of the packages")
 	flag.StringVar(&r.want, "want", "", "fail unless the test or subtest of this `name` ran")
 	flag.DurationVar(&r.slow, "slow", 0, "print the time of tests that take at least so long")
+	flag.Func("times", "append each test's time to this `file`", func(name string) (err error) {
+		r.times, err = os.OpenFile(name, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o644)
+		return err
+	})
 	flag.Parse()
 	if !r.read(os.Stdin) {
 		os.Exit(1)
@@ -94,13 +102,15 @@ func (r *reporter) handle(e event) {
 	}
 	pkg := strings.TrimPrefix(e.Package, module)
 	if r.running[pkg] == nil {
-		r.running[pkg] = &result{output: make(map[string][]string)}
+		r.running[pkg] = &result{output: map[string][]string{}, parallel: map[string]bool{}, seconds: map[string]float64{}}
 	}
 	switch e.Action {
 	case "output":
 		if output := r.running[pkg].output; !strings.HasPrefix(e.Output, "=== ") {
 			output[e.Test] = append(output[e.Test], e.Output)
 		}
+	case "pause":
+		r.running[pkg].parallel[e.Test] = true
 	case "pass", "fail", "skip":
 		if e.Test == "" {
 			r.endPackage(pkg, e)
@@ -115,6 +125,9 @@ func (r *reporter) endTest(pkg string, e event) {
 	output := strings.Join(res.output[e.Test], "")
 	delete(res.output, e.Test)
 	r.ran++
+	if top, _, isSubtest := strings.Cut(e.Test, "/"); !isSubtest || res.parallel[e.Test] {
+		res.seconds[top] += e.Elapsed
+	}
 	if e.Test == r.want {
 		r.want = ""
 	}
@@ -141,6 +154,9 @@ func (r *reporter) endTest(pkg string, e event) {
 func (r *reporter) endPackage(pkg string, e event) {
 	res := r.running[pkg]
 	delete(r.running, pkg)
+	for _, test := range slices.Sorted(maps.Keys(res.seconds)) {
+		fmt.Fprintf(r.times, "%.2f %s %s\n", res.seconds[test], pkg, test)
+	}
 	switch {
 	case e.Action == "fail":
 		r.failed = true

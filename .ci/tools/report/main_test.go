@@ -1,7 +1,9 @@
 package main
 
 import (
+	"bytes"
 	"encoding/json"
+	"io"
 	"strings"
 	"testing"
 )
@@ -38,17 +40,40 @@ func TestReport(t *testing.T) {
 		"no test ran": {[]event{end("", "pass")}, "FAIL no test ran\n", false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			var in, got strings.Builder
-			for _, e := range c.events {
-				e.Package = module + "wal"
-				if err := json.NewEncoder(&in).Encode(e); err != nil {
-					t.Fatal(err)
-				}
-			}
-			r := reporter{out: &got}
-			if ok := r.read(strings.NewReader(in.String())); ok != c.ok || got.String() != c.want {
+			var got strings.Builder
+			r := reporter{out: &got, times: io.Discard}
+			if ok := r.read(encode(t, c.events)); ok != c.ok || got.String() != c.want {
 				t.Errorf("got %v and\n%s\nwant %v and\n%s", ok, &got, c.ok, c.want)
 			}
 		})
 	}
+}
+
+// A test's time includes its other subtests already, but not those that run in parallel.
+func TestTimesIncludeParallelSubtests(t *testing.T) {
+	var got strings.Builder
+	r := reporter{out: io.Discard, times: &got}
+	r.read(encode(t, []event{
+		{Action: "pass", Test: "TestA/serial", Elapsed: 1},
+		{Action: "pause", Test: "TestA/parallel"},
+		{Action: "pass", Test: "TestA/parallel", Elapsed: 4},
+		{Action: "pass", Test: "TestA", Elapsed: 1.5},
+		{Action: "skip", Test: "TestB"},
+		{Action: "pass"},
+	}))
+	if want := "5.50 wal TestA\n0.00 wal TestB\n"; got.String() != want {
+		t.Errorf("got %q, want %q", &got, want)
+	}
+}
+
+// encode returns what go test prints for these events of package wal.
+func encode(t *testing.T, events []event) io.Reader {
+	var lines bytes.Buffer
+	for _, e := range events {
+		e.Package = module + "wal"
+		if err := json.NewEncoder(&lines).Encode(e); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return &lines
 }
