@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -169,6 +170,39 @@ func TestManyLogs(t *testing.T) {
 	require.NoError(t, fl.Close())
 	require.Less(t, most.Load(), int64(300+200+100))
 	t.Logf("%d logs, at most %d files open", n, most.Load())
+}
+
+// Each figure has a goroutine that takes no other lock, so the race detector sees any that is read without its own.
+func TestFiguresGrowWhileTheLogChanges(t *testing.T) {
+	l := openT(t, vfs.NewMem(), Config{})
+	key := func(key uint64, _ bool) uint64 { return key }
+	var readers sync.WaitGroup
+	for name, read := range map[string]func() uint64{
+		"First":  func() uint64 { return key(l.First()) },
+		"Last":   func() uint64 { return key(l.Last()) },
+		"Synced": func() uint64 { return key(l.Synced()) },
+		"Next":   l.Next,
+	} {
+		readers.Go(func() {
+			var before uint64
+			for range 100 {
+				now := read()
+				if now < before {
+					t.Errorf("%s has fallen from %d to %d", name, before, now)
+				}
+				before = now
+				runtime.Gosched()
+			}
+		})
+	}
+	for range 20 {
+		require.NoError(t, l.Roll())
+		last, err := l.Commit([]byte("a"))
+		require.NoError(t, err)
+		require.NoError(t, l.TruncateBefore(last))
+		runtime.Gosched()
+	}
+	readers.Wait()
 }
 
 // TestReadersWhileRecycling: readers that are overtaken by truncation at both
