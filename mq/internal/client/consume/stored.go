@@ -169,7 +169,7 @@ func (c *Consumer) followPositions() {
 		if err == nil {
 			streak = retry.Lasting{}
 		} else if c.UntilClose.Err() == nil {
-			c.client.LogIfPersistent(&streak, "mq consumer: a stored position cannot be loaded", c.Name(), err)
+			c.logUnloaded(&streak, err)
 		}
 
 		rounds++
@@ -177,6 +177,14 @@ func (c *Consumer) followPositions() {
 			rounds = 0
 			wait = positionCheckPeriod
 		}
+	}
+}
+
+// logUnloaded warns once the loads have failed for long. Their errors are the database's, whatever they resemble.
+func (c *Consumer) logUnloaded(streak *retry.Lasting, err error) {
+	if lasted, report := streak.Failed(c.client.Running().Now()); report {
+		c.client.Logger.Warn("mq consumer: a stored position cannot be loaded", "consumer", c.Name(), "for", lasted, "err", err,
+			"cure", "check the database that LoadPosition reads")
 	}
 }
 

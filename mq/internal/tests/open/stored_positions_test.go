@@ -74,6 +74,16 @@ func TestStoredPositionSurvivesALostResponseAndAnOutage(t *testing.T) {
 	})
 }
 
+// A database's error may look like one of the network, and yet the brokers are not to blame.
+func TestFailedLoadBlamesTheDatabase(t *testing.T) {
+	withDatabase(t, "mem:", func(t *idleTest, db *database) {
+		db.away.Store(true)
+		time.AfterFunc(20*time.Second, func() { db.away.Store(false) })
+		require.NoError(t, t.catchUp(db, mq.HandleConfig{DeliveriesMax: -1}, db.addOnce))
+		require.Regexp(t, `a stored position cannot be loaded.*cure="check the database`, t.log.String())
+	})
+}
+
 func TestIdlePartitionFollowsItsDatabase(t *testing.T) {
 	withDatabase(t, "mem:", func(t *idleTest, db *database) {
 		consumer := t.sink(t.follower(db), mq.HandleConfig{}, db.addOnce)
