@@ -108,8 +108,8 @@ func (m *model) hides(newer, older candidate) bool {
 	return a.sentIn > b.sentIn
 }
 
-// formCycle reports whether the result of third may replace that of newer, and be replaced by that of older. Ticks go by
-// their times, and a plain job by its place in the log, so a redriven tick can make the order of the three a cycle.
+// formCycle reports whether the result of third may replace that of newer, and be replaced by that of older. Ticks go
+// by their times, and a plain job by its place in the log, so a redriven tick can make the order of the three a cycle.
 func (m *model) formCycle(newer, older, third candidate) bool {
 	ticks := only([]candidate{newer, older, third}, func(c candidate) bool { return c.record.isTick })
 	return len(ticks) == 2 && !m.hides(newer, third) && !m.hides(third, older)
