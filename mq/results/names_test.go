@@ -401,20 +401,21 @@ func TestOnlyJobOfAnIDSavesWhereRelease17Looks(t *testing.T) {
 
 func TestJobsOfAnIDThatSaveAtOnceKeepTheirProgress(t *testing.T) {
 	withCluster(t, 1, func(t *testing.T, c *cluster) {
-		p := c.start()
-		handle := p.Handler(func(ctx context.Context, j *job) (string, error) {
+		saveOnce := func(ctx context.Context, j *job) (string, error) {
 			if j.Message.Deliveries > 1 {
 				assert.EqualValues(t, j.Message.Offset, j.Progress)
 				return "ok", nil
 			}
 			testwait.Sleep(time.Second)
 			return "", errors.Join(j.Save(ctx, int(j.Message.Offset)), errors.New("later"))
-		})
+		}
+		workers := []func(context.Context, *mq.Message) error{c.start().Handler(saveOnce), c.start().Handler(saveOnce)}
 		deliver := func(offset int64, deliveries int) error {
-			return handle(t.Context(), &mq.Message{ID: "17", Topic: "exports", Offset: offset + 1, Deliveries: deliveries})
+			return workers[offset%2](t.Context(), &mq.Message{ID: "17", Topic: "exports", Offset: offset + 1, Deliveries: deliveries})
 		}
 
-		c.Inject(kmsg.Produce, mqtest.Fault{Topic: "results.exports", Delay: time.Second}) // none sees another's row
+		// None sees another's row, and one worker's write lands when the other's Save has returned.
+		c.Inject(kmsg.Produce, mqtest.Fault{Topic: "results.exports", Delay: time.Second})
 		var first sync.WaitGroup
 		for offset := range int64(3) {
 			first.Go(func() { assert.EqualError(t, deliver(offset, 1), "later") })
