@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -421,6 +423,14 @@ func TestJobsOfAnIDThatSaveAtOnceKeepTheirProgress(t *testing.T) {
 			first.Go(func() { assert.EqualError(t, deliver(offset, 1), "later") })
 		}
 		first.Wait()
+		isOwnKey := func(r *mq.Record) bool { return string(r.Key) != `progress/"17"` }
+		shared := slices.DeleteFunc(c.Records("results.exports"), isOwnKey)
+		value := func(r *mq.Record) string {
+			before, _, _ := strings.Cut(string(r.Value), `,"origin"`)
+			return before
+		}
+		require.Equal(t, value(shared[0]), value(shared[len(shared)-1]), "compaction keeps the first claim")
+
 		for offset := range int64(3) {
 			require.NoError(t, deliver(offset, 2))
 		}
