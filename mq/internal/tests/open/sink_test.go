@@ -105,13 +105,13 @@ func (db *database) requireRange(t testing.TB, from, to int) {
 
 // numbers sends the values from..to-1 to the topic orders.
 func (t *idleTest) numbers(from, to int) {
-	p := harness.Must(t.client.NewProducer(mq.ProducerConfig{}))
+	p := harness.Must(t.client.NewProducer(mq.ProducerConfig{Linger: time.Second})) // so that they form one record batch
 	defer p.Close()
-	var records []*mq.Record
 	for i := from; i < to; i++ {
-		records = append(records, &mq.Record{Topic: "orders", Key: fmt.Append(nil, i), Value: fmt.Append(nil, i)})
+		r := &mq.Record{Topic: "orders", Key: fmt.Append(nil, i), Value: fmt.Append(nil, i)}
+		require.NoError(t, p.Send(t.ctx, r, nil))
 	}
-	require.NoError(t, p.SendSync(t.ctx, records...))
+	require.NoError(t, p.Flush(t.ctx))
 }
 
 func (t *idleTest) sink(consumer *mq.Consumer, cfg mq.HandleConfig, store func(context.Context, []*mq.Record) error) *mq.Consumer {
