@@ -173,7 +173,7 @@ func TestManyLogs(t *testing.T) {
 }
 
 // Each figure has a goroutine that takes no other lock, so the race detector sees any that is read without its own.
-func TestFiguresGrowWhileTheLogChanges(t *testing.T) {
+func TestReadsOfFiguresRaceWithChanges(t *testing.T) {
 	l := openT(t, vfs.NewMem(), Config{})
 	key := func(key uint64, _ bool) uint64 { return key }
 	var readers sync.WaitGroup

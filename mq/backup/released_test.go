@@ -72,10 +72,10 @@ var archives = map[string][]storedState{
 	},
 }
 
-// triedArchives returns all archives, or the first and the latest of a whole bus if sweeps are sampled.
+// triedArchives returns all archives in a thorough run, and otherwise the first and the latest of a whole bus.
 func triedArchives() map[string][]storedState {
 	tried := maps.Clone(archives)
-	if sim.Sampled() && *writeArchive == "" {
+	if !sim.Thorough() && *writeArchive == "" {
 		maps.DeleteFunc(tried, func(name string, _ []storedState) bool {
 			return name != "bus-9cc9fadb.zip" && name != "bus-1f4a2d01.zip"
 		})

@@ -13,7 +13,10 @@ const wholeSweeps = "VIVARIUM_WHOLE_SWEEPS"
 
 // Sampled reports whether a sweep, which repeats one path for each seed, byte or crash, tries only a sample. It does
 // under -short, and unless VIVARIUM_WHOLE_SWEEPS is set, as the scripts in .ci do.
-func Sampled() bool { return testing.Short() || os.Getenv(wholeSweeps) == "" }
+func Sampled() bool { return testing.Short() || !Thorough() }
+
+// Thorough reports whether VIVARIUM_WHOLE_SWEEPS is set. It is for sweeps that short runs on other systems need too.
+func Thorough() bool { return os.Getenv(wholeSweeps) != "" }
 
 // Sweeps make much garbage on small heaps, so collecting it less often takes up to a third off their time. Benchmarks
 // keep the default.

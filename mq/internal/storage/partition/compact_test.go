@@ -82,7 +82,7 @@ func compactingBy(seed uint64) func(*Config) {
 }
 
 // The first append after a start writes the meta file, whose content a compaction reads. The race detector checks that.
-func TestCompactionBesideTheFirstAppend(t *testing.T) {
+func TestCompactionRacesWithTheFirstAppend(t *testing.T) {
 	fsys := vfs.NewMem()
 	for round := range 20 {
 		b := newBench(t, fsys, compacting).lead(1)
