@@ -11,9 +11,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
+	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 )
 
 // Every field of Config can be set from a file, except those that only a program can supply.

@@ -16,8 +16,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/core/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 )
 
 // sendToEach sends n records to each of the first partitions of a topic.

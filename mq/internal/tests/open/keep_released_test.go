@@ -15,9 +15,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/zk"
 )

@@ -11,8 +11,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 )
 
 func TestCountsNeedsDescribe(t *testing.T) {

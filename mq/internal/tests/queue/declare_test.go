@@ -13,9 +13,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
+	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 )
 
 func TestReceiversWithDifferentFilters(t *testing.T) {

@@ -20,8 +20,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 )
 
 var queueDelayed = flag.Int("queue.delayed", 3000, "how many messages wait in TestDelayedMessagesOutlastTheBrokers")

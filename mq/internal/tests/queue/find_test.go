@@ -15,8 +15,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
+	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 )
 
 func found(t *harness.QueueTest, q *mq.Queue, id string) (all []*mq.ListedMessage) {

@@ -18,9 +18,9 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/mq/results"
 	"github.com/vivarium-go/vivarium/mq/table"

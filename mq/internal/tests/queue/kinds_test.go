@@ -14,9 +14,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 	"github.com/vivarium-go/vivarium/mq/internal/core/sharepartition"
+	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 )
 
 // These tests show that a message ends only by being handled, cancelled or dead-lettered, or by its own TTL (R44).

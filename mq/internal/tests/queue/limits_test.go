@@ -15,8 +15,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/contract/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 )
 
 // requireLimit demands that a limit shows in the health, the metrics, and the counts that the console reads.

@@ -20,8 +20,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/queueseam"
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 )
 
 func TestQueueCountsAndPurge(t *testing.T) {

@@ -17,9 +17,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/core/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 )
 
 // relayNetwork can hold a client's requests, and make brokers seem unable to relay by hiding the client's name.

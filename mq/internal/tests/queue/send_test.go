@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 )
 
 // ofEachKind returns messages whose values begin with a name. The delayed ones have a key, and so one partition.

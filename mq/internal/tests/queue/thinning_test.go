@@ -13,8 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/core/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 )
 
 const month = 30 * 24 * time.Hour

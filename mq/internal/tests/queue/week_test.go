@@ -59,7 +59,7 @@ func newBadWeek(t *testing.T, seed uint64) *badWeek {
 	log, mute := testwatch.Logger(t)
 	w := &badWeek{
 		weekService: &weekService{T: t, rng: rand.New(rand.NewPCG(seed, 0)), log: log, network: zk.NewMemoryNetwork()},
-		ledger:  &ledger{cure: time.Now().Add(6 * night), crashed: make(chan *process, 100), jobs: map[string]*job{}},
+		ledger:      &ledger{cure: time.Now().Add(6 * night), crashed: make(chan *process, 100), jobs: map[string]*job{}},
 	}
 	w.manyJobs = 21_000
 	if sim.Sampled() {

@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/topicname"
+	"github.com/vivarium-go/vivarium/mq/internal/tests/harness"
 )
 
 // ownConfigs are the configurations that a topic sets itself.
