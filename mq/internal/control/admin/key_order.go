@@ -175,10 +175,12 @@ func (j topicJobs) narrow(ctx context.Context, q queueadmin.Queue) (_ queueadmin
 		return q, false, err
 	}
 	narrowed := queueadmin.Queue{Name: q.Name, Topics: []string{j.topic}}
-	if r.Definition.OnlyTopic {
+	// Once a consumer group reads a sender's topic, no coordinator reports its queue. The first worker may still come.
+	isUnreported := q.OrTopic && !r.Definition.Exists
+	if r.Definition.OnlyTopic || isUnreported {
 		narrowed.Assumed = new(share.Filter) // selects everything
 	}
-	return narrowed, slices.Contains(r.Definition.Topics, j.topic), nil
+	return narrowed, isUnreported || slices.Contains(r.Definition.Topics, j.topic), nil
 }
 
 // anyUnfinished reports whether a queue has an unfinished job.

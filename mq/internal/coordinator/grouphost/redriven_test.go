@@ -43,7 +43,7 @@ func TestBitmapsAwaitTheLastOldBroker(t *testing.T) {
 		g, c := startHost(t, brokercfg.Config{})
 		c.AddTopic("dead", 1, 1, 2)
 		register := func(broker int32, runs release.Number) {
-			c.Set(zklayout.IncarnationPath(broker), zklayout.EncodeIncarnation(zklayout.Incarnation{Features: zklayout.Features{Release: runs}}))
+			c.Set(zklayout.IncarnationPath(broker), zklayout.EncodeIncarnation(zklayout.Incarnation{Release: runs}))
 		}
 		var set share.Redriven
 		for offset := int64(1); offset < 100_000; offset += 2 {

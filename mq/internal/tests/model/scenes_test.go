@@ -174,6 +174,10 @@ var scenes = []struct {
 		"declare job:a/a,odd; send job:a/a; receive job:a/a,odd; receive job:a/a; look; redrive job:a/a; receive job:a/a",
 	},
 	{
+		"an ordered job that awaits its first worker beside a group keeps its topic from growing", inMemory,
+		"send job:a/a inorder key1; consume ga/a; grow a; receive job:a/a; grow a",
+	},
+	{
 		"an ordered job keeps its topic from growing", inMemory,
 		"declare job:a/a; send job:a/a,ordered key1; grow a; receive job:a/a fail; grow a; wait; receive job:a/a; grow a",
 	},
