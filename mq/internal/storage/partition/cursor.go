@@ -52,12 +52,14 @@ func closeCursors(cs []*cursor) {
 	}
 }
 
-// cursorCache holds up to cursorsMax idle cursors. The zero value is empty. It is safe for concurrent use.
+// cursorCache holds up to cursorsMax idle cursors, and the newest batches. The zero value is empty. It is safe for
+// concurrent use.
 type cursorCache struct {
 	mu     sync.Mutex
 	idle   []*cursor // the least recently used first
 	gen    uint64    // cursors of an earlier generation are not taken back
 	closed bool
+	newest newestBatches
 }
 
 // take removes and returns the cursor at an offset. If there is none, a full cache gives up its oldest cursor, which
@@ -97,15 +99,17 @@ func (cache *cursorCache) invalidate() []*cursor {
 	defer cache.mu.Unlock()
 	idle := cache.idle
 	cache.idle = nil
+	cache.newest = newestBatches{}
 	cache.gen++
 	return idle
 }
 
-// closeIdle closes the idle cursors, which keep their segments open.
+// closeIdle closes the idle cursors, which keep their segments open, and drops the newest batches.
 func (cache *cursorCache) closeIdle() {
 	cache.mu.Lock()
 	idle := cache.idle
 	cache.idle = nil
+	cache.newest = newestBatches{}
 	cache.mu.Unlock()
 	closeCursors(idle)
 }

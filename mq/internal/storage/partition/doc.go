@@ -12,7 +12,7 @@
 // [Partition.Inspect] reads what a producer sent and [Partition.AppendAsLeader]
 // assigns offsets, or [Partition.AppendAsFollower] takes what the leader has.
 // Every append and truncation carries the epoch it belongs to, and is refused in
-// any other. Config.OnSynced tells how far the log is durable.
+// any other. [Partition.SyncedEnd] tells how far the log is durable.
 //
 // The first batch of a transaction needs a number from [Transactions.GuardSequence], which the caller takes before it
 // asks the coordinator to confirm the transaction. [Partition.AppendMarker] ends the transaction.

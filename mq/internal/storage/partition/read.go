@@ -118,11 +118,17 @@ func (rd *Reader) read(dst []byte, req *readRequest) ([]byte, error) {
 		return dst, nil
 	}
 
+	if out, ok := rd.cursors.readNewest(dst, req.from, upTo, req.maxBytes); ok {
+		return out, nil
+	}
 	c, err := rd.takeCursor(req.from)
 	if err != nil {
 		return dst, err
 	}
 	out, reusable, err := rd.appendBatches(dst, c, req, upTo)
+	if c.next == rd.live.leo.Load() {
+		rd.cursors.wantNewest()
+	}
 	if !reusable || !rd.cursors.put(c) {
 		c.close()
 	}

@@ -1,6 +1,6 @@
 package partition
 
-// Appends do not wait for their syncs. Each notes its log end in a queue and asks the wal for a sync, and the wal
+// Most appends do not wait for their syncs. Each notes its log end in a queue and asks the wal for a sync, and the wal
 // completes those requests in order. Invariant: SyncedEnd never covers a record that was appended after the request,
 // even if a truncation has given it an earlier offset.
 
