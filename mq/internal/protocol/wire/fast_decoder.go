@@ -2,6 +2,7 @@ package wire
 
 import (
 	"encoding/binary"
+	"math"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -210,6 +211,29 @@ func (r *scanner) onlyTag(tag uint32, last *lastTag) kmsg.Tags {
 		last.tags.Set(tag, last.value)
 	}
 	return last.tags
+}
+
+// ownTagMin is the lowest of this module's tags, of which kmsg knows none.
+const ownTagMin = 10_000
+
+// ownTags reads the tagged fields of a structure, which may have a few of this module's. The values alias the input.
+func (r *scanner) ownTags(tags *ReusedTags) kmsg.Tags {
+	const tagsMax = 4
+	if r.accept(noTags) {
+		return kmsg.Tags{}
+	}
+	n := r.uvarint()
+	if n > tagsMax {
+		r.decline()
+	}
+	for ; n > 0 && !r.declined; n-- {
+		tag := r.uvarint()
+		if tag < ownTagMin || tag > math.MaxInt32 {
+			r.decline()
+		}
+		tags.Set(uint32(tag), r.take(r.available(r.uvarint())))
+	}
+	return tags.Take()
 }
 
 // text reads a string into last, and returns last. It allocates only if the string differs from the previous one.

@@ -86,6 +86,7 @@ type shareFetchResponse struct {
 	topics     []kmsg.ShareFetchResponseTopic
 	partitions []kmsg.ShareFetchResponseTopicPartition
 	acquired   []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord
+	tags       ReusedTags
 }
 
 func (s *shareFetchResponse) read(r *scanner) kmsg.Response {
@@ -116,7 +117,7 @@ func (s *shareFetchResponse) read(r *scanner) kmsg.Response {
 	}
 
 	r.expect(noElements) // addresses of leaders
-	r.expect(noTags)
+	m.UnknownTags = r.ownTags(&s.tags)
 	return m
 }
 

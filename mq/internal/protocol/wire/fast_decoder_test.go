@@ -120,6 +120,29 @@ func TestFastDecoderTakesPreconditions(t *testing.T) {
 	}
 }
 
+// Successive responses have other tags, and must not show those of an earlier one.
+func TestFastDecoderTakesTagsOfShareResponses(t *testing.T) {
+	s := &sample{name: "ShareFetch with tags", make: func() encoder { return &kmsg.ShareFetchResponse{Version: 2} }}
+	var fast FastDecoder
+	for i, tags := range [][]uint32{{WaitedTag}, {WaitedTag}, {WaitedTag, NoticeTag}, {NoticeTag}, {}, {CancelledTag}} {
+		resp := kmsg.ShareFetchResponse{Version: 2}
+		for _, tag := range tags {
+			resp.UnknownTags.Set(tag, []byte{byte(i), byte(tag)})
+		}
+		b := resp.AppendTo([]byte{noTags})
+
+		require.NotNil(t, agrees(t, &fast, s, b))
+		for at := range b {
+			require.Nil(t, agrees(t, &fast, s, b[:at]))
+			for value := range 256 {
+				damaged := slices.Clone(b)
+				damaged[at] = byte(value)
+				agrees(t, &fast, s, damaged)
+			}
+		}
+	}
+}
+
 func TestFastDecoderMemory(t *testing.T) {
 	var fast FastDecoder
 	produce := func(partitions, bytes int) []byte {
