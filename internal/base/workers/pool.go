@@ -10,13 +10,13 @@ import (
 )
 
 const (
-	idleMax  = 4    // idle goroutines that are kept
+	idleMax  = 4    // idle goroutines that are kept, unless GOMAXPROCS is higher
 	backlog  = 4    // queued functions for each active goroutine, above which another is woken
 	queueMax = 4096 // capacity that an empty queue keeps
 )
 
-// Pool is a queue of functions and the goroutines that run them. Its members are the connections that use it.
-// Idle goroutines end when the pool has no members.
+// Pool is a queue of functions and the goroutines that run them. Its members are the connections or servers that
+// use it. Idle goroutines end when the pool has no members.
 // Create one with New. All methods are safe for concurrent use.
 //
 // A goroutine is active (it takes functions from the queue), idle (it waits on wanted), or possibly blocked (its
@@ -164,7 +164,7 @@ func (p *Pool) takeLocked() func(*Worker) {
 
 // waitLocked waits until the goroutine is signalled. It returns false if the goroutine must end.
 func (p *Pool) waitLocked() bool {
-	if p.mu.idle >= idleMax {
+	if p.mu.idle >= max(idleMax, int(p.activeMax)) {
 		return false
 	}
 	p.mu.idle++

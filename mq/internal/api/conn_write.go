@@ -7,7 +7,7 @@ import "slices"
 // when its response is encoded. One goroutine at a time writes the done calls at the head of the queue. Which one
 // depends on the call that has just finished:
 //
-//   - An inline call finishes on a goroutine of the connection, which may block on the socket, and so writes at once
+//   - An inline call finishes on the reader or on a poller, which may block on the socket, and so writes at once
 //     (flushLocked).
 //   - An eager call's handler must not block, but wants to save the cost of waking another goroutine. If its response
 //     is small and the only one, it writes as much as the socket takes (writeNowLocked).

@@ -39,6 +39,9 @@ type fetchSession struct {
 	parking   parking   // holds the request while it waits, without a goroutine
 	reportAt  time.Time // when a response must next tell the follower this broker's time
 
+	resumed    *sessionFetch // the request that was woken last
+	runResumed func()        // makes a poller call resumed.run
+
 	// For repeated fetches.
 	proofRound int64                      // the number of the last demand for proof that this session has met
 	joining    map[*followerPart]struct{} // the open fetches that have caught up outside the ISR
@@ -144,6 +147,7 @@ func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) (handled bool)
 		f = &fetchSession{s: s, id: newSessionID(), lock: make(chan struct{}, 1)}
 		f.parts = map[partitionKey]*followerPart{}
 		f.joining = map[*followerPart]struct{}{}
+		f.runResumed = s.resumer(func() { f.resumed.run() })
 	} else if f == nil || req.SessionID != f.id || req.SessionEpoch != f.epoch {
 		refuseFetch(cl, kerr.FetchSessionIDNotFound)
 		return true
@@ -172,7 +176,6 @@ func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) (handled bool)
 		op.bytesMax = min(op.bytesMax, int(req.MaxBytes))
 	}
 	cl.waiting = op // lets the next request end this one's wait
-	c.startPolls()  // starts the goroutine that resumes parked requests
 	op.run()
 	return true
 }

@@ -213,11 +213,12 @@ func (op *sessionFetch) awaitsLeadership(part *followerPart, code kerr.Code) boo
 	return notLeader && part.p != nil && op.s.backend.Logs.Replica(part.key.topic, part.key.index) == part.p
 }
 
-// resume implements resumable: it continues a parked request that was woken. runOnPoller uses a goroutine that serves
-// only this connection, so the response may be written inline, blocking on the socket.
+// resume implements resumable: it continues a parked request that was woken. A poller may block on the socket, so it
+// writes the response inline.
 func (op *sessionFetch) resume() {
 	op.cl.inline = true
-	op.cl.conn.runOnPoller(op.run)
+	op.resumed = op
+	op.runResumed()
 }
 
 // endWait implements longPoll: it makes the request respond now, because another has arrived behind it.

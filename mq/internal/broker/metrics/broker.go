@@ -88,7 +88,7 @@ var trafficColumns = []column[replicahost.Traffic]{
 	{topicMetrics + "bytesout_total", "Bytes sent to consumers.", func(t replicahost.Traffic) int64 { return t.BytesOut }},
 	{topicMetrics + "totalproducerequests_total", "Partitions in produce requests.", func(t replicahost.Traffic) int64 { return t.Produces }},
 	{topicMetrics + "failedproducerequests_total", "Partitions in produce requests that failed.", func(t replicahost.Traffic) int64 { return t.FailedProduces }},
-	{topicMetrics + "totalfetchrequests_total", "Partitions in fetches of consumers.", func(t replicahost.Traffic) int64 { return t.Fetches }},
+	{topicMetrics + "totalfetchrequests_total", "Partitions that consumers have fetched, without the unchanged ones of fetch sessions.", func(t replicahost.Traffic) int64 { return t.Fetches }},
 	{topicMetrics + "failedfetchrequests_total", "Partitions in fetches of consumers that failed.", func(t replicahost.Traffic) int64 { return t.FailedFetches }},
 }
 
