@@ -74,7 +74,7 @@ func (s *Session) wakeForVerdict(o *Outcome) {
 		s.lingerUntil = 0
 	}
 	if o.Awaited {
-		s.r.emit(Event{Kind: EventSend, Session: s})
+		s.send()
 	} else if !s.lingers() && !s.holdsAccepts() {
 		s.wake() // the handler moves on to the next message, whose verdict may share the request
 	}

@@ -10,7 +10,7 @@ type EventKind uint8
 const (
 	// EventOpen asks for a connection for a new Session.
 	EventOpen EventKind = iota
-	// EventSend asks for the Session's next requests at once.
+	// EventSend asks for the Session's next requests at once. The caller may take Now for the time.
 	EventSend
 	// EventWake asks for them soon. Verdicts that come meanwhile share the request.
 	EventWake
@@ -43,13 +43,13 @@ const (
 
 // Event is something that the caller has to do or to know.
 type Event struct {
-	Kind    EventKind
-	Session *Session
-	Lease   *Lease
-	After   int64
-	Member  int
-	Outcome Outcome
-	Err     error
+	Kind       EventKind
+	Session    *Session
+	Lease      *Lease
+	Now, After int64
+	Member     int
+	Outcome    Outcome
+	Err        error
 }
 
 // NextEvent removes and returns the oldest event. The result is valid until the next call of any method.
@@ -67,6 +67,8 @@ func (r *Receiver) NextEvent() *Event {
 func (r *Receiver) emit(e Event) { r.events = append(r.events, e) }
 
 func (r *Receiver) wakeHandlers() { r.emit(Event{Kind: EventWakeHandlers}) }
+
+func (s *Session) send() { s.r.emit(Event{Kind: EventSend, Session: s, Now: s.r.now}) }
 
 func (s *Session) wake() { s.r.emit(Event{Kind: EventWake, Session: s}) }
 

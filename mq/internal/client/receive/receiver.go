@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/fifo"
 	"github.com/vivarium-go/vivarium/mq/internal/core/share"
 )
 
@@ -132,12 +133,7 @@ func (r *Receiver) Next(now int64) (*Lease, Wait) {
 
 	for m := r.nextMember(); m != nil; m = r.nextMember() {
 		l := m.ready[0]
-		m.ready[0] = nil
-		if len(m.ready) == 1 {
-			m.ready = m.ready[:0] // keeps the array for the next fetch
-		} else {
-			m.ready = m.ready[1:]
-		}
+		m.ready = fifo.DropFirst(m.ready)
 		if l.state == fetched && l.aboutToExpire() {
 			l.lose()
 		}
@@ -195,7 +191,7 @@ func (r *Receiver) BeginIdle(now int64) {
 	for s := range r.Sessions() {
 		s.pausedForBusyHandlers = false
 		if s.pendingFetch == nil {
-			r.emit(Event{Kind: EventSend, Session: s})
+			s.send()
 		}
 	}
 }

@@ -72,6 +72,8 @@ func (p *partition) nowLocked() int64 {
 		p.work.Wake()
 	}
 	p.mu.core.ExpiryLag = now.Now - now.Expiry
+	p.mu.now = now.Now
+	p.mu.steady = now.Steady
 	return now.Now
 }
 

@@ -20,8 +20,10 @@ type fetchPages struct {
 	justRead  *page
 	isScratch bool
 	reader    *pageReader // from excerptReaders, or nil
+	readLog   bool        // the previous turn has read the log, which may have taken long
 
 	// These say how read goes about the page that findLocked has not found.
+	steady       int64 // the time
 	only         []int64
 	wantsExcerpt bool
 }
@@ -32,6 +34,8 @@ func (s *fetchPages) findLocked(offset int64, committed bool) *page {
 	justRead, isScratch := s.justRead, s.isScratch
 	s.justRead = nil
 	s.isScratch = false
+	s.readLog = false
+	s.steady = p.mu.steady
 	s.wantsExcerpt = s.isScatteredLocked() && core.ReadsListed(s.f)
 	if isScratch {
 		if s.wantsExcerpt && justRead.includes(offset) && justRead.committed == committed {
@@ -61,16 +65,29 @@ func (s *fetchPages) isScatteredLocked() bool {
 // read reads the page that findLocked has not found, for its next call. It returns nil at the end of the log, and on an
 // error.
 func (s *fetchPages) read(offset int64, committed bool) (_ *page, code kerr.Code) {
-	if !s.wantsExcerpt {
-		s.justRead, code = s.p.readForFetch(offset, committed, s.only)
+	p := s.p
+	isPlain := !s.wantsExcerpt && s.only == nil
+	if isPlain {
+		if s.justRead = p.dispatcher.shared(s.steady, offset, committed); s.justRead != nil {
+			return s.justRead, kerr.None
+		}
+	}
+
+	s.readLog = true
+	switch {
+	case isPlain:
+		s.justRead, code = p.dispatcher.read(s.steady, offset, committed)
+		return s.justRead, code
+	case !s.wantsExcerpt:
+		s.justRead, code = readPageOf(p.log, p.epoch, offset, pageBytes, committed, s.only)
 		return s.justRead, code
 	}
 
 	if s.reader == nil {
 		s.reader = excerptReaders.Get().(*pageReader)
 	}
-	s.reader.log = s.p.log
-	s.reader.epoch = s.p.epoch
+	s.reader.log = p.log
+	s.reader.epoch = p.epoch
 	s.reader.committed = committed
 	s.justRead, code = s.reader.read(offset, pageBytes, nil)
 	s.isScratch = s.justRead != nil && !s.justRead.belowLogStart

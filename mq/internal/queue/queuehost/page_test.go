@@ -111,8 +111,7 @@ func TestShortPageDisplacesNoLongOne(t *testing.T) {
 
 		t.send(job("newest"))
 		d.read(0, longPageRecordsMin, true)
-		again, _ := d.read(0, 0, true)
-		require.Same(t, long, again)
+		require.Same(t, long, d.shared(0, 0, true))
 	})
 }
 

@@ -17,7 +17,8 @@ import (
 
 // effects is the work that a call of the core leaves for after the mutex is released.
 type effects struct {
-	acks              []ackWaiter
+	firstAck          ackWaiter // apart from the others, to save an allocation; done is nil if there is none
+	laterAcks         []ackWaiter
 	write             *replicastate.StateWrite
 	readState         bool
 	roleChanged       bool
@@ -59,7 +60,11 @@ func (p *Replica) drainLocked() effects {
 			if a.Code != kerr.None {
 				waiter.res = refused(a.Code)
 			}
-			fx.acks = append(fx.acks, waiter)
+			if fx.firstAck.done == nil {
+				fx.firstAck = waiter
+			} else {
+				fx.laterAcks = append(fx.laterAcks, waiter)
+			}
 		}
 	}
 
@@ -123,7 +128,10 @@ func (p *Replica) queueAckLocked(epoch int32, end int64, acks int16, w ackWaiter
 
 // carryOut performs effects. It needs neither the log's lock nor the mutex, except in goroutines that it starts.
 func (p *Replica) carryOut(fx *effects) {
-	for _, ack := range fx.acks {
+	if fx.firstAck.done != nil {
+		fx.firstAck.done(fx.firstAck.res)
+	}
+	for _, ack := range fx.laterAcks {
 		ack.done(ack.res)
 	}
 	if fx.roleChanged {
