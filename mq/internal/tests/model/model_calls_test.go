@@ -166,7 +166,7 @@ func (m *model) write(c *call) {
 	for _, msg := range c.messages {
 		r := &record{
 			message: msg, recordID: recordID{number: msg.number}, topic: c.target.topic, exists: exists, sent: c.began, sentIn: m.step,
-			arrives: c.began.Add(msg.delay).Truncate(time.Millisecond), wasDelayed: msg.delay > 0 || msg.named,
+			arrives: c.began.Add(msg.delay).Truncate(time.Millisecond), wasDelayed: msg.delay > 0 || msg.named, mayBeRefused: c.refused,
 		}
 		if r.repeats {
 			m.becomeSchedule(r)

@@ -117,7 +117,9 @@ func (m *model) setUp(by target, as role) (keepsAll bool) {
 			if as >= asDeclaredSender {
 				l.startDeleting()
 			}
-		case !l.used && !t.hasRetention(level):
+		case l.used == perhaps && !t.hasRetention(level):
+			m.giveUp("whether a refused call has written a topic's first record")
+		case l.used == no && !t.hasRetention(level):
 			keepsAll = false
 			if as != asRedriver {
 				l.startDeleting()

@@ -51,6 +51,7 @@ type record struct {
 
 	onlyFor        string   // a redriven copy is only for this queue, and no consumer group gets it
 	aborted        bool     // its transaction was aborted, so it only takes space in its log
+	mayBeRefused   bool     // the call that has sent it has failed
 	trimmed        bool     // the step trim has deleted it
 	hiddenFrom     []string // the queues that have ended it during its delay
 	hiddenByDelete bool     // one of them did so by Delete
@@ -74,12 +75,12 @@ type topic struct {
 // A log has what queues have made of the topic of one priority.
 type log struct {
 	exists     bool
-	used       bool   // it has had a record
-	forJobs    bool   // a JobQueue has created it
-	lifted     bool   // a JobQueue has turned the brokers' retention off
-	deletes    bool   // it deletes finished records (rule 2)
-	awaits     bool   // the JobQueue of its name has created it, and has only sent
-	releasedBy string // it was a topic of jobs until this queue was deleted
+	used       certainty // it has had a record
+	forJobs    bool      // a JobQueue has created it
+	lifted     bool      // a JobQueue has turned the brokers' retention off
+	deletes    bool      // it deletes finished records (rule 2)
+	awaits     bool      // the JobQueue of its name has created it, and has only sent
+	releasedBy string    // it was a topic of jobs until this queue was deleted
 }
 
 // A queue is a name. The model has one for every name that was used, also if it is not declared.
@@ -261,7 +262,11 @@ func (m *model) applyRules() {
 	m.expireOffsets()
 	for _, t := range m.topics {
 		for _, r := range only(t.records, m.hasArrived) {
-			t.logs[r.level].used = true
+			used := surely
+			if r.mayBeRefused {
+				used = perhaps
+			}
+			t.logs[r.level].used = max(t.logs[r.level].used, used)
 		}
 	}
 	for _, q := range m.queues {
