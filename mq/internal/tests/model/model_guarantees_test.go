@@ -350,5 +350,12 @@ func (m *model) needsID(q *queue, r *record) certainty {
 	p := q.progressOf(r)
 	p.neededLate = p.neededLate || (mayBeRepeated && m.now.After(windowEnd))
 	noticesLate := p.neededLate && q.subscriptions[r.topic].receiver == nil
-	return atMostPerhaps(certain(m.now.Before(windowEnd.Add(margin)) || mayBeRepeated || noticesLate))
+
+	// Without a receiver, the broker forgets IDs at most once a minute, since that costs a write.
+	forgottenBy := windowEnd.Add(margin)
+	endsEarlier := func(other *record) bool { return other.sent.Before(r.sent) }
+	if q.subscriptions[r.topic].receiver == nil && slices.ContainsFunc(m.topics[r.topic].records, endsEarlier) {
+		forgottenBy = forgottenBy.Add(time.Minute)
+	}
+	return atMostPerhaps(certain(m.now.Before(forgottenBy) || mayBeRepeated || noticesLate))
 }

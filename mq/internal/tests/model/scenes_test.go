@@ -15,6 +15,10 @@ var scenes = []struct {
 		"produce a; receive event:x/a; wait; delete event:x/a; declare event:x/a; month; receive event:x/a",
 	},
 	{
+		"cancelled jobs with IDs leave a topic on which their queue has never had a receiver", inMemory,
+		"send job:a/b,once key1; declare job:a/a,once; cancel job:a/a,once key1; month; look",
+	},
+	{
 		"a name has one waiting job, in any priority and through a kill", inFiles,
 		"send job:a/a,levels late named; send job:a/a,levels soon urgent named; kill; look; wait; send job:a/a,levels late named; month; receive job:a/a,levels",
 	},
