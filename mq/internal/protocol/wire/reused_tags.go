@@ -32,6 +32,8 @@ func (t *ReusedTags) Take() kmsg.Tags {
 		t.last.Set(key, t.values[i])
 	}
 	clear(t.values)
-	t.keys, t.lastKeys, t.values = t.lastKeys[:0], t.keys, t.values[:0]
+	t.values = t.values[:0]
+	t.keys, t.lastKeys = t.lastKeys, t.keys
+	t.keys = t.keys[:0]
 	return t.last
 }
