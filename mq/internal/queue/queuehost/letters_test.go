@@ -89,6 +89,35 @@ func TestNewSourceOfLettersNeedsWrite(t *testing.T) {
 	})
 }
 
+// The sweeper starts the partition to forget the id of "handled", which is all that an unlisted topic allows.
+func TestUnlistedSourceGetsNoLettersFromTheSweeper(t *testing.T) {
+	withCluster(t, self, func(t *fakeCluster) {
+		t.declare("q", withLetters)
+		t.declare("q", func(set *share.Settings) { set.DuplicateWindow = 10 * time.Minute.Milliseconds() })
+		t.configureTopic("dead", share.KeyTakesLetters, "false")
+		t.send(job("handled"), job("rejected"))
+		m := t.member("q", "m")
+		require.Equal(t, "handled rejected", m.fetch(2))
+		m.ack(share.Accept, 0)
+		m.ack(share.Reject, 1)
+		m.close()
+
+		t.declare("q", func(set *share.Settings) { set.LettersFrom = "others" })
+		t.reelect("jobs") // the next leader knows nothing of the member's rights
+		t.configureTopic("dead", share.KeyTakesLetters, "true")
+		elapse(time.Hour)
+		require.Empty(t, t.valuesIn("dead"))
+		require.Empty(t, t.s.livePartitions())
+		stored := t.s.Call(t.Context(), &share.Call{Op: share.Read, Group: "q", Part: t.part()}).State
+		require.Positive(t, stored.Recall, "the id is forgotten")
+
+		t.declare("q", withLetters)
+		require.Empty(t, t.member("q", "next").fetch(1))
+		elapse(time.Minute)
+		require.Equal(t, "rejected", t.valuesIn("dead"))
+	})
+}
+
 func TestCountRefusesMarksThatNoBrokerWouldStore(t *testing.T) {
 	withCluster(t, self, func(t *fakeCluster) {
 		t.declare("q", withLetters)
