@@ -14,6 +14,8 @@ import (
 )
 
 // The timing of real time runs in a bubble here. internal/interop/testkit has rounds that really take their time.
+//
+//ci:race
 func TestLostProcessesLeaveTheirGroupAtOnce(t *testing.T) {
 	for _, protocol := range []mq.GroupProtocol{mq.GroupProtocolClassic, mq.GroupProtocolConsumer} {
 		consume := func(ctx context.Context, p *Process) error {

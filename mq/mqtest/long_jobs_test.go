@@ -212,6 +212,7 @@ func TestCutOffHandlerEndsBeforeItsSuccessorStarts(t *testing.T) {
 	}
 }
 
+//ci:race
 func TestPurgeLetsNoJobStartBesideACutOffHandlerOfItsKey(t *testing.T) {
 	for _, withLeader := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {

@@ -39,6 +39,7 @@ func (c *client) collect(queue string, n int) map[string]int {
 	return times
 }
 
+//ci:race
 func TestFailingQueueHoldsUpNoOtherLetters(t *testing.T) {
 	for name, failure := range map[string]mq.Error{"it refuses": mq.ErrInvalidRecord, "it stalls": mq.ErrNotEnoughReplicas} {
 		t.Run(name, func(t *testing.T) {

@@ -70,6 +70,7 @@ func TestMoveWhileTheLogChanges(t *testing.T) {
 	}
 }
 
+//ci:race
 func TestMoveIsNotNoticed(t *testing.T) {
 	b := newBench(t, vfs.NewMem(), func(c *Config) { c.Settings.SegmentBytes = 1 << 20 }).lead(1)
 	var users errgroup.Group

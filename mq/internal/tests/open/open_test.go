@@ -95,6 +95,7 @@ func (s *service) prices(c *mq.Client) *table.Table[int] {
 	return prices
 }
 
+//ci:race
 func TestEmbeddedAddressesAreUsedAlike(t *testing.T) {
 	s := newService(t)
 	for _, address := range []string{"mem:", "file:" + s.dir, s.lone(), "file:" + s.dir} {

@@ -25,6 +25,7 @@ func (t *keepTest) runJobs(cfg mq.QueueConfig, jobs ...*mq.Message) error {
 	return t.client.RunUntilIdle(t.ctx, func(ctx context.Context) error { return q.Send(ctx, jobs...) })
 }
 
+//ci:race
 func TestCommandFailsAfterExpiredJobs(t *testing.T) {
 	for _, cfg := range []mq.QueueConfig{mq.JobQueue("mail"), {Name: "mail"}} {
 		withService(t, "file:", "", func(t *keepTest) {

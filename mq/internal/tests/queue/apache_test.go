@@ -301,6 +301,7 @@ func TestApacheUnfitTopicsAreStillEmptied(t *testing.T) {
 	})
 }
 
+//ci:race
 func TestApacheDeletedTopicsComeBack(t *testing.T) {
 	withDisguisedBroker(t, func(d *disguised) {
 		client, q := d.work(mq.JobQueue("mail"), func(m *mq.Message) error {

@@ -141,6 +141,7 @@ func TestMarksOfADeletedTopicRemoveNoNewLetter(t *testing.T) {
 	})
 }
 
+//ci:race
 func TestOpenTransactionOutlastsAWalk(t *testing.T) {
 	withErasure(t, 3, nil, func(t *erasureTest) {
 		q := t.Queue(mq.JobQueue("mail"))

@@ -285,6 +285,7 @@ func withBacklog(t *testing.T, partitions int, fn func(t *harness.FullDisks, q *
 	})
 }
 
+//ci:race
 func TestBacklogLeavesRoomToFinish(t *testing.T) {
 	for _, partitions := range []int{1, 8} {
 		t.Run(fmt.Sprint(partitions, " partitions"), func(t *testing.T) {

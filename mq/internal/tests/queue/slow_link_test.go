@@ -45,6 +45,8 @@ func (c narrowConn) Read(b []byte) (int, error) {
 }
 
 // All jobs together take longer than a lock lasts. On the slowest link, each takes longer than RequestTimeout.
+//
+//ci:race
 func TestLargeJobsCrossASlowLinkOnce(t *testing.T) {
 	const jobs, size = 16, 400_000
 	for _, c := range []struct{ brokers, bytesPerSecond int }{{1, 125_000}, {3, 125_000}, {1, 25_000}} {

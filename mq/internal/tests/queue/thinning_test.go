@@ -75,6 +75,7 @@ func TestThinningWaitsForEveryGroup(t *testing.T) {
 	})
 }
 
+//ci:race
 func TestRemindersKeepOnlyTheIDsThatTheyMayRepeat(t *testing.T) {
 	withDisk(t, 1, nil, func(t *diskTest) {
 		cfg := mq.JobQueue("mail")
