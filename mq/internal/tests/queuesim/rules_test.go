@@ -122,6 +122,22 @@ func TestRuleTheNextLeaderKnowsTheFirstCopyOfAWindow(t *testing.T) {
 	require.Equal(t, []int64{3}, got)
 }
 
+// The window of "a" has ended, but the group has yet to read a duplicate that was sent within it.
+func TestRuleAnUnreadDuplicateKeepsItsID(t *testing.T) {
+	b := newBench(share.Settings{DuplicateWindow: 1000}, share.State{})
+	b.now = 1
+	b.log.add(b.now, nil, nil, share.HeaderID, "a")
+	got, _ := b.fetch(share.StopAtSuspect, 8)
+	require.Equal(t, []int64{0}, got)
+	b.accept(got...)
+	b.log.add(500, nil, nil, share.HeaderID, "a")
+
+	b.now = 2000
+	b.p.ForgetIDs(2, b.now)
+	got, _ = b.fetch(share.StopAtSuspect, 8)
+	require.Empty(t, got)
+}
+
 func TestRuleASweepKeepsWhatHasNotExpired(t *testing.T) {
 	b := newBench(share.Settings{}, share.State{})
 	b.add(1, "", share.HeaderTTL, "5000")
