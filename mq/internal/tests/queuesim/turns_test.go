@@ -169,6 +169,20 @@ func TestRuleAnUnsavedVerdictChangesTheOrderButFreesNoSlot(t *testing.T) {
 	}
 }
 
+func TestRuleAnInheritedLockTakesItsKeysSlot(t *testing.T) {
+	set := share.Settings{DurableLocks: true, Turns: true, KeyConcurrency: 1}
+	b := newBench(set, share.State{})
+	b.add(2, "a")
+	got, _ := b.fetch(share.StopAtSuspect, 8)
+	require.Equal(t, []int64{0}, got)
+
+	next := newBench(set, b.accept())
+	next.log = b.log
+	next.add(1, "b")
+	got, _ = next.fetch(share.StopAtSuspect, 8)
+	require.Equal(t, []int64{2}, got)
+}
+
 func TestRuleStepsOfTheClockChangeNoKeysWait(t *testing.T) {
 	const hour, interval = 3_600_000, 100
 	for _, step := range []int64{-hour, hour} {
