@@ -385,6 +385,7 @@ func TestKeyConcurrencyHoldsThroughKills(t *testing.T) {
 	})
 }
 
+//ci:race
 func TestCoalescedJobsRunOneAtATimeWithinKeyConcurrency(t *testing.T) {
 	withTenants(t, mq.QueueConfig{KeyConcurrency: 4}, func(s *tenants) {
 		for i, job := range jobsOfTenant("a", 20, time.Second) {
@@ -503,6 +504,8 @@ func TestJobsWithoutKeyTakeTurnsAsOneKey(t *testing.T) {
 }
 
 // The limit holds for the retries that were read before it was set, and leaves no order behind when it is removed.
+//
+//ci:race
 func TestDeploysAddAndRemoveKeyConcurrency(t *testing.T) {
 	withTenantsAt(t, "file:"+t.TempDir(), mq.QueueConfig{}, func(s *tenants) {
 		s.send("a", 50, time.Second)
